@@ -146,14 +146,22 @@ async def the_reachable_address_is_named() -> None:
 async def mdns_meets() -> None:
     """Two nodes find each other by zeroconf; one of another mesh finds nobody. Goodbye takes bounded time."""
     worlds = [env() for _ in range(3)]
-    one = await Seeker(MulticastDns(worlds[0], interfaces=worlds[0].interfaces)).start(1)
+    looks: asyncio.Queue[None] = asyncio.Queue()
+
+    def interfaces() -> Sequence[Interface]:
+        looks.put_nowait(None)
+        return system_interfaces()
+
+    one = await Seeker(MulticastDns(worlds[0], interfaces=interfaces)).start(1)
     two = await Seeker(MulticastDns(worlds[1], interfaces=worlds[1].interfaces)).start(2)
     other = await Seeker(MulticastDns(worlds[2], interfaces=worlds[2].interfaces)).start(3, tag=b"another!")
     await one.until(lambda: one.addresses_of(2))
     await two.until(lambda: two.addresses_of(1))
     assert "10.9.0.1:5002" in one.addresses_of(2)
     assert other.hints == []
-    assert one.source.explain()["errors"] == []
+    for _ in ("before it registers", "when that is done, or has failed"):
+        await asyncio.wait_for(looks.get(), WAIT_S)
+    assert (one.source.explain()["state"], one.source.explain()["errors"]) == ("announced", [])
     for each, world in zip((one, two, other), worlds, strict=True):
         await each.source.stop()
         await world.close()

@@ -140,6 +140,7 @@ class MulticastDns:
             interfaces=[*v4, *dict.fromkeys(v6)], ip_version=IPVersion.All if v6 else IPVersion.V4Only
         )
         browser: AsyncServiceBrowser | None = None
+        held: list[_Socket] = []
         try:
             # Random, never the host's name: nothing to clash with, and nothing told to the network.
             raw = self._env.entropy(16)
@@ -157,7 +158,7 @@ class MulticastDns:
                 await (await zeroconf.async_register_service(info, allow_name_change=True))
             engine: Any = zeroconf.zeroconf.engine
             for each in (*getattr(engine, "readers", ()), *getattr(engine, "senders", ())):
-                hold(each.sock)  # both are private: without them a forked process keeps these open
+                held.append(hold(_Socket(each)))  # both are private: without them a forked process keeps these open
             self._state = "announced"
             while self._usable(announcement) == self._interfaces:
                 with contextlib.suppress(TimeoutError):
@@ -165,6 +166,7 @@ class MulticastDns:
                         await self._changed.wait()
                 self._changed.clear()
         finally:
+            held.clear()
             self._wanted.clear()
             for task in self._resolving.values():
                 task.cancel()
@@ -243,6 +245,13 @@ class MulticastDns:
     def _note(self, failed: Exception) -> None:
         self._errors.append(f"{type(failed).__name__}: {failed}"[:200])
         del self._errors[:-_ERRORS_MAX]
+
+
+class _Socket:
+    """One of zeroconf's. ``hold`` refers to it weakly, which asyncio's own wrapper of a socket does not allow."""
+
+    def __init__(self, wrapped: Any) -> None:
+        self.fileno, self.close = wrapped.sock.fileno, wrapped.transport.close
 
 
 def _is_v6_local(each: Interface) -> bool:
