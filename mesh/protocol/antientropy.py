@@ -82,7 +82,7 @@ class AntiEntropy:
         self._config, self._logs, self._rng, self._rtt_ns = config, logs, rng, rtt_ns
         self._told: dict[NodeId, int] = {}  # version of our vector the neighbour was told
         self._unequal: dict[NodeId, int] = {}  # rounds in a row that differed with nothing new to tell
-        self._progress: dict[NodeId, int] = {}  # when a frame of it last came, or still waited to be applied
+        self._progress: dict[NodeId, int] = {}  # when a frame that it was asked for last came, or still waited to be applied
         self._queue: dict[Slot, int] = {}  # lacking and not asked for yet; vain tries so far
         self._forks: dict[tuple[NodeId, Slot], bytes] = {}
         self._sweeping = self._started = False
@@ -99,8 +99,6 @@ class AntiEntropy:
     def handle(self, event: Event, now: int) -> list[Effect]:
         match event:
             case Held():
-                if event.source is not None and event.source in self._told:
-                    self._progress[event.source] = now
                 if not self._queue:
                     return []
                 if event.slot in self._queue and event.slot not in self._logs.lacking:

@@ -136,6 +136,8 @@ class Stack:
             case TimerFired():
                 return self._on_timer(event, now)
             case Held():
+                if (ask := self.logs.asked.get(event.slot)) and ask.peer == event.source:
+                    self.repair.handle(Arriving(ask.peer), now)  # what else a peer sends is no answer
                 self.logs.held(event.slot, event.head, event.source)
                 out = [*self.tree.handle(event, now), *self.repair.handle(event, now)]
                 if event.source is None:

@@ -292,10 +292,10 @@ class Topics:
         """What we asked ``peer`` for is no longer there up to ``message.seq``. Another neighbour may have it, known now
         or in a moment (a newcomer is sometimes heard of before its elders are); else it is lost to us."""
         slot = Slot(message.stream, Origin(message.origin))
-        log = self._logs.get(slot)
-        if log is None or log is self._logs.own or log.fork:
+        if not self.holds(slot) or not self._is_asked(peer, slot):
             return
-        if message.seq <= log.head.seq or not self._is_asked(peer, slot):
+        log = self._logs.use(slot)  # no frame of it may have come yet
+        if log is self._logs.own or log.fork or message.seq <= log.head.seq:
             return
         if not log.spent:
             head = log.head

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.messages import Evidence, Gone, Had, Past
+from mesh.messages import Evidence, Gone, Had, Have, IHave, Past
 from mesh.messaging.topics.topic import TOPICS
 from mesh.protocol.effects import Slot
 from mesh.protocol.facts import LogForked
@@ -181,3 +181,15 @@ def test_gone_is_believed_only_from_whom_was_asked(world: World, start: Start) -
     world.run(publish(a, "t", [2]))
     world.run_for(1.0)
     assert reader.bodies == [2] and reader.messages.dropped == 0
+
+
+def test_gone_counts_before_any_frame_of_its_log_came(world: World, start: Start) -> None:
+    """The neighbour joined after the first message, and says so. The reader waited for that message for ever."""
+    a, b = start(2)
+    world.run_for(10.0)
+    reader, origin = Reader(world, b, "**"), parse(hostile(world, a, [ONE], 1)).origin
+    inside.send(a.node, b.node.id, IHave([Have(TOPICS, origin, 3, GENESIS)]))
+    world.run_for(0.1)
+    inside.send(a.node, b.node.id, Gone(TOPICS, origin, 3))
+    world.run_for(3.0)
+    assert reader.messages.dropped == 3

@@ -193,6 +193,22 @@ def test_who_does_not_deliver_is_passed_over() -> None:
     assert wants(lab.wait(20_000, keep_alive=(ANN, BOB))) == [] and not lab.stack.logs.asked
 
 
+@given(
+    asked=st.sampled_from(["main", fx.TRANSIENT + "topics"]),
+    other=st.sampled_from(["main", fx.TRANSIENT + "topics"]),
+    every_ms=st.integers(20, 400),
+)
+def test_who_does_not_deliver_is_passed_over_whatever_else_it_sends(asked: str, other: str, every_ms: int) -> None:
+    lab = Lab({}, ANN, BOB)
+    for each in (ANN, BOB):
+        lab.hear(each, IHave(haves({slot(1, asked): 5})))
+    effects = []
+    for seq in range(1, 1500 // every_ms + 1):
+        effects += lab.wait(every_ms, keep_alive=(ANN, BOB))
+        effects += lab.do(fx.Held(slot(2, other), seq, head(seq), ANN.id, 100))
+    assert [peer for peer, _, _ in wants(effects)][:2] == [ANN.id, BOB.id]
+
+
 def test_a_lone_holder_is_asked_again_ever_more_slowly() -> None:
     lab = Lab({}, ANN)
     lab.hear(ANN, Vector(haves({slot(1): 5}), whole=True))
