@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import lru_cache
 
 from crdt.core.clock import ACTORS_MAX
 from crdt.core.errors import CrdtError
 
 ACTOR_BYTES_MAX = 256
 GENESIS = "genesis-"  # begins the name of who writes what a document begins with (``from_value``)
+
+
+@lru_cache(4096)
+def shared(name: str) -> str:
+    """One object for equal names, which a dict then finds without comparing letters. Not ``sys.intern``: Python 3.12
+    never frees those, and peers choose the names."""
+    return name
 
 
 class ActorTable:
@@ -31,6 +39,7 @@ class ActorTable:
             index = len(self.names)
             if index >= ACTORS_MAX:
                 raise CrdtError(f"a document knows at most {ACTORS_MAX} actors")
+            name = shared(name)
             self.indices[name] = index
             self.names.append(name)
         return index

@@ -17,7 +17,7 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from crdt.core.actors import ACTOR_BYTES_MAX, check_actor
+from crdt.core.actors import ACTOR_BYTES_MAX, check_actor, shared
 from crdt.core.causal import OPERATIONS, Needs, Op
 from crdt.core.clock import SEQ_MAX
 from crdt.core.errors import CrdtError, InvalidBytes, UnknownOperation
@@ -251,7 +251,8 @@ def _checked(change: Change) -> Change:
             for op in ops:
                 op.check(_NAMELESS)
             return change
-        _check_names(change.actor, names)
+        _check_names(names)
+        names = what.names = (*map(shared, names),)
         needs = Needs(change.actor, names)
         if type(deps) is list:
             needs.seen(deps)
@@ -267,9 +268,11 @@ def _checked(change: Change) -> Change:
         raise InvalidBytes(str(wrong)) from None
 
 
-def _check_names(actor: str, names: Sequence[str]) -> None:
+def _check_names(names: Sequence[str]) -> None:
     if len(set(names)) < len(names):
         raise InvalidBytes("an actor named twice")
+    if all(names) and all(map(str.isascii, names)):
+        return  # their lengths were checked as they were read
     for name in names:
         try:
             check_actor(name)

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from itertools import compress
-from operator import eq, le
-from typing import Any, TypeAlias
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
 from weakref import ref as weakref
 
 from crdt.core.clock import INDEX_BITS, ONE
@@ -17,8 +15,6 @@ from crdt.engine.events import ALONE, Event, Events, events_at, references, touc
 from crdt.engine.writer import Writer
 from crdt.types.map import MapStore
 
-Causes: TypeAlias = tuple[Mapping[str, int], Sequence[int]]  # counts by actor, and the numbers of those actors
-
 
 class Intake(Writer):
     """Others' changes: each is applied once, whole, and after all it depends on. See ``Document``."""
@@ -29,13 +25,13 @@ class Intake(Writer):
     ) -> None:  # fmt: skip
         super().__init__(actor, clock_ms, on_change, keep_history)
         self._buffer = CausalBuffer()
-        self._sure: Causes = NOBODY, ()  # applied, as was asked last: that stays so
+        self._sure = NOBODY  # the needs that were last found to be applied: that stays so
 
     def is_ready(self, change: Change) -> bool:
         """Whether all it depends on was applied, and it was not."""
-        index = self.actors.find(change.actor)
+        index = self.actors.indices.get(change.actor)
         have = 0 if index is None else self._clock[index]
-        return change.seq == have + 1 and self._causes_of(change.needs) is not None
+        return change.seq == have + 1 and (change.needs is NOBODY or self._missing(change) is None)
 
     def apply(self, changes: Iterable[Change], *, events: bool = True, admitted: bool = False) -> list[Event]:
         """Take in changes in any order; those that are not ready wait, repeats do nothing. Each is all or nothing.
@@ -77,7 +73,7 @@ class Intake(Writer):
         if op.perform(slot, seq * ONE + index, (), stamp):  # the dot: a sum costs less than a shift and an or
             self.settle(as_keys(path), True)
         self._clock[index] = seq
-        self._news[index] = stamp
+        self._news[index] = None
         if self._digest is not None:
             self._digest = self._digest.after(batch)
         if self._kept is not None:
@@ -106,15 +102,14 @@ class Intake(Writer):
         what that does for each."""
         author = batch[0].actor
         first = upcoming = self._clock[index] + 1
-        causes: list[Causes] = []
+        causes: list[Mapping[str, int]] = []
         for change in batch:
             if change.seq != upcoming or change.actor != author:
                 return self._apply_each(batch, events, admitted)
             if change.needs is not NOBODY:
-                found = self._causes_of(change.needs)
-                if found is None:
+                if change.needs is not self._sure and self._missing(change) is not None:
                     return self._apply_each(batch, events, admitted)
-                causes.append(found)
+                causes.append(change.needs)
             upcoming += len(change.what.ops)
         children = self._root.children
         dot = first << INDEX_BITS | index
@@ -142,8 +137,9 @@ class Intake(Writer):
                     kind = None
                 dot += ONE
         self._clock[index] = upcoming - 1
-        self._news[index] = stamp
-        self._cover(causes, latest)
+        self._news[index] = None
+        if causes:
+            self._cover(causes)
         if self._digest is not None:
             self._digest = self._digest.after(batch)
         if self._kept is not None:
@@ -276,8 +272,8 @@ class Intake(Writer):
             if stamp > self.hlc.now:
                 self.hlc.now = stamp  # own stamps only rise, also when the machine came up with its clock behind
         else:
-            self._news[index] = stamp
-            self._cover([(change.needs, self._refs_of(change.needs))], stamp)
+            self._news[index] = None
+            self._cover([change.needs])
             if self._census is not None:
                 self._hear(index, (change,))
         if stamp > self.hlc.now:
@@ -287,18 +283,18 @@ class Intake(Writer):
         if out is not None:
             out.append(change)
 
-    def _cover(self, causes: Iterable[Causes], latest: int) -> None:
+    def _cover(self, causes: Iterable[Mapping[str, int]]) -> None:
         """What rests on these was applied: the next own change names that, and no longer them, since causes come first.
         So among many writers it names the few newest changes. But who asked (``Mark``) looks for its own name; and the
-        first change of a log names all it has seen, its own actor's former log too. Whatever is no older than the
-        ``latest`` stamp of what came is no cause of it."""
-        news = self._news
-        if len(news) < 2 or self._root.is_asked or not self._stamp or latest <= min(news.values()):
+        first change of a log names all it has seen, its own actor's former log too."""
+        news, indices = self._news, self.actors.indices
+        if len(news) < 2 or self._root.is_asked or not self._stamp:
             return
-        count_of = self._clock.__getitem__
-        for needs, refs in causes:
-            for other in news.keys() & compress(refs, map(eq, needs.values(), map(count_of, refs))):
-                del news[other]
+        for needs in causes:
+            for actor, count in needs.items():
+                index = indices[actor]
+                if self._clock[index] == count:
+                    news.pop(index, None)
 
     def _hear(self, index: int, changes: Iterable[Change]) -> None:
         """Somebody may have answered what was asked here, or asked better."""
@@ -311,30 +307,17 @@ class Intake(Writer):
         if change.last > have or (held is not None and held != change):
             raise ActorReused(change.actor, change.seq)
 
-    def _refs_of(self, names: Collection[str]) -> Sequence[int]:
+    def _refs_of(self, names: Sequence[str]) -> Sequence[int]:
         """The numbers of these actors."""
-        needs, known = self._sure
-        if len(names) == len(known) and (names is needs or names == (*needs,)):
-            return known  # a change that names only what it rests on
         refs = [*map(self.actors.indices.get, names)]
         return [self._intern(name) for name in names] if None in refs else refs  # type: ignore[return-value]
 
-    def _causes_of(self, needs: Mapping[str, int]) -> Causes | None:
-        """``needs``, with the numbers of those actors, if all of it was applied. In C, since among many writers a
-        change may rest on one of each."""
-        if needs is not self._sure[0]:
-            refs = self._refs_of(needs)
-            if not all(map(le, needs.values(), map(self._clock.__getitem__, refs))):
-                return None
-            self._sure = needs, refs
-        return self._sure
-
     def _missing(self, change: Change) -> tuple[int, int] | None:
         """Actor number and count that ``change`` waits for, or ``None``."""
-        if self._causes_of(change.needs) is not None:
-            return None  # nearly always
+        indices, clock = self.actors.indices, self._clock
         for actor, count in change.needs.items():
-            index = self._intern(actor)
-            if self._clock[index] < count:
+            index = indices[actor] if actor in indices else self._intern(actor)
+            if clock[index] < count:
                 return index, count
+        self._sure = change.needs
         return None

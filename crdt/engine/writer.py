@@ -25,13 +25,14 @@ from crdt.engine.digest import Digest
 from crdt.engine.events import ALONE, Events, references
 from crdt.engine.history import History
 from crdt.engine.last_snapshot import Kept
-from crdt.engine.retirement import Retire
+from crdt.engine.retirement import Mark, Retire
 from crdt.engine.transaction import Transaction
 from crdt.engine.tree import Tree
 
 if TYPE_CHECKING:
     from crdt.engine.garbage import Census
 
+CAUSES_FEW = 32  # a change that names so many actors of a mesh has 2 KB
 NAMES_UNCHECKED = 512  # a change that names fewer actors than this surely fits, if it writes one value
 
 
@@ -64,7 +65,7 @@ class Writer(Tree):
             raise InvalidValue(str(wrong)) from None
         self._census = None  # its answers were to another name
         self.index = self._intern(actor)  # this document's own number
-        self._news: dict[int, int] = {}  # clock entries that the next own change has to name, and their stamps
+        self._news: dict[int, None] = {}  # clock entries that the next own change has to name
         self._note_news([index for index, count in enumerate(self._clock) if count])  # at first, all there are
         self._stamp = 0  # HLC of the own previous change
         self._names: dict[str, int] = {}  # actors the change being made refers to, and their references
@@ -86,7 +87,13 @@ class Writer(Tree):
         clock, closed = self._clock, self._root.closed
         for index in indices:
             if index != self.index and clock[index] > closed.get(index, 0):
-                self._news[index] = 0
+                self._news[index] = None
+
+    def bundle_causes(self) -> None:
+        """If many actors wrote at once, the next change of each would name them all. So the one with the first name
+        writes a change that does nothing, and the others name only that. Call it a moment after a write."""
+        if len(self._news) > CAUSES_FEW and self.actor < min(map(self.actors.names.__getitem__, self._news)):
+            self.write(Mark("", False))
 
     def transaction(self) -> Transaction:
         """``with doc.transaction():`` makes one change of all writes inside, at its end. Writes are visible at once; an
