@@ -87,6 +87,9 @@ class Link(Protocol):
         """Queue ``frame`` (at most ``FRAME_BYTES_MAX``); ``urgent`` ones go before what else waits in the lane. False:
         it is full and nothing was taken; wait for ``on_writable``. True after the end too: lost with the link."""
 
+    def gather(self) -> None:
+        """More is about to be sent: what this turn of the loop brings leaves together, the first frame too."""
+
     def has_room(self, lane: Lane, size: int, urgent: bool = False) -> bool:
         """Whether ``try_send`` would take a frame of ``size`` bytes now; before making one is dear. False counts as a
         refusal: ``on_writable`` follows."""

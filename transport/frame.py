@@ -21,7 +21,7 @@ from typing import Any
 
 from .base import FRAME_BYTES_MAX
 from .errors import FrameInvalid
-from .identity import LOG_BEGINS, MESH_ID_BYTES, SIGNATURE_BYTES, Identity, Mesh, Origin, Suite, verify
+from .identity import LOG_BEGINS, MESH_ID_BYTES, SIGNATURE_BYTES, Identity, Mesh, Origin, Suite, origin_of, verify
 
 VERSION = 1
 ITEMS_MAX = 4096
@@ -64,11 +64,12 @@ class SignedFrame:
     """A frame as it travels: ``raw`` is the truth, the fields are read from it. Never re-encoded."""
 
     __slots__ = (
-        "_body_at", "_signed", "_stub", "count", "digest", "first", "former", "hlc", "is_shared", "items", "kind",
-        "last", "mesh_tag", "origin", "previous", "raw", "read", "stream",
+        "_body_at", "_proven", "_signed", "_stub", "count", "digest", "first", "former", "hlc", "is_shared", "items",
+        "kind", "last", "mesh_tag", "origin", "previous", "raw", "read", "stream",
     )  # fmt: skip
 
     _body_at: int
+    _proven: tuple[bytes, Suite] | None  # the id of the mesh under which its signature was found good, and by what
     _signed: bytes
     _stub: bytes
     raw: bytes
@@ -112,7 +113,11 @@ class SignedFrame:
 
     def is_signed_under(self, mesh_id: bytes, suite: Suite) -> bool:
         """Whether its origin's node signed it under this id, whatever its mark says."""
-        return verify(suite, self.origin[:32], PURPOSE, mesh_id, self.signed_part(), self.signature)
+        if self._proven != (mesh_id, suite):
+            if not verify(suite, self.origin[:32], PURPOSE, mesh_id, self._signed, self.signature):
+                return False
+            self._proven = mesh_id, suite
+        return True
 
     @property
     def is_vouched(self) -> bool:
@@ -194,7 +199,7 @@ def _read(raw: bytes) -> SignedFrame:
         frame.stream = str(raw[name_at:body_at], "utf-8")
     except UnicodeDecodeError:
         raise FrameInvalid(None, "a stream name that is not UTF-8") from None
-    frame.raw, frame.kind, frame.mesh_tag, frame.origin = raw, kind, tag, Origin(origin)
+    frame.raw, frame.kind, frame.mesh_tag, frame.origin = raw, kind, tag, origin_of(origin)
     frame.first, frame.items, frame.count, frame.hlc, frame.previous = first, items, count, hlc, previous
     frame.last, frame._body_at = first + count - 1, body_at
     frame._signed = raw[at:body_at] + hashlib.sha256(raw[body_at:-SIGNATURE_BYTES]).digest()
@@ -203,7 +208,7 @@ def _read(raw: bytes) -> SignedFrame:
 
 
 def _stub_of(frame: SignedFrame, mark: bytes, stub: bytes) -> None:
-    frame._stub = mark + stub if mark else stub
+    frame._stub, frame._proven = mark + stub if mark else stub, None
     frame.digest = hashlib.sha256(stub).digest()[:HASH_BYTES]
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Protocol
@@ -126,6 +126,12 @@ class Origin(_Id):
 
 
 @lru_cache(4096)
+def origin_of(raw: bytes) -> Origin:
+    """One object for equal origins, which a dict then finds without comparing bytes."""
+    return Origin(raw)
+
+
+@lru_cache(4096)
 def _text_of(origin: bytes) -> str:
     return _base32(origin[:KEY_BYTES]) + _base32(origin[KEY_BYTES:])
 
@@ -135,7 +141,7 @@ def _node_of(origin: bytes) -> NodeId:
     return NodeId(origin[:KEY_BYTES])
 
 
-class Suite(Protocol):
+class Suite(Hashable, Protocol):
     """How keys are made, and messages signed and checked. Ed25519 in production; the simulator may stand in."""
 
     def keypair(self, seed: bytes) -> tuple[bytes, bytes]:

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass
+from functools import lru_cache
 
 from .base import FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, Lane
 from .errors import Misuse, PeerFault
@@ -25,7 +26,6 @@ COALESCED_BYTES_MAX = 64 << 10  # of a message with several frames: a constant o
 _CREDIT, _PACKED = 0x10, 0x20
 _LANES = tuple(Lane)
 _FLOW = (Lane.DIRECT, Lane.BROADCAST, Lane.SYNC)  # those under credit
-_OPENINGS = tuple(tuple(bytes((lane, size)) for size in range(0x80)) for lane in _LANES)  # of small frames
 _QUEUED_EXTRA = 64  # bytes of memory a queued frame costs beside its own: so a bound also bounds tiny frames
 _VARINT_BYTES_MAX = 9
 
@@ -62,8 +62,8 @@ class Lanes:
     ``passed_over_bytes_max`` gets one frame in. Cost: O(1) a frame.
     """
 
-    __slots__ = ("_allowed", "_alone_from", "_arrived", "_config", "_consumed", "_due", "_granted", "_passed", "_peer",
-                 "_queued", "_queues", "_refused", "_sent", "_urgent", "_waiting")  # fmt: skip
+    __slots__ = ("_allowed", "_alone_from", "_arrived", "_config", "_consumed", "_due", "_granted", "_left_min",
+                 "_passed", "_peer", "_queued", "_queues", "_refused", "_sent", "_urgent", "_waiting")  # fmt: skip
 
     def __init__(self, peer: NodeId, config: LanesConfig, *, packs: bool = False) -> None:
         """``packs``: frames are compressed where that pays; the peer must know how to read them."""
@@ -81,6 +81,9 @@ class Lanes:
         self._consumed = [0, 0, 0, 0]  # of those, how many our owner is done with
         self._granted = [1 << 62, 0, 0, 0]  # how many we let the peer send, in all
         self._due: dict[Lane, None] = {}  # credit to be told with the next message
+        # Told in steps of a quarter, but never so late that a largest frame would wait for credit nobody announces.
+        window = config.window_bytes
+        self._left_min = window - max(1, min(window // 4, window - FRAME_BYTES_MAX))
         for lane in _FLOW:
             self._grant(lane)
 
@@ -95,7 +98,7 @@ class Lanes:
         size = len(frame)
         if not 0 < size <= FRAME_BYTES_MAX:
             raise Misuse(f"a frame has 1 to {FRAME_BYTES_MAX} bytes, got {size}")
-        if not self.has_room(lane, size, urgent):
+        if self._queued[lane] and not self.has_room(lane, size, urgent):
             return False
         if urgent:
             self._queues[lane].insert(self._urgent[lane], frame)
@@ -116,13 +119,11 @@ class Lanes:
         if sent > self._allowed[lane]:
             return None
         self._sent[lane] = sent
-        if size < 0x80:
-            return _OPENINGS[lane][size] + frame
-        return self._only(lane, frame)
+        return _opening(lane, size) + frame if size < self._alone_from else self._only(lane, frame)
 
     def has_room(self, lane: Lane, size: int, urgent: bool = False) -> bool:
         """Whether ``offer`` would take a frame of ``size`` bytes now. False counts as refused: ``writable`` follows."""
-        bound = self._config.control_bytes_max if lane is Lane.CONTROL else self._config.outbound_bytes_max
+        bound = self._config.outbound_bytes_max if lane else self._config.control_bytes_max
         if urgent:
             bound += FRAME_BYTES_MAX
         # An empty lane takes any frame, so that the extra can never shut out a largest one.
@@ -172,6 +173,9 @@ class Lanes:
             parts.append(bytes((_CREDIT | due,)) + _varint(self._granted[due]))
             size += len(parts[-1])
         self._due.clear()
+        for only, queue in enumerate(self._queues):
+            if len(queue) == self._waiting > 0:
+                size = self._take_run(only, parts, size)
         while (lane := self._next()) is not None:
             frame = self._queues[lane][0]
             length = len(frame)
@@ -186,10 +190,27 @@ class Lanes:
             self._pass_over(lane, length)
             if length >= self._alone_from:
                 return self._only(lane, frame)
-            parts.append(bytes((lane,)) + _varint(length))
+            parts.append(_opening(lane, length))
             parts.append(frame)
             size += length + len(parts[-2])
         return b"".join(parts) or None
+
+    def _take_run(self, lane: int, parts: list[bytes], size: int) -> int:
+        """All that waits is in ``lane``: add what fits to the ``parts`` of a message. Its ``size`` then."""
+        queue, sent, allowed = self._queues[lane], self._sent[lane], self._allowed[lane]
+        size_max, alone_from = self._config.message_bytes, self._alone_from
+        while (
+            queue and (length := len(queue[0])) < alone_from and size + length <= size_max and sent + length <= allowed
+        ):
+            opening = _opening(lane, length)
+            parts += opening, queue.popleft()
+            size += length + len(opening)
+            sent += length
+        if taken := self._waiting - len(queue):
+            self._queued[lane] -= sent - self._sent[lane] + taken * _QUEUED_EXTRA
+            self._waiting, self._sent[lane], self._passed[lane] = len(queue), sent, 0
+            self._urgent[lane] = max(0, self._urgent[lane] - taken)
+        return size
 
     def _take_only(self) -> bytes | None:
         """One frame waits, and no lane is passed over for it: what nearly every message of a quiet link is."""
@@ -204,8 +225,6 @@ class Lanes:
                 self._waiting = self._queued[lane] = self._urgent[lane] = 0
                 self._sent[lane] = sent
                 self._passed[lane] = 0  # that of the others is: nothing waits there
-                if length < 0x80:
-                    return _OPENINGS[lane][length] + frame
                 return self._only(lane, frame)
         return None
 
@@ -213,7 +232,7 @@ class Lanes:
         """A message of one frame. Each is compressed by itself: its size tells nothing of what others hold."""
         if len(frame) >= self._alone_from and lane != Lane.CONTROL and (packed := pack(frame)) is not None:
             return bytes((_PACKED | lane,)) + packed
-        return bytes((lane,)) + _varint(len(frame)) + frame
+        return _opening(lane, len(frame)) + frame
 
     def receive(self, message: bytes) -> list[tuple[Lane, bytes]]:
         """The frames in one conduit message, and its credit taken in. Raises ``PeerFault`` on any rule broken;
@@ -266,15 +285,13 @@ class Lanes:
 
     def consumed(self, lane: Lane, size: int) -> bool:
         """Our owner is done with ``size`` bytes. True: credit is due, so a message should be taken soon."""
-        if lane not in _FLOW:
-            return False
-        if size < 0 or self._consumed[lane] + size > self._arrived[lane]:
+        if not lane:
+            return False  # CONTROL
+        total = self._consumed[lane] + size
+        if size < 0 or total > self._arrived[lane]:
             raise Misuse(f"{lane.name}: more bytes consumed than came in")
-        self._consumed[lane] += size
-        # Told in steps of a quarter, but never so late that a largest frame would wait for credit nobody announces.
-        window = self._config.window_bytes
-        rise = self._consumed[lane] + window - self._granted[lane]
-        if rise and rise >= min(window // 4, window - FRAME_BYTES_MAX):
+        self._consumed[lane] = total
+        if self._granted[lane] - total <= self._left_min:
             self._grant(lane)
             return True
         return False
@@ -316,6 +333,11 @@ class Lanes:
                     break
                 return number, at + index + 1
         raise PeerFault(self._peer, "a varint is whole, shortest, and has at most 9 bytes")
+
+
+@lru_cache(4096)
+def _opening(lane: int, size: int) -> bytes:
+    return bytes((lane,)) + _varint(size)
 
 
 def _varint(number: int) -> bytes:

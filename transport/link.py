@@ -76,6 +76,11 @@ class EstablishedLink:
             self._flush_soon()
         return True
 
+    def gather(self) -> None:
+        """See ``base.Link``."""
+        if self._flush_timer is None and self._is_open and not self._is_blocked:
+            self._flush_soon()
+
     def has_room(self, lane: Lane, size: int, urgent: bool = False) -> bool:
         """See ``base.Link``."""
         return not self._is_open or self._lanes.has_room(lane, size, urgent)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import statistics
 import time
+from typing import Any
 
 from gossamer.bench.nodes import SECRET
 from gossamer.bench.table import Line, show
@@ -43,7 +44,7 @@ async def zenoh_s(number: int) -> float | None:
 
     old = await asyncio.to_thread(zenoh.open, zenoh.Config())
     try:
-        subscriber = old.liveliness().declare_subscriber(
+        subscriber: Any = old.liveliness().declare_subscriber(
             f"bench/{number}/**", lambda sample: loop.call_soon_threadsafe(seen.set)
         )
         began, new = await asyncio.to_thread(run)

@@ -24,13 +24,18 @@ def sealed(items: tuple[bytes, ...] = (b"\x01", b"\xa1x"), **fields: object) -> 
     return seal(ALICE, MESH, items=items, **{**usual, **fields})  # type: ignore[arg-type]
 
 
+def test_a_signature_that_was_found_good_counts_under_that_id_alone() -> None:
+    frame = sealed()
+    assert [frame.is_signed_under(each, ED25519) for each in (MESH.id, bytes(16)) * 2] == [True, False] * 2
+
+
 def test_what_is_sealed_is_read() -> None:
     frame = sealed()
     again = parse(frame.raw)
     assert (again.stream, again.first, again.last, again.items, again.hlc) == ("main", 1, 5, 2, 9)
     assert again.origin.node == ALICE.id and again.origin.log == LOG and again.mesh_tag == MESH.tag
     assert msgpack.unpackb(again.body) == [1, "x"]
-    assert again.is_authentic(MESH, ED25519) and is_signed_frame(again.raw)
+    assert again.is_authentic(MESH, ED25519) and frame.is_authentic(MESH, ED25519) and is_signed_frame(again.raw)
     assert all(getattr(again, field) == getattr(frame, field) for field in SignedFrame.__slots__)
 
 

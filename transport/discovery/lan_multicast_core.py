@@ -19,6 +19,7 @@ import ipaddress
 from collections import Counter
 from collections.abc import Hashable
 from dataclasses import dataclass
+from functools import lru_cache
 from random import Random
 from typing import Annotated, Generic, TypeAlias, TypeVar
 
@@ -94,6 +95,12 @@ _datagrams = msgspec.msgpack.Decoder(Datagram)
 _bodies = msgspec.msgpack.Decoder(Body)
 
 
+@lru_cache(1024)  # nodes in one process, as in a simulated world, hear the same ones
+def _decode(raw: bytes) -> tuple[Datagram, Body]:
+    datagram = _datagrams.decode(raw)
+    return datagram, _bodies.decode(datagram.body)
+
+
 class ScoutCore:
     """One node's scout between start and stop. ``nonce``: ``NONCE_BYTES`` of entropy, fresh each boot."""
 
@@ -123,11 +130,13 @@ class ScoutCore:
         self._asked += 1
         crowd = max(VOICES, self._announcement.size())
         is_heard = self._asked > 1 and crowd > VOICES and now < self._started_ns + SECOND
-        if self._asked < len(ASK_AT_NS) and crowd == VOICES:  # who is in a large mesh already has been heard
+        if crowd > VOICES:  # at any time: those that started together shall not all ask together again
+            self._next_ask_ns = now + SECOND + int(ASK_SLOWEST_NS * self._rng.uniform(0, 1.75)) * crowd // VOICES
+        elif self._asked < len(ASK_AT_NS):
             self._next_ask_ns = max(now, self._started_ns + ASK_AT_NS[self._asked])
         else:
             slower = min(ASK_SLOWEST_NS, ASK_AT_NS[-1] << max(0, self._asked - len(ASK_AT_NS) + 1))
-            self._next_ask_ns = now + int(slower * self._rng.uniform(0.75, 1.0)) * crowd // VOICES
+            self._next_ask_ns = now + int(slower * self._rng.uniform(0.75, 1.0))
         return b"" if is_heard else self._ask
 
     def restart(self, now: int) -> None:
@@ -170,8 +179,7 @@ class ScoutCore:
         if len(raw) > DATAGRAM_BYTES_MAX:
             return "bad_size"
         try:
-            datagram = _datagrams.decode(raw)
-            body = _bodies.decode(datagram.body)
+            datagram, body = _decode(raw)
         except (msgspec.MsgspecError, RecursionError, ValueError):
             return "bad_shape"
         if body.version != VERSION or body.kind not in (ASK, ANSWER):
@@ -196,8 +204,9 @@ class ScoutCore:
         known yet, but many have just asked and answered."""
         size = self._announcement.size()
         if size <= VOICES:
-            size = self._verifies.taken(now) // 2
-        return size <= VOICES or self._rng.random() * size < VOICES
+            crowd = self._verifies.taken(now) // 2  # only those that were drawn: so the chance has to fall steeply
+            return crowd <= VOICES or self._rng.random() * crowd**8 < VOICES**8
+        return self._rng.random() * size < VOICES
 
     def _make(self, kind: int, echo: bytes) -> bytes:
         own = self._announcement
