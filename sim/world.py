@@ -150,6 +150,7 @@ class World(Course, Trouble, Generic[P]):
             node: SimNode[Any] = SimNode(self, machine, program or self._factory, data, dict(options))
             self.nodes.append(node)
             made.append(node)
+        self.loop.machines = len(self.nodes)
         self.launch(made)
         return made
 

@@ -8,8 +8,6 @@ stream only, so all before it stays as it was; that is what makes a run shrinkab
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
-from functools import partial
 from itertools import pairwise
 from random import Random
 
@@ -62,13 +60,17 @@ class Source:
     """Numbers what one cause brings about, so that ties in time are broken by (cause, number) and by nothing else.
 
     How often asyncio steps a task, or in which order two causes acted, does not change another cause's numbers.
-    ``tie()`` gives 64 bits for the next event of this source.
     """
 
-    __slots__ = ("tie",)
+    __slots__ = ("_last",)
 
     def __init__(self, salt: int) -> None:
-        self.tie: Callable[[], int] = partial(Random(salt).getrandbits, 64)
+        self._last = salt
+
+    def tie(self) -> int:
+        """64 bits for the next event of this source, by Knuth's MMIX generator. A ``Random`` would be 2.5 KB."""
+        self._last = tie = (self._last * 6364136223846793005 + 1442695040888963407) & 0xFFFF_FFFF_FFFF_FFFF
+        return tie
 
 
 def _exponential_table() -> tuple[tuple[int, int], ...]:

@@ -21,7 +21,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from functools import partial
-from heapq import heapify, heappop, heappush
+from heapq import heappop
 from random import Random
 from typing import Any, TypeVar, TypeVarTuple
 
@@ -30,6 +30,7 @@ from sim.base.occurrence import OWNER, Occurrence, Owner
 from sim.base.seed import Source
 from sim.base.task import SimFuture, SimTask
 from sim.loop.border import Border
+from sim.loop.calendar import Calendar
 from sim.loop.task_list import TaskList
 
 T = TypeVar("T")
@@ -37,8 +38,9 @@ Ts = TypeVarTuple("Ts")
 
 STEPS_PER_INSTANT_MAX = 200_000  # handles run without time moving on, before it is called a livelock
 STEPS_PER_COLLECTION = 500_000  # garbage goes at fixed steps, so finalizers run at the same ones in every process
+STEPS_PER_MACHINE = 10_000  # at least: a collection looks at all that all of them hold, 6 s for a thousand
 FOR_EVER = 1 << 100  # ns
-COMPACT_MIN = 256  # cancelled timers are swept once they are this many, and more than half
+COMPACT_MIN = 256  # cancelled timers are swept once they are this many, and as many as the last sweep left
 
 
 class SimLoop(Border):
@@ -57,14 +59,14 @@ class SimLoop(Border):
         self.failures: list[tuple[Owner | None, str, BaseException | None]] = []
         self._picks = picks
         self._steppable: list[asyncio.Handle] = []
-        self._heap: list[tuple[int, int, int, Occurrence | asyncio.TimerHandle]] = []
+        self._calendar = Calendar()
         self._soon: deque[Occurrence] = deque()
-        self._pushed = 0
-        self._cancelled = 0
+        self._until_sweep = COMPACT_MIN  # timers that may still be cancelled
         self._numbers = 0
         self._instant_began = 0  # ``steps`` when time last moved on
         self.tasks = TaskList()
-        self._collect_at = STEPS_PER_COLLECTION
+        self.machines = 0
+        self._collected = 0  # ``steps`` when garbage went last
         self.graveyard: list[object] = []  # what belonged to the dead: kept, so that no ``finally`` runs
         self._handlers: dict[Owner | None, Callable[[Any, dict[str, Any]], object] | None] = {}
         self._home = threading.get_ident()
@@ -84,8 +86,7 @@ class SimLoop(Border):
     ) -> Occurrence:
         """Let ``callback`` happen at ``when`` (never before now), as the next thing ``source`` causes."""
         occurrence = Occurrence(callback, owner, context)
-        self._pushed += 1
-        heappush(self._heap, (when if when > self.now else self.now, source.tie(), self._pushed, occurrence))
+        self._calendar.add(when if when > self.now else self.now, source.tie(), occurrence)
         return occurrence
 
     def soon(
@@ -115,22 +116,16 @@ class SimLoop(Border):
         self._check_closed()
         timer = asyncio.TimerHandle(when / 1e9, callback, args, self, context)
         timer._scheduled = True  # type: ignore[attr-defined]  # so that cancelling it is told to us
-        self._pushed += 1
         # After every occurrence of the same instant: ties of occurrences have 64 bits.
         tie = 1 << 64 if self._picks is None else (1 << 64) + self._picks.getrandbits(32)
-        heappush(self._heap, (when, tie, self._pushed, timer))
+        self._calendar.add(when, tie, timer)
         return timer
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        self._cancelled += 1
-        if self._cancelled > COMPACT_MIN and self._cancelled * 2 > len(self._heap):
-            self._heap[:] = [
-                entry
-                for entry in self._heap
-                if not (entry[3].callback is None if isinstance(entry[3], Occurrence) else entry[3].cancelled())
-            ]
-            heapify(self._heap)
-            self._cancelled = 0
+        self._until_sweep -= 1
+        if not self._until_sweep:
+            self._calendar.sweep()
+            self._until_sweep = max(COMPACT_MIN, len(self._calendar))
 
     # -- handles ---------------------------------------------------------------------------------------------------
 
@@ -220,7 +215,6 @@ class SimLoop(Border):
     def _ring(self, when: int, timer: asyncio.TimerHandle) -> None:
         """A timer of asyncio's is due: its handle becomes ready."""
         if timer.cancelled():
-            self._cancelled -= 1
             return
         if when > self.now:
             self.now, self._instant_began = when, self.steps
@@ -256,8 +250,7 @@ class SimLoop(Border):
         """Let what a paused owner missed happen now, in the order in which it was due."""
         for each in held:
             if isinstance(each, Occurrence):
-                self._pushed += 1
-                heappush(self._heap, (self.now, 0, self._pushed, each))
+                self._calendar.add(self.now, 0, each)
             else:
                 self._enqueue(each)
 
@@ -300,7 +293,9 @@ class SimLoop(Border):
         True when ``done`` said so. Without it time ends at ``until`` exactly. Call it inside ``entered``.
         """
         horizon = FOR_EVER if until is None else until
-        failures, ready, steppable, soon, heap = self.failures, self._ready, self._steppable, self._soon, self._heap
+        failures, ready, steppable, soon = self.failures, self._ready, self._steppable, self._soon
+        heap, turn = self._calendar.near, self._calendar.turn
+        between_collections = max(STEPS_PER_COLLECTION, STEPS_PER_MACHINE * self.machines)
         while not failures:
             if done is not None and done():
                 return True
@@ -312,7 +307,7 @@ class SimLoop(Border):
                     callback = occurrence.callback
                     if callback is None:
                         continue
-                elif heap and heap[0][0] <= horizon:
+                elif (heap or turn(horizon)) and heap[0][0] <= horizon:
                     when, _, _, entry = heappop(heap)
                     if entry.__class__ is not Occurrence:
                         self._ring(when, entry)  # type: ignore[arg-type]
@@ -346,9 +341,9 @@ class SimLoop(Border):
                     self._failed(owner, callback, wrong)
             if self.steps - self._instant_began > STEPS_PER_INSTANT_MAX:
                 raise Livelock(f"{STEPS_PER_INSTANT_MAX} steps at {self.time():.9f} s without time moving on")
-            if self.steps >= self._collect_at:
+            if self.steps - self._collected >= between_collections:
                 gc.collect()
-                self._collect_at = self.steps + STEPS_PER_COLLECTION
+                self._collected = self.steps
         return False
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
@@ -383,6 +378,6 @@ class SimLoop(Border):
         super().close()
         self._steppable.clear()
         self._soon.clear()
-        self._heap.clear()
+        self._calendar.clear()
         self.tasks.close()
         self.graveyard.clear()

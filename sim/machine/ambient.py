@@ -21,7 +21,6 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime, tzinfo
-from functools import lru_cache
 from random import Random
 from typing import Any, NamedTuple
 
@@ -297,13 +296,19 @@ class _Replacements:
 
 
 def _remembering(read: Callable[[bytes], Any]) -> Callable[[bytes], Any]:
-    @lru_cache(FRAMES_MAX)
+    frames: dict[bytes, Any] = {}  # by their last bytes: to hash a whole frame takes longer than to compare it
+
     def remembered(raw: bytes) -> Any:
-        made = read(raw)
-        made.is_shared = True
+        made = frames.get(raw[-16:])
+        if made is None or made.raw != raw:
+            made = read(raw)
+            if len(raw) <= FRAME_BYTES_MAX:
+                if len(frames) >= FRAMES_MAX:
+                    frames.clear()
+                frames[raw[-16:]], made.is_shared = made, True
         return made
 
-    return lambda raw: remembered(raw) if len(raw) <= FRAME_BYTES_MAX else read(raw)
+    return remembered
 
 
 def _salted(world: Ambient, size: int = 32) -> bytes:

@@ -81,6 +81,10 @@ class Path:
                 return True
         return False
 
+    def delay(self) -> int:
+        """In ns, for a packet that leaves now and meets no rule."""
+        return LOOPBACK_NS if self.sender is self.receiver else self.network.base.draw(self.rng)
+
     def judge(self, size: int, tally: Tally, rng: Random | None = None) -> int:
         """Delay in ns for a packet that leaves now, or ``DROPPED``, or ``HELD``. ``rng``: instead of the path's own."""
         if self.sender is self.receiver:

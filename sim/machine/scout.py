@@ -79,12 +79,10 @@ class SimScout:
     def _send(self, others: Sequence[SimScout], raw: bytes) -> None:
         if not self._is_mute:
             self._sent += len(others)
-            listeners = [(other.process.machine, partial(other.arrives, self, raw)) for other in others]
+            listeners = [
+                (other.process.machine, partial(other.process.call, other._heard, self, raw)) for other in others
+            ]
             self._network.multicast(self.name, self.process.machine, listeners, raw)
-
-    def arrives(self, sender: SimScout, raw: bytes) -> None:
-        """A datagram reached this machine."""
-        self.process.call(self._heard, sender, raw)
 
     def _heard(self, sender: SimScout, raw: bytes) -> None:
         if self._core is None:

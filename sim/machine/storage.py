@@ -8,15 +8,20 @@ A lying disk says "durable" and keeps the batch in its cache until the next hone
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from enum import Enum
+from itertools import islice
 from random import Random
+
+import msgspec
 
 from mesh.state.base.records import STORE
 from mesh.transport.base import Cut, Put, StorageFault, StorageInUse
 from sim.base.trace import mark
+
+_encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
 
 
 class Fate(Enum):
@@ -37,11 +42,6 @@ class Table:
         self._keys: list[bytes] | None = []
 
     def put(self, key: bytes, value: bytes | None) -> None:
-        if key not in self.records:
-            if self._keys and key > self._keys[-1]:
-                self._keys.append(key)  # logs grow at their end
-            else:
-                self._keys = None
         self.records[key] = value
 
     def drop(self, key: bytes) -> None:
@@ -58,6 +58,14 @@ class Table:
     def ordered(self) -> list[bytes]:
         if self._keys is None:
             self._keys = sorted(self.records)
+        elif added := len(self.records) - len(self._keys):  # since it was asked last: the last ones of the dict
+            keys, new = self._keys, islice(reversed(self.records), added)
+            if added * 16 > len(keys):
+                keys += new
+                keys.sort()
+            else:
+                for key in new:
+                    insort(keys, key)
         return self._keys
 
 
@@ -115,11 +123,12 @@ class Disk:
             for key in table.between(first, after):
                 undo.append((name, key, table.records[key], True))
                 table.drop(key)
+        tables = storage.tables
         for index, (name, key, value) in enumerate(puts):
-            table = storage.table(name)
+            table = tables.get(name) or storage.table(name)
             if is_lie:
                 undo.append((name, key, table.records.get(key), key in table.records))
-            table.put(key, None if index == broken else bytes(value))
+            table.records[key] = None if index == broken else bytes(value)
         self.commits += 1
         if not storage.keeps:
             return
@@ -127,9 +136,7 @@ class Disk:
             self._unsynced.append((storage.directory, undo))
         elif self.fate is None:
             self._unsynced.clear()
-        parts = [part for name, first, after in cuts for part in (b"cut", name.encode(), first, b"\0", after)]
-        parts += [part for name, key, value in puts for part in (b"put", name.encode(), key, b"\0", value)]
-        self.on_commit(storage.directory, f"commit {len(puts)} {mark(b''.join(parts))}")
+        self.on_commit(storage.directory, f"commit {len(puts)} {mark(_encode((cuts, puts)))}")
 
     def power_cut(self) -> None:
         """All storages are closed; what the disk lied about is gone, newest first."""

@@ -62,11 +62,14 @@ class Flow:
 
     def put(self, packet: Packet) -> None:
         """Queue it and send what can be sent."""
-        self.queue.append(packet)
         if packet.raw is not None:
             self.unarrived += packet.size
             if self.unarrived > WINDOW_BYTES:
                 self.near.backlog = self.unarrived - WINDOW_BYTES
+        if not (self._network.rules or self._stalled or self._attempts or self.halted) and self.path.receiver.powered:
+            self._fly(packet, self._loop.now + self.path.delay())  # nothing is in its way
+            return
+        self.queue.append(packet)
         if not self._stalled:
             self.pump()
 
@@ -98,11 +101,14 @@ class Flow:
                 self._busy_until = max(now, self._busy_until) + packet.size * SECOND // limit.bytes_per_s
                 arrives = self._busy_until + delay
                 limit.fire()
-            if arrives <= self._last_arrival:
-                arrives = self._last_arrival + 1
-            self._last_arrival = arrives
-            self.flying.append(packet)
-            loop.at(arrives, self._arrival, path.source)
+            self._fly(packet, arrives)
+
+    def _fly(self, packet: Packet, arrives: int) -> None:
+        if arrives <= self._last_arrival:
+            arrives = self._last_arrival + 1
+        self._last_arrival = arrives
+        self.flying.append(packet)
+        self._loop.at(arrives, self._arrival, self.path.source)
 
     def _stall(self) -> None:
         """The packet in front was lost: try again later, twice as late each time, then give up."""
@@ -139,7 +145,7 @@ class Flow:
     def _arrive(self, flight: int) -> None:
         if flight != self._flight:
             return
-        if self.path.severed():
+        if self.path.severed() if self._network.rules else not self.path.receiver.powered:
             self._network.frames["cut"] += len(self.flying)
             self._flight += 1
             self._arrival = partial(self._arrive, self._flight)
@@ -170,7 +176,7 @@ class Flow:
             network = self._network
             network.frames["delivered"] += 1
             network.trace.record(self._loop.now, self.path.name, "recv " + packet.text)
-            if far.flow.path.severed():
+            if far.flow.path.severed() if network.rules else not self.path.sender.powered:
                 self._unacked += packet.size
                 self._await_acknowledgement()
             else:
