@@ -198,10 +198,11 @@ class Membership:
 
     def _tell(self, fact: Fact) -> None:
         self._changed.set()
-        self._observers(fact)
+        if self._observers:
+            self._observers(fact)
         if self._runtime is None:
             self._early.append(fact)
-        for reader in self._readers:
+        for reader in self._readers or ():
             reader.put(fact)
 
     def _end_readers(self) -> None:

@@ -12,6 +12,7 @@ import contextlib
 import errno
 from collections.abc import Iterable
 from functools import partial
+from itertools import islice
 from os import PathLike
 from pathlib import Path
 from types import TracebackType
@@ -320,11 +321,9 @@ class Node(Hosting, Outside, SharedState, Messenger, Membership):
 
     def _remember(self, runtime: Runtime) -> None:
         """Keep where the members were reached, for the next start. Who is alone keeps those it knew last."""
-        known = [
-            (KNOWN, bytes(each.id), "\n".join(each.addresses).encode())
-            for each in runtime.stack.members()
-            if each.id != self._id and each.state in ("alive", "suspect") and each.addresses
-        ][:KNOWN_MAX]
+        present = (each.record for each in runtime.stack.swim.table.by_name() if each.state.is_present)
+        others = islice((each for each in present if each.node != self._id and each.addresses), KNOWN_MAX)
+        known = [(KNOWN, bytes(each.node), "\n".join(each.addresses).encode()) for each in others]
         if known and known != self._known and self._data is not None:
             self._known = known
             runtime.spaces.keep(known, [(KNOWN, b"", b"\xff" * 33)])

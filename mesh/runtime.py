@@ -25,13 +25,8 @@ from mesh.messaging.topics.group import Groups
 from mesh.messaging.topics.topic import Topics
 from mesh.protocol import effects as do
 from mesh.protocol.antientropy import SWEEP
-from mesh.protocol.facts import (
-    EventLoopBlocked,
-    Fact,
-    MemberDown,
-    PeerMisbehaved,
-    PeerRefused,
-)
+from mesh.protocol.facts import EventLoopBlocked, Fact, MemberDown, PeerMisbehaved, PeerRefused
+from mesh.protocol.members import MEMBERS_FEW
 from mesh.protocol.reasons import DropReason
 from mesh.protocol.stack import Stack
 from mesh.serving import Serving
@@ -53,8 +48,7 @@ from mesh.wire import KindUnknown, decode, encode
 HEARD_NS = 100 * MILLISECOND  # once in so long is enough to know that a peer lives
 HELD_NS = SECOND  # a loop that stood still for longer is told of: others begin to doubt the node (a probe's time)
 COPIES_MAX = 8  # of those that have a copy of this node's key, the latest are named
-MEMBERS_FEW = 32  # of more, changes are gathered for the state room, which looks at all of them each time
-MEMBERS_NS = 50 * MILLISECOND  # … for so long: a start or a healed cut of a large mesh brings hundreds at once
+MEMBERS_NS = 50 * MILLISECOND  # changes of many members are gathered for so long: spaces look at all each time
 DRAIN_LOOK_S = 0.005  # how often a node that stops looks whether its lanes are empty
 
 
@@ -197,18 +191,18 @@ class Runtime:
 
     def _perform(self, effect: do.Effect) -> None:
         match effect:
-            case do.SetTimer():
+            case _ if type(effect) is do.SetTimer:
                 self._timers.set(effect.key, effect.after_ns)
-            case do.Send():
+            case _ if type(effect) is do.Send:
                 self._send(effect.peer, effect.message)
-            case do.Push():
+            case _ if type(effect) is do.Push:
                 self._push(effect.held, effect.peers)
-            case do.CancelTimer(key):
-                self._timers.cancel(key)
-            case do.Emit(fact):
-                if isinstance(fact, MemberDown):
-                    self.delivery.gone(fact.member)
-                self.tell(fact)
+            case do.Emit():
+                if isinstance(effect.fact, MemberDown):
+                    self.delivery.gone(effect.fact.member)
+                self.tell(effect.fact)
+            case do.CancelTimer():
+                self._timers.cancel(effect.key)
             case do.Serve(peer, slot, after):
                 self.serving.serve(peer, slot, after)
             case do.Connect(member, addresses):
@@ -245,7 +239,7 @@ class Runtime:
         self._is_recounting = False
         if self._closed:
             return
-        self.spaces.members([(each.id, each.state, each.durable, each.since) for each in self.stack.members()])
+        self.spaces.members(self.stack.swim.table.standings())
 
     def _recounted(self) -> None:
         """Members may be known not to come back: nothing waits for them."""
@@ -386,8 +380,11 @@ class Runtime:
         room = self.topics if self.topics.holds(held.slot) else self.spaces
         raw = room.frame_at(held.slot, held.first)
         for peer in peers:
-            link = self.dialer.links.get(peer)
-            if link is not None and (raw is None or not link.try_send(Lane.BROADCAST, raw)):
+            if (link := self.dialer.links.get(peer)) is None:
+                continue
+            if self.spaces.reception.verifier.is_handing_on:
+                link.gather()
+            if raw is None or not link.try_send(Lane.BROADCAST, raw):
                 self.feed(do.PushRefused(peer, held.slot, held.head))
 
     def _on_writable(self, peer: NodeId, lane: Lane) -> None:

@@ -82,8 +82,10 @@ class AntiEntropy:
         self._config, self._logs, self._rng, self._rtt_ns = config, logs, rng, rtt_ns
         self._told: dict[NodeId, int] = {}  # version of our vector the neighbour was told
         self._unequal: dict[NodeId, int] = {}  # rounds in a row that differed with nothing new to tell
-        self._progress: dict[NodeId, int] = {}  # when a frame that it was asked for last came, or still waited to be applied
-        self._queue: dict[Slot, int] = {}  # lacking and not asked for yet; vain tries so far
+        self._progress: dict[
+            NodeId, int
+        ] = {}  # when a frame that it was asked for last came, or still waited to be applied
+        self.queue: dict[Slot, int] = {}  # lacking and not asked for yet; vain tries so far
         self._forks: dict[tuple[NodeId, Slot], bytes] = {}
         self._sweeping = self._started = False
 
@@ -93,17 +95,15 @@ class AntiEntropy:
             "logs": len(self._logs.heads),
             "lacking": len(self._logs.lacking),
             "asked": {str(peer): count for peer, count in sorted(self._logs.loads.items()) if count},
-            "queued": len(self._queue),
+            "queued": len(self.queue),
         }
 
     def handle(self, event: Event, now: int) -> list[Effect]:
         match event:
             case Held():
-                if not self._queue:
-                    return []
-                if event.slot in self._queue and event.slot not in self._logs.lacking:
-                    del self._queue[event.slot]
-                return self._pump(now) if self._queue else []
+                if event.slot in self.queue and event.slot not in self._logs.lacking:
+                    del self.queue[event.slot]
+                return self._pump(now) if self.queue else []
             case Received():
                 return (
                     self._on_message(event.peer, cast(Message, event.message), now) if event.peer in self._told else []
@@ -126,7 +126,7 @@ class AntiEntropy:
                 self._progress.update(dict.fromkeys(self._told, now))  # what they sent waits in our own queues
                 return []
             case Forked(origin):
-                self._queue = {slot: tries for slot, tries in self._queue.items() if slot.origin != origin}
+                self.queue = {slot: tries for slot, tries in self.queue.items() if slot.origin != origin}
                 return []
             case TimerFired(("repair", "round")):
                 return self._round()
@@ -194,7 +194,7 @@ class AntiEntropy:
             head = self._logs.head(slot)
             if self._logs.claim(peer, slot, entry.seq):
                 if slot not in self._logs.asked:
-                    self._queue.setdefault(slot, 0)
+                    self.queue.setdefault(slot, 0)
             elif entry.seq == head.seq > 0 and entry.head != head.hash and slot.origin not in self._logs.forked:
                 out += self._ask_fork(peer, slot, head.seq, entry.head)
         return out + self._pump(now) + self._tell(peer)
@@ -212,8 +212,8 @@ class AntiEntropy:
     def _pump(self, now: int) -> list[Effect]:
         """Ask for queued logs, each of the least loaded neighbour that has it, within each one's window."""
         out: list[Effect] = []
-        for slot in list(_first(self._queue, SCAN_MAX)):
-            tries = self._queue.pop(slot)
+        for slot in list(_first(self.queue, SCAN_MAX)):
+            tries = self.queue.pop(slot)
             if slot in self._logs.asked:
                 continue
             holders = list(self._logs.holders(slot))
@@ -222,7 +222,7 @@ class AntiEntropy:
             # Who was passed over is last in line, and stays there even if it is idle: else it is asked for ever.
             peer, upto = holders[0] if tries else min(holders, key=lambda each: self._logs.loads.get(each[0], 0))
             if self._logs.loads.get(peer, 0) >= self._config.asks_max:
-                self._queue[slot] = tries  # at the end: others may be for a neighbour with room
+                self.queue[slot] = tries  # at the end: others may be for a neighbour with room
                 continue
             self._logs.ask(peer, slot, upto, now, tries)
             out.append(Send(peer, Want(slot.stream, slot.origin, self._logs.head(slot).seq)))
@@ -254,13 +254,13 @@ class AntiEntropy:
             claims = self._logs.lacking.get(slot)
             if claims and ask.peer in claims:
                 claims[ask.peer] = claims.pop(ask.peer)  # last in line
-            self._queue[slot] = ask.tries + 1
+            self.queue[slot] = ask.tries + 1
         return self._requeue(now)
 
     def _requeue(self, now: int) -> list[Effect]:
         for slot in self._logs.lacking:
             if slot not in self._logs.asked:
-                self._queue.setdefault(slot, 0)
+                self.queue.setdefault(slot, 0)
         return self._pump(now)
 
 

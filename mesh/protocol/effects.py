@@ -3,19 +3,20 @@
 One vocabulary for all cores of this room, so that ``stack.py`` can couple them and a transcript reads the same
 everywhere. Time is int nanoseconds of the monotonic clock. Structs, since thousands are made a second: a frozen data
 class takes four times as long to make. And thousands are matched: a pattern that does not fit costs as much as a call,
-one that takes fields out by place four times that. So each machine names the frequent cases first, and their fields.
+one that takes fields out by place four times that. So each machine asks for the most frequent ones by type first.
 """
 
 from __future__ import annotations
 
 from collections.abc import Hashable
-from typing import NamedTuple, TypeAlias
+from functools import lru_cache
+from typing import NamedTuple, TypeAlias, final
 
 from msgspec import Struct
 
 from mesh.messages import LinkMessage
 from mesh.protocol.facts import Fact
-from mesh.transport.identity import NodeId, Origin
+from mesh.transport.identity import NodeId, Origin, origin_of
 
 
 class Slot(NamedTuple):
@@ -23,6 +24,12 @@ class Slot(NamedTuple):
 
     stream: str
     origin: Origin
+
+
+@lru_cache(4096)
+def slot_of(stream: str, origin: bytes) -> Slot:
+    """One object for equal slots: a tenth of the time to make, and a dict finds it without comparing its parts."""
+    return Slot(stream, origin_of(bytes(origin)))
 
 
 TRANSIENT = "\0"  # streams whose names begin so are kept in memory for a moment: told and grafted, never compared
@@ -71,6 +78,7 @@ class DialRefused(Struct, frozen=True):
     refused: bool
 
 
+@final
 class Received(Struct, frozen=True):
     """A link message came from ``peer``."""
 
@@ -78,6 +86,7 @@ class Received(Struct, frozen=True):
     message: LinkMessage
 
 
+@final
 class Heard(Struct, frozen=True):
     """Anything at all came from ``peer`` (frames too): it is alive. At most one a loop turn and peer."""
 
@@ -91,6 +100,7 @@ class Arriving(Struct, frozen=True):
     peer: NodeId
 
 
+@final
 class Held(Struct, frozen=True):
     """A log grew to ``head``: by the frame ``first``.. that came from ``source`` (``None``: this node wrote it),
     or by a snapshot (``first`` 0, ``size`` 0: nothing to relay)."""
@@ -154,6 +164,7 @@ class Ended(Struct, frozen=True):
     generation: int
 
 
+@final
 class TimerFired(Struct, frozen=True):
     """A ``SetTimer`` of this key ran out. Stale ones are normal."""
 
@@ -178,6 +189,7 @@ Event: TypeAlias = (
 # -- effects: what is to be done -------------------------------------------------------------------------------------
 
 
+@final
 class Send(Struct, frozen=True):
     """Send a link message, in the lane of its class."""
 
@@ -185,6 +197,7 @@ class Send(Struct, frozen=True):
     message: LinkMessage
 
 
+@final
 class Push(Struct, frozen=True):
     """Send the frame that ``held`` is about, its very bytes, to these. A peer whose BROADCAST lane is full gets
     nothing: the runtime feeds ``PushRefused`` and the peer is told by *ihave*."""
@@ -202,6 +215,7 @@ class Serve(Struct, frozen=True):
     after: int
 
 
+@final
 class SetTimer(Struct, frozen=True):
     """Feed ``TimerFired(key)`` after ``after_ns``. A second one of the same key replaces the first."""
 
@@ -233,6 +247,7 @@ class CloseLink(Struct, frozen=True):
     cause: str
 
 
+@final
 class Emit(Struct, frozen=True):
     """Tell observers."""
 

@@ -13,9 +13,13 @@ shuffles add contacts whose record has not arrived yet.
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from dataclasses import dataclass
+from itertools import filterfalse
 from random import Random
 from typing import TypeAlias, assert_never, cast, get_args
+
+from msgspec import Struct
 
 from mesh.messages import Contact, Disconnect, Shuffle
 from mesh.protocol.effects import (
@@ -72,14 +76,13 @@ class HyParViewConfig:
             raise ValueError(f"need 0 < shortest <= longest retry, got {self}")
 
 
-class _Peer:
+class _Peer(Struct, gc=False):
     """A member, as the overlay sees it."""
 
-    __slots__ = ("addresses", "alone_since", "retry_at", "state")
-
-    def __init__(self, state: State, addresses: tuple[str, ...], now: int) -> None:
-        self.state, self.addresses = state, addresses
-        self.alone_since = self.retry_at = now
+    state: State
+    addresses: tuple[str, ...]
+    alone_since: int
+    retry_at: int
 
 
 Message: TypeAlias = Disconnect | Shuffle
@@ -96,22 +99,14 @@ class HyParView:
         self._passive: dict[NodeId, tuple[str, ...]] = {}  # heard of in shuffles, not yet members here
         self._goodbyes: dict[NodeId, str] = {}  # why a peer said it would close
         self.links: dict[NodeId, None] = {}
-        self._present = 0  # of ``_peers``
+        self._absent: dict[NodeId, None] = {}  # of ``_peers``
+        self.size = 1  # members that are present, this node among them
+        self.is_full_mesh = config.full_members_max >= 1  # whether everybody is meant to be linked to everybody
         self._wished: dict[NodeId, None] = {}  # the dialer was told to hold a link
         self._started = False
         self._has_outgrown = False  # the full mesh, when members changed last
 
     # -- questions ---------------------------------------------------------------------------------------------------
-
-    @property
-    def size(self) -> int:
-        """Members that are present, this node among them."""
-        return 1 + self._present
-
-    @property
-    def is_full_mesh(self) -> bool:
-        """Whether everybody is meant to be linked to everybody."""
-        return self._present < self._config.full_members_max  # and this node
 
     @property
     def is_short(self) -> bool:
@@ -154,6 +149,10 @@ class HyParView:
 
     def handle(self, event: Event, now: int) -> list[Effect]:
         match event:
+            case MemberChanged():
+                return self._on_member(event.member, event.state, event.addresses, now)
+            case TimerFired() if event.key == DUTY:
+                return self._duty(now)
             case Started():
                 return self._on_started(now)
             case LinkUp(peer):
@@ -162,17 +161,13 @@ class HyParView:
                 return self._on_link_closed(peer, cause, now)
             case Wanted(member):
                 return self._dial(member) if self.may_dial(member) else []
-            case MemberChanged(member, _, state, addresses):
-                return self._on_member(member, state, addresses, now)
             case MemberForgotten(member):
-                gone = self._peers.pop(member, None)
-                self._wished.pop(member, None)
-                self._present -= gone is not None and gone.state.is_present
+                for table in (self._peers, self._wished, self._absent):
+                    table.pop(member, None)
+                self._count()
                 return [Forget(member), CancelTimer(("overlay", "dial", member))]
             case Received(peer, message):
                 return self._on_message(peer, cast(Message, message), now)
-            case TimerFired(("overlay", "duty")):
-                return self._duty(now)
             case TimerFired(("overlay", "shuffle")):
                 return self._shuffle()
             case TimerFired(("overlay", "dial", NodeId() as member)):
@@ -222,10 +217,12 @@ class HyParView:
     def _on_member(self, member: NodeId, state: State, addresses: tuple[str, ...], now: int) -> list[Effect]:
         each = self._peers.get(member)
         if each is None:
-            each = self._peers[member] = _Peer(state, addresses, now)
-            self._present += state.is_present
+            each = self._peers[member] = _Peer(state, addresses, now, now)
+        if state.is_present:
+            self._absent.pop(member, None)
         else:
-            self._present += state.is_present - each.state.is_present
+            self._absent[member] = None
+        self._count()
         news = each.addresses != addresses or state.is_present > each.state.is_present
         each.state, each.addresses = state, addresses
         self._passive.pop(member, None)
@@ -235,6 +232,10 @@ class HyParView:
         if news:
             self._wished.pop(member, None)  # it moved, or somebody reaches it again: dial afresh
         return []
+
+    def _count(self) -> None:
+        self.size = 1 + len(self._peers) - len(self._absent)
+        self.is_full_mesh = self.size <= self._config.full_members_max
 
     def settle(self, now: int) -> list[Effect]:
         """Members changed. In a large mesh a node that has a link seeks more in its next turn of duty: meanwhile others
@@ -258,15 +259,8 @@ class HyParView:
         room = self.size if self.is_full_mesh else self.target - len(self.links) - len(self._pending())
         if room <= 0:
             return []
-        chosen = [
-            node
-            for node, each in self._peers.items()
-            if each.state.is_present and node not in self.links and node not in self._wished
-        ]
-        if not self.is_full_mesh:
-            chosen = self._rng.sample(chosen, min(len(chosen), room))
         out: list[Effect] = []
-        for node in chosen:
+        for node in self._draw(room, besides=self._wished):
             self._wished[node] = None
             self._peers[node].retry_at = now + self._between(self._config.retry_s)
             if self.me < node:
@@ -274,6 +268,11 @@ class HyParView:
             else:
                 out.append(SetTimer(("overlay", "dial", node), self._config.larger_key_waits_ms * MILLISECOND))
         return out
+
+    def _draw(self, count: int, besides: Iterable[NodeId] = ()) -> list[NodeId]:
+        """At most ``count`` members that are present and not linked, at random."""
+        others = [*filterfalse({*self._absent, *self.links, *besides}.__contains__, self._peers)]
+        return others if len(others) < count else self._rng.sample(others, count)
 
     def _on_dial_due(self, member: NodeId) -> list[Effect]:
         """The smaller key had its time to dial. Meanwhile the mesh may have grown, and the active view be full."""
@@ -310,11 +309,8 @@ class HyParView:
         first_ns = int(self._config.retry_first_s * SECOND)
         give_up_ns = int(self._config.give_up_s * SECOND)
         out: list[Effect] = [SetTimer(DUTY, self._between((self._config.retry_s[0] / 2, self._config.retry_s[0])))]
-        due = [
-            node
-            for node, each in self._peers.items()
-            if (node in self._wished or not each.state.is_present) and now >= each.retry_at and self._lacks(node)
-        ]
+        unlinked = (self._wished.keys() | self._absent.keys()) - self.links.keys()
+        due = [node for node in sorted(unlinked) if self._lacks(node) and now >= self._peers[node].retry_at]
         if len(due) > self._config.retry_members_max:
             due = self._rng.sample(due, self._config.retry_members_max)
         for node in due:
@@ -335,9 +331,8 @@ class HyParView:
 
     def _sample(self, besides: NodeId) -> list[Contact]:
         active = [node for node in self.links if node != besides and node in self._peers]
-        others = [node for node, each in self._peers.items() if each.state.is_present and node not in self.links]
         chosen = self._rng.sample(active, min(len(active), self._config.shuffle_active))
-        chosen += self._rng.sample(others, min(len(others), self._config.shuffle_passive))
+        chosen += self._draw(self._config.shuffle_passive)
         return [self._contact(node) for node in chosen]
 
     def _shuffle(self) -> list[Effect]:

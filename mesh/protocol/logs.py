@@ -6,11 +6,10 @@ advertise the same logs, and each log is asked of one of them at a time.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Iterable, Iterator, Mapping
 
 from mesh.messages import Have
-from mesh.protocol.effects import TRANSIENT, Head, Slot
+from mesh.protocol.effects import TRANSIENT, Head, Slot, slot_of
 from mesh.protocol.generations import Generations
 from mesh.transport.identity import NodeId, Origin, fingerprint
 
@@ -40,7 +39,7 @@ class Logs:
         self.forked: dict[Origin, None] = {}
         self._generations = Generations()
         self.version = 0  # counts changes of ``heads``
-        self._touched: dict[Slot, int] = {}  # version at the last change, oldest first
+        self._touched: dict[Slot, int] = {}  # version at the last change
         self._digest: bytes | None = None
         self.known: dict[NodeId, dict[Slot, int]] = {}  # by neighbour: how far it is known to hold a log
         self.lacking: dict[Slot, dict[NodeId, int]] = {}  # who said to hold more than we do
@@ -57,24 +56,24 @@ class Logs:
         """``slot`` grew to ``head``, by what ``source`` sent (None: this node). Or it fell, a record broke: then what
         neighbours are known to hold of it is lacking here, and they will not say so again. (Found by ``chaos``, seed
         40235: they did a minute later, when digests had differed three times.)"""
-        if self._generations.is_over(slot.stream):
+        before, seq = self.heads.get(slot, NOTHING), head.seq
+        if before is NOTHING and self._generations.is_over(slot.stream):
             return  # it was on its way here when the space was dropped
-        fell = head.seq < self.head(slot).seq
         self.heads[slot] = head
         known = None if source is None else self.known.get(source)
-        if known is not None and known.get(slot, 0) < head.seq:
-            known[slot] = head.seq
-        if slot.origin in self.forked:
+        if known is not None and known.get(slot, 0) < seq:
+            known[slot] = seq
+        if self.forked and slot.origin in self.forked:
             return
         if not slot.stream.startswith(TRANSIENT):
             self.version += 1
-            self._touched.pop(slot, None)
             self._touched[slot] = self.version
             self._digest = None
-        if fell:
+        if seq < before.seq:
             for peer, known in self.known.items():
                 self.claim(peer, slot, known.get(slot, 0))
-        self._settle(slot, head.seq)
+        if (self.lacking and slot in self.lacking) or (self.asked and slot in self.asked):
+            self._settle(slot, seq)
 
     def end(self, name: str, generation: int) -> list[Slot]:
         """The space ``name`` was dropped: forget the logs of its streams before ``generation``. Which ones."""
@@ -123,16 +122,11 @@ class Logs:
 
     def changed_since(self, version: int) -> list[Slot]:
         """Logs that changed after ``version``, in a fixed order; 0: all."""
-        slots = []
-        for slot in reversed(self._touched):
-            if self._touched[slot] <= version:
-                break
-            slots.append(slot)
-        return sorted(slots)
+        return sorted([slot for slot, at in self._touched.items() if at > version])
 
     def have(self, slot: Slot) -> Have:
-        head = self.heads[slot]
-        return Have(slot.stream, slot.origin, head.seq, head.hash)
+        seq, digest = self.heads[slot]
+        return Have(slot.stream, slot.origin[:], seq, digest)  # plain bytes are encoded without a hook
 
     # -- neighbours --------------------------------------------------------------------------------------------------
 
@@ -160,16 +154,35 @@ class Logs:
         known = self.known.get(peer)
         return 0 if known is None else known.get(slot, 0)
 
-    def confirms(self, peer: NodeId, entry: Have) -> bool:
-        """Whether ``entry`` only says that ``peer`` holds a known log no further than this node: as most do. Then that
-        is noted, as ``claim`` would."""
-        slot: Any = (entry.stream, entry.origin)  # equal to the ``Slot``, and cheaper
-        known, head = self.known.get(peer), self.heads.get(slot)
-        if known is None or head is None or entry.seq > head.seq or slot not in known or self.forked:
-            return False
-        if entry.seq > known[slot]:
-            known[slot] = entry.seq
-        return True
+    def without(self, peers: Iterable[NodeId], slot: Slot, seq: int) -> tuple[NodeId, ...]:
+        """Which of these are linked, and not known to hold ``slot`` up to ``seq``."""
+        found: tuple[NodeId, ...] = ()
+        for peer in peers:
+            if (known := self.known.get(peer)) is not None and known.get(slot, 0) < seq:
+                found += (peer,)
+        return found
+
+    def news(self, listeners: Mapping[Slot, Iterable[NodeId]]) -> dict[NodeId, list[Have]]:
+        """For each neighbour, the logs that it listens to and is not known to hold as far as this node."""
+        news: dict[NodeId, list[Have]] = {peer: [] for peer in self.known}
+        for slot, peers in listeners.items():
+            if slot in self.heads:
+                have = self.have(slot)
+                for peer in self.without(peers, slot, have.seq):
+                    news[peer].append(have)
+        return news
+
+    def claims(self, peer: NodeId, entries: Iterable[Have]) -> list[Slot]:
+        """``claim`` for each of these; the logs of which ``peer`` holds more. Nearly all entries name a known log that
+        is held as far here."""
+        known, heads, more = self.known.get(peer, {}), self.heads, []
+        for entry in entries:
+            slot, seq = slot_of(entry.stream, entry.origin), entry.seq
+            if known.get(slot, seq) < seq <= heads.get(slot, NOTHING).seq and not self.forked:
+                known[slot] = seq
+            elif self.claim(peer, slot, seq):
+                more.append(slot)
+        return more
 
     def claim(self, peer: NodeId, slot: Slot, seq: int) -> bool:
         """``peer`` holds ``slot`` up to ``seq``. Whether that is more than is held here."""

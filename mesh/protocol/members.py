@@ -10,12 +10,15 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterator
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Literal, TypeAlias
 
 from msgspec import Struct
 
 from mesh.protocol.record import MemberRecord
 from mesh.transport.identity import NodeId, fingerprint
+
+MEMBERS_FEW = 32  # above so many, news and frames come in bursts, and are gathered
 
 MemberState: TypeAlias = Literal["alive", "suspect", "down", "left"]  # a ``State``, as observers read it
 
@@ -39,6 +42,7 @@ class State(enum.IntEnum):
         return _WORDS[self]
 
 
+ALIVE, SUSPECT, DOWN, LEFT = State  # by these names they are found ten times as fast
 _WORDS: tuple[MemberState, ...] = ("alive", "suspect", "down", "left")
 
 
@@ -71,18 +75,15 @@ class MemberForgotten:
     member: NodeId
 
 
-class Member:
+class Member(Struct, eq=False, gc=False):
     """What is known of one member."""
 
-    __slots__ = ("accusers", "cause", "record", "since", "state", "unlinked_since")
-
-    def __init__(self, record: MemberRecord, state: State, now: int) -> None:
-        self.record = record
-        self.state = state
-        self.since = now
-        self.cause = ""
-        self.accusers: dict[NodeId, None] = {}  # at this incarnation, in order of arrival
-        self.unlinked_since = now
+    record: MemberRecord
+    state: State
+    since: int
+    unlinked_since: int
+    cause: str = ""
+    accusers: tuple[NodeId, ...] = ()  # at this incarnation, in order of arrival
 
     @property
     def incarnation(self) -> int:
@@ -111,14 +112,14 @@ class Member:
 class MemberTable:
     """The members, by key. Holds at most ``members_max``; at the bound the one longest down or left makes room."""
 
-    __slots__ = ("_digest", "_gone", "_members", "_members_max", "_raws", "me")
+    __slots__ = ("_digest", "_gone", "_members", "_members_max", "me", "raws")
 
     def __init__(self, me: MemberRecord, members_max: int, now: int) -> None:
         self.me = me.node
         self._members_max = members_max
-        self._members: dict[NodeId, Member] = {me.node: Member(me, State.ALIVE, now)}
+        self._members: dict[NodeId, Member] = {me.node: Member(me, State.ALIVE, now, now)}
         self._gone: dict[NodeId, Member] = {}  # of the others, those that are down or left
-        self._raws = {me.raw}  # the bytes of all records held
+        self.raws = {me.raw}  # the bytes of all records held: they are no news, whatever they say
         self._digest = b""  # empty: not worked out since something changed
 
     @property
@@ -138,20 +139,24 @@ class MemberTable:
     def get(self, node: NodeId) -> Member | None:
         return self._members.get(node)
 
-    def holds(self, raw: bytes) -> bool:
-        """Whether these are the bytes of a record that is held: so they are no news, whatever they say."""
-        return raw in self._raws
+    def by_name(self) -> list[Member]:
+        """Every member, itself included, by name and key."""
+        return sorted(self._members.values(), key=attrgetter("record.name", "record.node"))
+
+    def standings(self) -> list[tuple[NodeId, MemberState, bool, int]]:
+        """Of each member: its key, its state, whether it has a disk, and since when it is in that state."""
+        return [(each.record.node, _WORDS[each.state], each.record.durable, each.since) for each in self.by_name()]
 
     def digest(self) -> bytes:
         """16 bytes that stand for all members, their records and how they stand."""
         if not self._digest:
-            members = sorted(self._members.items())
-            self._digest = fingerprint(*[bytes((each.state,)) + each.record.raw for _, each in members])
+            unwell = [node + bytes((each.state,)) for node, each in self._members.items() if each.state]
+            self._digest = fingerprint(b"".join(sorted(self.raws)), b"".join(sorted(unwell)))
         return self._digest
 
     def _keep(self, member: Member, record: MemberRecord) -> None:
-        self._raws.discard(member.record.raw)
-        self._raws.add(record.raw)
+        self.raws.discard(member.record.raw)
+        self.raws.add(record.raw)
         member.record = record
 
     def is_present(self, node: NodeId) -> bool:
@@ -180,15 +185,16 @@ class MemberTable:
         """
         member = self._members.get(record.node)
         if member is None:
-            member = self._members[record.node] = Member(record, state, now)
-            self._raws.add(record.raw)
-            self._sort(member)
-            member.cause, self._digest = cause, b""
+            member = self._members[record.node] = Member(record, state, now, now, cause)
+            self.raws.add(record.raw)
+            if not state.is_present:
+                self._sort(member)
+            self._digest = b""
             return MemberChanged(record.node, None, state, record.addresses)
         if (record.incarnation, state) <= member.rank:
             return None
         if record.incarnation > member.incarnation:
-            member.accusers = {}
+            member.accusers = ()
         self._keep(member, record)
         return self._stand(member, state, cause, now)
 
@@ -227,7 +233,7 @@ class MemberTable:
         return [node for node, each in self._gone.items() if each.since < before]
 
     def drop(self, node: NodeId) -> MemberForgotten:
-        self._raws.discard(self._members.pop(node).record.raw)
+        self.raws.discard(self._members.pop(node).record.raw)
         self._gone.pop(node, None)
         self._digest = b""
         return MemberForgotten(node)

@@ -47,13 +47,15 @@ from mesh.protocol.effects import (
     Slot,
     Spent,
     TimerFired,
+    slot_of,
 )  # fmt: skip
 from mesh.protocol.frame_sources import LISTEN, FrameSources, TellersConfig
 from mesh.protocol.hyparview import HyParView
 from mesh.protocol.logs import Logs
+from mesh.protocol.members import MEMBERS_FEW
 from mesh.protocol.routes import Routes
 from mesh.transport.base import MILLISECOND
-from mesh.transport.identity import NodeId, Origin
+from mesh.transport.identity import NodeId, Origin, origin_of
 
 Event: TypeAlias = (
     LinkUp | LinkClosed | Received | Held | PushRefused | Served | Repeated | Gap | Spent | Forked | TimerFired | Leave
@@ -97,7 +99,7 @@ class Plumtree:
         self.tellers = FrameSources(me, config.tellers, logs, overlay)
         self.routes = Routes(me, overlay, first_links=config.first_links, origins_max=config.origins_max)
         self._sources: dict[Slot, NodeId] = {}  # who brought the newest frame of a log first
-        self._pending: dict[NodeId, dict[Slot, None]] = {}  # to be told by the next ihave
+        self._pending: dict[Slot, tuple[NodeId, ...]] = {}  # who is told by the next ihave, unless it has that by then
         self._waits: dict[Slot, tuple[NodeId, int]] = {}  # graft timers set: who told of it first, and when
         self._faster: dict[Origin, NodeId] = {}  # whose ihave came clearly before the payload last time
         self._relays: list[Push | Send] = []  # gathered: what leaves with the next relay
@@ -111,7 +113,7 @@ class Plumtree:
     def handle(self, event: Event, now: int) -> list[Effect]:
         match event:
             case Held():
-                return self._on_held(event, now)
+                return self.on_held(event, now)
             case Received():
                 return (
                     self._on_message(event.peer, cast(Message, event.message), now) if event.peer in self._links else []
@@ -127,7 +129,7 @@ class Plumtree:
                 if peer not in self._links:
                     return []
                 self.routes.missed(peer, slot)
-                return self._note([peer], slot, now)
+                return self._note((peer,), slot, now)
             case Served(peer, slot, seq):
                 self.routes.caught_up(peer, slot)
                 self._logs.given(peer, slot, seq)
@@ -163,7 +165,6 @@ class Plumtree:
 
     def _on_link_closed(self, peer: NodeId) -> list[Effect]:
         self.routes.lost(peer)
-        self._pending.pop(peer, None)
         self.tellers.lost(peer)
         return self.tellers.changed()
 
@@ -173,47 +174,41 @@ class Plumtree:
         self._waits = {slot: each for slot, each in self._waits.items() if slot.origin != origin}
         self._faster.pop(origin, None)
         self._sources = {slot: peer for slot, peer in self._sources.items() if slot.origin != origin}
-        for peer, slots in self._pending.items():
-            self._pending[peer] = {slot: None for slot in slots if slot.origin != origin}
+        self._pending = {slot: peers for slot, peers in self._pending.items() if slot.origin != origin}
         return out
 
     def forget(self, slot: Slot) -> None:
         """A log is no longer kept here; nothing of it is remembered. Its graft timer may still ring."""
         self._sources.pop(slot, None)
         self.routes.forget(slot)
-        for slots in self._pending.values():
-            slots.pop(slot, None)
+        self._pending.pop(slot, None)
 
     # -- pushing -----------------------------------------------------------------------------------------------------
 
-    def _on_held(self, held: Held, now: int) -> list[Effect]:
-        slot, source = held.slot, held.source
-        if slot.origin in self._logs.forked:
+    def on_held(self, held: Held, now: int) -> list[Effect]:
+        """A log grew, and ``Logs`` knows: also that its source has it."""
+        slot, source, seq, logs = held.slot, held.source, held.head.seq, self._logs
+        if slot not in logs.heads or (logs.forked and slot.origin in logs.forked):
             return []
-        seq = self._logs.head(slot).seq
-        if source is not None:
-            self._sources[slot] = source
         out: list[Effect] = []
-        if slot in self._waits and next(self._logs.holders(slot), None) is None:
+        is_relay = source is not None and not self._overlay.is_full_mesh
+        if source is not None and not is_relay:
+            self._sources[slot] = source
+        if self._waits and slot in self._waits and next(logs.holders(slot), None) is None:
             teller, told = self._waits.pop(slot)
             out.append(CancelTimer(_graft_timer(slot)))
-            if source is not None and not self._overlay.is_full_mesh:
+            if source is not None and is_relay:
                 out += self._compare(slot, source, teller, now - told)
-        known = self._logs.known
         if not held.size:  # a snapshot came: nothing to push
-            author = slot.origin.node
-            told_of = [peer for peer in self._links if peer not in (source, author)]
-            return out + self._note([peer for peer in told_of if known[peer].get(slot, 0) < seq], slot, now)
-        route = self.routes.to(slot)
-        eager = [peer for peer in route.eager if peer != source and known[peer].get(slot, 0) < seq]
-        if eager:
-            push = Push(held, tuple(eager))
-            out += [push] if source is None or self._overlay.is_full_mesh else self._soon(push, now)
-        if not route.lazy:
-            return out
-        return out + self._note(
-            [peer for peer in route.lazy if peer != source and known[peer].get(slot, 0) < seq], slot, now
-        )
+            others = [peer for peer in self._links if peer != slot.origin.node]
+            return out + self._note(logs.without(others, slot, seq), slot, now)
+        eager, lazy = self.routes.to(slot)
+        if eager and eager != (source,) and (eager := logs.without(eager, slot, seq)):  # else it is a leaf of the tree
+            was_gathered = self._overlay.size > MEMBERS_FEW and not slot.stream.startswith(TRANSIENT)  # as it came in
+            out += self._soon(Push(held, eager), now) if is_relay and not was_gathered else [Push(held, eager)]
+        if lazy:
+            out += self._note(lazy if self._pending else logs.without(lazy, slot, seq), slot, now)
+        return out
 
     def _soon(self, effect: Push | Send, now: int) -> list[Effect]:
         """Perform it now after a quiet moment, else with what comes within the next."""
@@ -233,9 +228,8 @@ class Plumtree:
                 slot, seq = each.held.slot, each.held.head.seq
                 if slot.origin in self._logs.forked:
                     continue
-                peers = [peer for peer in each.peers if peer in self._links and self._logs.knows(peer, slot) < seq]
-                if peers:
-                    out.append(Push(each.held, tuple(peers)))
+                if peers := self._logs.without(each.peers, slot, seq):
+                    out.append(Push(each.held, peers))
             elif each.peer in self._links:
                 out.append(each)
         return out
@@ -254,33 +248,29 @@ class Plumtree:
         del self._faster[origin]
         return [Send(teller, Graft(slot.stream, origin, self._logs.head(slot).seq)), Send(source, Prune(origin))]
 
-    def _note(self, peers: list[NodeId], slot: Slot, now: int) -> list[Effect]:
-        """Tell these peers of ``slot`` with the next ihave."""
+    def _note(self, peers: tuple[NodeId, ...], slot: Slot, now: int) -> list[Effect]:
+        """Tell these peers of ``slot`` with the next ihave. In a large mesh a second log puts that off: frames of a
+        burst are gathered at each hop, and an ihave that overtook them would have them sent twice."""
         if not peers:
             return []
-        idle = not self._pending
-        for peer in peers:
-            self._pending.setdefault(peer, {})[slot] = None
-        if not idle:
+        if (noted := self._pending.get(slot)) is not None:
+            self._pending[slot] = peers if noted == peers else (*dict.fromkeys(noted + peers),)
             return []
-        config = self._config
+        self._pending[slot] = peers
+        logs, config = len(self._pending), self._config
+        if logs > 2 or (logs == 2 and self._overlay.size <= MEMBERS_FEW):
+            return []
+        after_ms = config.ihave_ms if logs == 1 else config.ihave_every_ms
         every_ms = config.ihave_every_ms * (1 if self._overlay.is_full_mesh else config.tellers.apart)
-        due = max(now + config.ihave_ms * MILLISECOND, self._told_at + every_ms * MILLISECOND)
-        return [SetTimer(IHAVE, due - now)]
+        return [SetTimer(IHAVE, max(after_ms * MILLISECOND, self._told_at + every_ms * MILLISECOND - now))]
 
     def _tell(self, now: int) -> list[Effect]:
-        pending, self._pending = self._pending, {}
-        self._told_at = now
-        out: list[Effect] = []
-        for peer, slots in pending.items():
-            entries = [
-                self._logs.have(slot)
-                for slot in sorted(slots)
-                if slot in self._logs.heads and self._logs.knows(peer, slot) < self._logs.heads[slot].seq
-            ]
-            for at in range(0, len(entries), ENTRIES_MAX):
-                out.append(Send(peer, IHave(entries[at : at + ENTRIES_MAX])))
-        return out
+        pending, self._pending, self._told_at = self._pending, {}, now
+        return [
+            Send(peer, IHave(entries[at : at + ENTRIES_MAX]))
+            for peer, entries in self._logs.news(pending).items()
+            for at in range(0, len(entries), ENTRIES_MAX)
+        ]
 
     def _on_repeated(self, peer: NodeId, slot: Slot, seq: int, now: int) -> list[Effect]:
         """Two peers push the same: the later one shall stop. In a full mesh the origin itself is never the one."""
@@ -305,13 +295,13 @@ class Plumtree:
             case IHave():
                 return self._on_ihave(peer, message.entries, now)
             case Graft(stream, origin, after):
-                slot = Slot(stream, Origin(origin))
+                slot = slot_of(stream, origin)
                 self.routes.set(slot.origin, peer, True)
                 return self._serve(peer, slot, after)
             case Want(stream, origin, after):
-                return self._serve(peer, Slot(stream, Origin(origin)), after)
+                return self._serve(peer, slot_of(stream, origin), after)
             case Prune(origin):
-                self.routes.set(Origin(origin), peer, False)
+                self.routes.set(origin_of(origin), peer, False)
                 return []
             case Listen(on, of):
                 return self._on_listen(peer, on, of, now)
@@ -328,11 +318,8 @@ class Plumtree:
 
     def _on_ihave(self, peer: NodeId, entries: list[Have], now: int) -> list[Effect]:
         out: list[Effect] = []
-        for entry in entries:
-            if self._logs.confirms(peer, entry):
-                continue
-            slot = Slot(entry.stream, Origin(entry.origin))
-            if self._logs.claim(peer, slot, entry.seq) and slot not in self._waits:
+        for slot in self._logs.claims(peer, entries):
+            if slot not in self._waits:
                 self._waits[slot] = peer, now
                 out.append(SetTimer(_graft_timer(slot), self._patience(peer)))
         return out
@@ -382,7 +369,7 @@ class Plumtree:
         for slot, head in self._logs.heads.items():
             is_asked = slot.stream.startswith(TRANSIENT) and of in (b"", slot.origin.node)
             if is_asked and self._logs.knows(peer, slot) < head.seq:
-                out += self._note([peer], slot, now)
+                out += self._note((peer,), slot, now)
         return out
 
 

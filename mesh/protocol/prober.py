@@ -186,13 +186,13 @@ class Prober:
             out.append(self._arm(watch, self._quiet_ns(watch), now))
         return out
 
-    def on_probe(self, peer: NodeId, number: int, now: int) -> list[ProberEffect]:
+    def on_probe(self, peer: NodeId, number: int, now: int) -> Send:
         """``peer`` wants to know whether this node lives. Next time it is this end's turn to ask; who asked at the
         same time go by their keys."""
         if watch := self.watches.get(peer):
             crossed = now - watch.probed_at < self._config.quiet_ms * MILLISECOND
             watch.asks_first = self.me < peer if crossed else True
-        return [Send(peer, ProbeAck(number))]
+        return Send(peer, ProbeAck(number))
 
     def on_ack(self, peer: NodeId, number: int, now: int) -> None:
         """``peer`` answered a probe."""

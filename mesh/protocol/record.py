@@ -24,6 +24,7 @@ PROTOCOL_VERSION = 1
 RECORD_BYTES_MAX = 4096  # as in ``messages.Records``
 NAME_BYTES_MAX = 64
 ADDRESSES_MAX = 32  # interfaces of one host: more are not advertised
+SHARED_MAX = 2048  # records that nodes in one process, as in a simulated world, read and check once; 8 MB at most
 INCARNATION_MAX = 1 << 62  # leaves room to refute; nobody lives that often
 
 
@@ -60,9 +61,12 @@ class MemberRecord(msgspec.Struct, frozen=True):
 
     def is_authentic(self, mesh: Mesh, suite: Suite) -> bool:
         """Whether ``node`` itself signed these bytes for this mesh. About 40 us."""
-        return verify(
-            suite, self.node, PURPOSE, mesh.id, self.raw[:-SIGNATURE_BYTES], self.raw[-SIGNATURE_BYTES:]
-        )  # fmt: skip
+        return _is_signed(self.raw, self.node, mesh.id, suite)
+
+
+@lru_cache(SHARED_MAX)
+def _is_signed(raw: bytes, node: NodeId, mesh_id: bytes, suite: Suite) -> bool:
+    return verify(suite, node, PURPOSE, mesh_id, raw[:-SIGNATURE_BYTES], raw[-SIGNATURE_BYTES:])
 
 
 def is_name(name: str) -> bool:
@@ -102,7 +106,7 @@ def decode(peer: NodeId, raw: bytes) -> MemberRecord:
         raise PeerFault(peer, f"a member record must be well formed ({wrong})") from None
 
 
-@lru_cache(1024)  # nodes in one process, as in a simulated world, hold the same objects; 4 MB at most
+@lru_cache(SHARED_MAX)
 def _read(raw: bytes) -> MemberRecord:
     body = _decoder.decode(raw[:-SIGNATURE_BYTES])
     if not is_name(body.name) or body.incarnation > INCARNATION_MAX:

@@ -10,14 +10,26 @@ gathered for a moment before they are handed on, and only to who has not brought
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from dataclasses import dataclass
+from itertools import filterfalse
 from typing import TypeAlias
 
 from mesh.messages import RECORDS_MAX, LinkMessage, Records, Rumour
 from mesh.protocol.effects import CloseLink, Connect, Effect, Emit, Send, SetTimer
 from mesh.protocol.facts import Dropped, MemberSuspect, PeerMisbehaved
-from mesh.protocol.members import Member, MemberChanged, MemberForgotten, MemberTable, State
+from mesh.protocol.members import (
+    ALIVE,
+    DOWN,
+    LEFT,
+    MEMBERS_FEW,
+    SUSPECT,
+    Member,
+    MemberChanged,
+    MemberForgotten,
+    MemberTable,
+    State,
+)
 from mesh.protocol.reasons import DropReason
 from mesh.protocol.record import INCARNATION_MAX, MemberRecord, decode, sign
 from mesh.transport.base import MILLISECOND
@@ -25,7 +37,6 @@ from mesh.transport.errors import PeerFault
 from mesh.transport.identity import Identity, Mesh, NodeId
 
 GATHER = ("swim", "gather")
-GATHER_ABOVE = 32  # members; in a smaller mesh news goes on at once
 GATHER_NS = 5 * MILLISECOND  # guess: about what the same news takes to come by the other links of a LAN
 ACCUSERS_MAX = 16  # of one incarnation; Lifeguard counts three
 CAUSES = ("closed", "timeout")  # why somebody is down, for people; what else an accuser says is not shown to them
@@ -56,7 +67,8 @@ class Roster:
         self.table = MemberTable(self._record, members_max, 0)
         self.peers: Collection[NodeId] = ()
         self._greeted: dict[NodeId, None] = {}  # new neighbours that have not said yet whether they know the same
-        self._gathered: dict[bytes, set[NodeId]] = {}  # records about to be handed on, and who has them
+        self._gathered: dict[bytes, None] = {}  # records about to be handed on
+        self._brought: dict[NodeId, set[bytes]] = {}  # which of them a neighbour has
 
     @property
     def incarnation(self) -> int:
@@ -101,27 +113,27 @@ class Roster:
         return [*before, *[Send(peer, message) for peer in self.peers if peer != besides]]
 
     def _hand_on_soon(self, fresh: list[bytes], peer: NodeId) -> list[RosterEffect]:
-        if len(self.table) <= GATHER_ABOVE:
+        if len(self.table) <= MEMBERS_FEW:
             return self._flood(Records(fresh), besides=peer)
         is_first = not self._gathered
-        for raw in fresh:
-            self._gathered[raw] = {peer}
+        self._gathered.update(dict.fromkeys(fresh))
+        self._brought.setdefault(peer, set()).update(fresh)
         return [SetTimer(GATHER, GATHER_NS)] if is_first else []
 
     def hand_on(self) -> list[RosterEffect]:
         """Tell what was gathered: each neighbour what it did not bring itself."""
         if not self._gathered:
             return []
-        gathered, self._gathered = self._gathered, {}
+        gathered, brought, self._gathered, self._brought = self._gathered, self._brought, {}, {}
         out: list[RosterEffect] = []
         for peer in self.peers:
-            words = [raw for raw, having in gathered.items() if peer not in having]
+            words = [*filterfalse(brought.get(peer, set()).__contains__, gathered)]
             out += [Send(peer, Records(words[at : at + RECORDS_MAX])) for at in range(0, len(words), RECORDS_MAX)]
         return out
 
     def greet(self, peer: NodeId) -> list[Effect]:
         """``peer`` is a new neighbour. In a large mesh it is sent a hash first: most know the same members."""
-        if len(self.table) <= GATHER_ABOVE:
+        if len(self.table) <= MEMBERS_FEW:
             return self._introduce(peer)
         self._greeted[peer] = None
         return [Send(peer, Records([], self.table.digest()))]
@@ -139,14 +151,14 @@ class Roster:
 
     def _introduce(self, peer: NodeId) -> list[Effect]:
         """Everything we know, to a new neighbour: records of those present or left, rumours about the others."""
-        for having in self._gathered.values():
-            having.add(peer)
-        words = [each.record.raw for each in self.table if each.state in (State.ALIVE, State.LEFT)]
+        if self._gathered:
+            self._brought[peer] = set(self._gathered)
+        words = [each.record.raw for each in self.table if each.state in (ALIVE, LEFT)]
         out: list[Effect] = [
             Send(peer, Records(words[at : at + RECORDS_MAX])) for at in range(0, len(words), RECORDS_MAX)
         ]
         for member in self.table:
-            if member.state in (State.SUSPECT, State.DOWN):
+            if member.state in (SUSPECT, DOWN):
                 out.append(Send(peer, self.rumour_of(member, whole=True)))
         return out
 
@@ -154,7 +166,7 @@ class Roster:
         """How ``member`` stands, if not well. ``whole``: with its record, for who may not know it."""
         by = accuser or next(iter(member.accusers), self.me)
         raw = member.record.raw if whole else b""
-        return Rumour(member.record.node, member.incarnation, member.state is State.DOWN, by, member.cause, raw)
+        return Rumour(member.record.node, member.incarnation, member.state is DOWN, by, member.cause, raw)
 
     def suspect(self, target: NodeId, now: int) -> list[RosterEffect]:
         """This node itself doubts ``target``: say so once an incarnation, whoever said it before."""
@@ -162,17 +174,17 @@ class Roster:
         if member is None or not member.state.is_present:
             return []
         out: list[RosterEffect] = []
-        if changed := self.table.accuse(target, member.incarnation, State.SUSPECT, "timeout", now):
+        if changed := self.table.accuse(target, member.incarnation, SUSPECT, "timeout", now):
             out += [changed, Emit(MemberSuspect(target, self.me))]
         if self.me not in member.accusers:
-            member.accusers[self.me] = None
+            member.accusers += (self.me,)
             out += self._flood(self.rumour_of(member, accuser=self.me))
         return [*out, Doubted(target)]
 
     def declare(self, target: NodeId, cause: str, now: int) -> list[RosterEffect]:
         """This node finds ``target`` down."""
         member = self.table.get(target)
-        changed = member and self.table.accuse(target, member.incarnation, State.DOWN, cause, now)
+        changed = member and self.table.accuse(target, member.incarnation, DOWN, cause, now)
         if not member or not changed:
             return []
         out = [changed, *self._flood(self.rumour_of(member, accuser=self.me), besides=target)]
@@ -193,21 +205,19 @@ class Roster:
         member = self.table.get(record.node)
         if member is not None and record.rank < member.record.rank:
             return record  # stale: nothing will be made of it, so its signature does not matter
-        if self.table.holds(raw):
+        if raw in self.table.raws:
             return record  # checked when it came first
         if not record.is_authentic(self._mesh, self._identity.suite):
             return Emit(PeerMisbehaved(peer, "a member record is signed by its member"))
         return record
 
-    def on_records(self, peer: NodeId, records: Iterable[bytes], now: int) -> list[RosterEffect]:
+    def on_records(self, peer: NodeId, records: Collection[bytes], now: int) -> list[RosterEffect]:
         """Members' own words. A peer that brings a forged one loses its link."""
         out: list[RosterEffect] = []
         fresh: list[bytes] = []
-        for raw in records:
-            if self.table.holds(raw):  # nearly all: floods come by every link
-                if self._gathered and (having := self._gathered.get(raw)):
-                    having.add(peer)
-                continue
+        if self._gathered:
+            self._brought.setdefault(peer, set()).update(self._gathered.keys() & records)
+        for raw in filterfalse(self.table.raws.__contains__, records):  # few: floods come by every link
             record = self._read(peer, raw)
             if not isinstance(record, MemberRecord):
                 out += [record, CloseLink(peer, "banned")]
@@ -216,16 +226,16 @@ class Roster:
                 out += self._refute(record.incarnation, now)
                 if not (record.left or set(record.addresses) <= set(self._record.addresses)):
                     out.append(Connect(self.me, record.addresses))  # an earlier life of ours, or a copy of our key
-            elif news := self._learn(record, State.LEFT if record.left else State.ALIVE, "", now):
+            elif news := self._learn(record, LEFT if record.left else ALIVE, "", now):
                 out += news
-                if record.node in self.table:
-                    fresh.append(raw)
+                if record.raw in self.table.raws:
+                    fresh.append(record.raw)
         return out + self._hand_on_soon(fresh, peer) if fresh else out
 
     def _learn(self, record: MemberRecord, state: State, cause: str, now: int) -> list[RosterEffect]:
         """Take a checked record. Empty: no news."""
         out: list[RosterEffect] = []
-        if record.node not in self.table and self.table.is_full():
+        if self.table.is_full() and record.node not in self.table:
             oldest = self.table.oldest_gone()
             if oldest is None or not state.is_present:
                 return [
@@ -238,7 +248,7 @@ class Roster:
     def on_rumour(self, peer: NodeId, rumour: Rumour, now: int, *, heard: bool) -> list[RosterEffect]:
         """Somebody is said to be suspect or down. ``heard``: this node itself had a sign of life of it just now."""
         node = NodeId(rumour.member)
-        state = State.DOWN if rumour.down else State.SUSPECT
+        state = DOWN if rumour.down else SUSPECT
         if node == self.me:
             return self._on_own_rumour(peer, rumour, now)
         member = self.table.get(node)
@@ -248,14 +258,14 @@ class Roster:
             return []
         if state <= member.state:
             return self._confirm(member, rumour)
-        if state is State.DOWN and heard:
+        if state is DOWN and heard:
             return [Send(node, rumour)]  # not believed against one's own ears: it shall answer for itself
         changed = self.table.accuse(node, rumour.incarnation, state, _cause_of(rumour), now)
         if changed is None:
             return []
         out: list[RosterEffect] = [changed]
-        if state is State.SUSPECT:
-            member.accusers[NodeId(rumour.accuser)] = None
+        if state is SUSPECT:
+            member.accusers += (NodeId(rumour.accuser),)
             out += [Emit(MemberSuspect(node, NodeId(rumour.accuser))), Doubted(node)]
         elif node in self.peers:
             out.append(CloseLink(node, "timeout"))
@@ -279,19 +289,19 @@ class Roster:
         out = self._learn(record, state, _cause_of(rumour), now)
         if not out or record.node not in self.table:
             return out
-        if state is State.SUSPECT and (member := self.table.get(record.node)):
-            member.accusers[NodeId(rumour.accuser)] = None
+        if state is SUSPECT and (member := self.table.get(record.node)):
+            member.accusers += (NodeId(rumour.accuser),)
             out.append(Doubted(record.node))
         return out + self._flood(rumour, besides=peer)
 
     def _confirm(self, member: Member, rumour: Rumour) -> list[RosterEffect]:
         """Old news about a suspect may still be another's independent suspicion (Lifeguard's LHA-Suspicion)."""
         accuser = NodeId(rumour.accuser)
-        if member.state is not State.SUSPECT or rumour.down or accuser in member.accusers:
+        if member.state is not SUSPECT or rumour.down or accuser in member.accusers:
             return []
         if len(member.accusers) >= ACCUSERS_MAX:
             return []
-        member.accusers[accuser] = None
+        member.accusers += (accuser,)
         return [Doubted(member.record.node)]
 
 

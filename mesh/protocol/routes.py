@@ -36,7 +36,7 @@ class Routes:
         self._behind: dict[NodeId, dict[Slot, None]] = {}  # missed a push: pushing on would only make gaps
         self._fresh: dict[NodeId, None] = {}  # linked, and not heard yet what it holds of our own logs
         self._listeners: dict[NodeId, bytes] = {}  # who is told by this node, and of whose writes; empty: everybody's
-        self._known: dict[Origin, dict[str, Route]] = {}  # by log
+        self._known: dict[str, dict[Origin, Route]] = {}  # by log
         self._was_full_mesh = True
 
     def explain(self) -> dict[str, object]:
@@ -87,13 +87,13 @@ class Routes:
     def missed(self, peer: NodeId, slot: Slot) -> None:
         """``peer`` lacks a frame of ``slot``: until it was given that, more would not fit."""
         self._behind[peer][slot] = None
-        self._known.pop(slot.origin, None)
+        self._changed(slot.origin)
 
     def caught_up(self, peer: NodeId, slot: Slot) -> None:
         """``peer`` was given what is held of ``slot``."""
         if slots := self._behind.get(peer):
             slots.pop(slot, None)
-            self._known.pop(slot.origin, None)
+            self._changed(slot.origin)
 
     # -- logs --------------------------------------------------------------------------------------------------------
 
@@ -108,18 +108,18 @@ class Routes:
         """A log is no longer kept here."""
         for slots in self._behind.values():
             slots.pop(slot, None)
-        self._known.pop(slot.origin, None)
+        self._known.pop(slot.stream, None)
 
     def set(self, origin: Origin, peer: NodeId, eager: bool) -> None:
         """From now on ``peer`` gets frames of ``origin`` at once, or is only told."""
         tree = self._trees.pop(origin, {})
         self._trees[origin] = tree
         tree[peer] = eager
-        self._known.pop(origin, None)
+        self._changed(origin)
         if len(self._trees) > self._origins_max:
             oldest = next(iter(self._trees))
             del self._trees[oldest]
-            self._known.pop(oldest, None)
+            self._changed(oldest)
 
     def _plant(self, origin: Origin) -> dict[NodeId, bool]:
         """Begin the tree of ``origin``: some links are eager, chosen by its key and so alike at random everywhere."""
@@ -137,12 +137,16 @@ class Routes:
         if is_full_mesh is not self._was_full_mesh:
             self._was_full_mesh = is_full_mesh
             self._known.clear()
-        routes = self._known.get(slot.origin)
-        if routes is not None and slot.stream in routes:
-            return routes[slot.stream]
-        route = self.find(slot)
-        self._known.setdefault(slot.origin, {})[slot.stream] = route
-        return route
+        stream, origin = slot
+        try:
+            return self._known[stream][origin]
+        except KeyError:
+            route = self._known.setdefault(stream, {})[origin] = self.find(slot)
+            return route
+
+    def _changed(self, origin: Origin) -> None:
+        for routes in self._known.values():
+            routes.pop(origin, None)
 
     def find(self, slot: Slot) -> Route:
         """The same, worked out anew."""

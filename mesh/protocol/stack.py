@@ -127,22 +127,25 @@ class Stack:
     # -- the machine -------------------------------------------------------------------------------------------------
 
     def handle(self, event: Event, now: int) -> list[Effect]:
+        if self._left:  # it said goodbye: nothing it learns now is its to tell
+            return self.overlay.handle(event, now) if isinstance(event, LinkClosed) else []
+        if type(event) is Held:
+            slot, source = event.slot, event.source
+            if self.logs.asked and (ask := self.logs.asked.get(slot)) and ask.peer == source:
+                self.repair.handle(Arriving(ask.peer), now)  # what else a peer sends is no answer
+            self.logs.held(slot, event.head, source)
+            out = self.tree.on_held(event, now)
+            if self.repair.queue:
+                out += self.repair.handle(event, now)
+            if source is None:
+                out += self.repair.watch()  # it may have fallen
+            return out
+        if type(event) is Received:
+            handler = self.handles.get(event.message.__class__)
+            return handler(event, now) if handler is not None and event.peer in self.overlay.links else []
+        if type(event) is TimerFired:
+            return self._on_timer(event, now)
         match event:
-            case _ if self._left:  # it said goodbye: nothing it learns now is its to tell
-                return self.overlay.handle(event, now) if isinstance(event, LinkClosed) else []
-            case Received():
-                handler = self.handles.get(event.message.__class__)
-                return handler(event, now) if handler is not None and event.peer in self.overlay.links else []
-            case TimerFired():
-                return self._on_timer(event, now)
-            case Held():
-                if (ask := self.logs.asked.get(event.slot)) and ask.peer == event.source:
-                    self.repair.handle(Arriving(ask.peer), now)  # what else a peer sends is no answer
-                self.logs.held(event.slot, event.head, event.source)
-                out = [*self.tree.handle(event, now), *self.repair.handle(event, now)]
-                if event.source is None:
-                    out += self.repair.watch()  # it may have fallen
-                return out
             case Heard():
                 return self._swim(event, now)
             case PushRefused(peer) | Served(peer) | Repeated(peer) | Gap(peer):

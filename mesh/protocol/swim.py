@@ -36,7 +36,7 @@ from mesh.protocol.effects import (
 )  # fmt: skip
 from mesh.protocol.facts import MemberDown, MemberUp
 from mesh.protocol.inquiries import Finding, Found, Inquiries, InquiryEffect
-from mesh.protocol.members import Member, MemberChanged, MemberForgotten, MemberView, State
+from mesh.protocol.members import ALIVE, DOWN, LEFT, SUSPECT, Member, MemberChanged, MemberForgotten, MemberView
 from mesh.protocol.partition import HEALED, SUSPECTED, PartitionConfig, PartitionWatch
 from mesh.protocol.prober import Prober, ProberConfig, ProberEffect, Silent
 from mesh.protocol.roster import GATHER, Doubted, Roster, RosterEffect
@@ -51,7 +51,7 @@ SwimEffect: TypeAlias = Effect | MemberChanged | MemberForgotten
 
 TICK = ("swim", "tick")
 PLAIN = frozenset({Send, SetTimer, CancelTimer})  # nearly all effects, and nothing follows from them here
-DOUBTED = (State.SUSPECT, State.DOWN)
+DOUBTED = (SUSPECT, DOWN)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -120,11 +120,11 @@ class Swim:
     def views(self) -> list[MemberView]:
         """Every member, itself included, by name and key."""
         rows = []
-        for member in self.table:
+        for member in self.table.by_name():
             watch = self._watches.get(member.record.node)
             rtt = watch.rtt_ns / MILLISECOND if watch else (0.0 if member.record.node == self.me else None)
             rows.append(member.view(rtt))
-        return sorted(rows, key=lambda row: (row.name, row.id))
+        return rows
 
     def explain(self) -> dict[str, object]:
         """Doubts and questions under way, as plain values."""
@@ -138,13 +138,13 @@ class Swim:
     # -- the machine -------------------------------------------------------------------------------------------------
 
     def handle(self, event: Event, now: int) -> list[SwimEffect]:
+        if type(event) is Received:
+            return self._heard(event.peer, now) + self._on_message(event.peer, cast(Message, event.message), now)
+        if type(event) is TimerFired:
+            return self._on_timer(event.key, now)
+        if type(event) is Heard:
+            return self._heard(event.peer, now)
         match event:
-            case Received():
-                return self._heard(event.peer, now) + self._on_message(event.peer, cast(Message, event.message), now)
-            case Heard():
-                return self._heard(event.peer, now)
-            case TimerFired():
-                return self._on_timer(event.key, now)
             case Started(addresses):
                 return self._on_started(addresses, now)
             case LinkUp(peer, rtt_ns):
@@ -163,7 +163,7 @@ class Swim:
     def _on_message(self, peer: NodeId, message: Message, now: int) -> list[SwimEffect]:
         match message:
             case Probe():
-                return self._settle(self._prober.on_probe(peer, message.number, now), now)
+                return [self._prober.on_probe(peer, message.number, now)]
             case ProbeAck():
                 self._prober.on_ack(peer, message.number, now)
                 return []
@@ -335,10 +335,10 @@ class Swim:
         member = self.table.get(node)
         assert member is not None
         out: list[SwimEffect] = [changed]
-        if state is not State.SUSPECT:
+        if state is not SUSPECT and was is not None:
             out += self._suspicions.end(node)
-        if state is State.ALIVE and was is not State.ALIVE:
-            out.append(Emit(MemberUp(node, member.record.name, member.incarnation)))
+        if state is ALIVE and was is not ALIVE:
+            out.append(Emit(MemberUp(node, member.record.name, member.record.incarnation)))
             if was is None or not was.is_present:
                 out += self._partition.on_back(node)
         elif not state.is_present and was is not None and was.is_present:
@@ -346,7 +346,7 @@ class Swim:
             out += self._settle(self._inquiries.end(node), now)
             if member.cause == "timeout":
                 out += self._partition.on_gone(node, is_silent=True)
-        if state is State.LEFT:
+        if state is LEFT:
             self._partition.on_lost(node)
         return out
 

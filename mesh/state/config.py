@@ -23,6 +23,7 @@ class StateConfig:
     apply_ops_per_turn: int = 256  # received operations applied in one turn of the loop: 3 ms; see above
     verify_inline_max: int = 2  # frames checked on the loop; a larger group goes off it (40 us each)
     verify_group_max: int = 256
+    gather_ms: float = 4.0  # above 32 members: frames that come so soon after others are taken in and relayed together
     fold_frames: int = 1024  # a space's log is folded once its stable part has so many frames,
     fold_bytes: int = 1 << 20  # or so many bytes, and at least as many as the last snapshot has
     join_inline_bytes: int = 128 << 10  # a snapshot and its base; what is larger is joined away from the loop

@@ -19,11 +19,10 @@ from mesh.state.disk.other_records import Batch, Commit
 from mesh.state.disk.pieces import Whole
 from mesh.state.intake.reception import Reception
 from mesh.state.intake.snapshot_transfers import Transfers
-from mesh.state.intake.verifier import Done
 from mesh.state.members.confirm import Confirmations
 from mesh.state.members.decisions import SPACE as DECISIONS
 from mesh.state.members.decisions import Decisions
-from mesh.state.members.quorum import LEVELS, Quorum
+from mesh.state.members.quorum import LEVELS, PRESENT, Quorum
 from mesh.state.members.reports import Reports
 from mesh.state.members.upkeep import Upkeep
 from mesh.state.replica import forks
@@ -62,7 +61,7 @@ class Spaces:
         self.on_recount: Callable[[], None] = nothing  # whoever else waits for members that may not come back
         self._spaces: dict[str, Space] = {}
         self.reception = Reception(services, self._replicas, self._replica, self._is_over)
-        self._verifier = self.reception.verifier
+        self._verifier, self.receive = self.reception.verifier, self.reception.receive
         self._linked: dict[NodeId, None] = {}
         self._transfers = Transfers(services, self._on_snapshot)
         self._batch = Batch(services.env, self.journal, self._seal_all)
@@ -263,11 +262,6 @@ class Spaces:
 
     # -- frames in ---------------------------------------------------------------------------------------------------
 
-    def receive(self, peer: NodeId, raw: bytes, done: Done) -> None:
-        """A signed frame from a link. ``done`` is called once, when its bytes are no longer held by the queue: the
-        peer's credit. For a small frame on a quiet node that is before this returns."""
-        self.reception.receive(peer, raw, done)
-
     def arriving(self) -> list[NodeId]:
         """Whose frames or snapshot are here and not applied yet, or who sent a part since this was last asked."""
         joined = [replica.state.joining for replica in self._replicas.values() if replica.state.joining is not None]
@@ -358,6 +352,7 @@ class Spaces:
         """Who is known now: id, state, whether it has a disk, and since when (monotonic ns) it is in that state."""
         known = list(members)
         self._services.members = len(known)
+        self.reception.members(sum(state in PRESENT for _, state, _, _ in known))
         self._recount(self._quorum.members(known))
 
     def _recount(self, came: Iterable[NodeId] = ()) -> None:

@@ -25,7 +25,7 @@ def waiting(node: Any) -> dict[str, int]:
         "snapshots half here": len(spaces._transfers),
         "logs lacking": len(stack.logs.lacking),
         "logs asked for": len(stack.logs.asked),
-        "logs to ask for": len(stack.repair._queue),
+        "logs to ask for": len(stack.repair.queue),
         "grafts due": len(stack.tree._waits),
         "frames to send": runtime.serving.waiting,
     }

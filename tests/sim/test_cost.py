@@ -72,3 +72,25 @@ def test_a_frozen_member_of_many_is_noticed_within_three_seconds() -> None:
         frozen, *others = nodes
         frozen.pause()
         world.run_until(lambda: not any(each.inside.stack.is_present(frozen.node.id) for each in others), within=3.0)
+
+
+def test_many_that_write_at_once_send_small_frames_and_several_in_a_message() -> None:
+    """Each change named all other writers, 3 KB here, and most frames were a message of their own."""
+    count = 40
+    with World(seed=7) as world:
+        nodes = world.spawn(count)
+        for _ in range(6):
+            before = dict(world.network.frames)
+            for each in nodes:
+                each.node.counter("n").increment()
+            world.run_for(1.0)
+        assert {each.node.counter("n").value for each in nodes} == {6 * count}
+        deliveries = count * (count - 1)
+        assert world.network.frames["bytes"] - before["bytes"] < 600 * deliveries
+        assert world.network.frames["sent"] - before["sent"] < deliveries
+        clock = nodes[0].node.space("main").clock
+        world.run_for(3.0)
+        assert nodes[0].node.space("main").clock == clock, "nodes do not go on writing by themselves"
+        nodes[0].node.counter("lone").increment()
+        world.run_for(0.015)
+        assert all(each.node.counter("lone").value for each in nodes), "a write that comes alone is not gathered"

@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 
+from msgspec import Struct
+
 from mesh.state.config import StateConfig
 from mesh.transport.base import MILLISECOND, SECOND, Cut, Env, Put, Storage, StorageFault, Thread, Timer
 
@@ -23,22 +25,16 @@ def nothing() -> None:
     """Nobody waits for it."""
 
 
-class Entry:
+class Entry(Struct, eq=False):
     """Records that become durable together, and whom to tell. Without ``lost`` it waits for a better disk."""
 
-    __slots__ = ("cuts", "is_joined", "is_suspect", "lost", "puts", "saved", "size")
-
-    def __init__(
-        self,
-        puts: Sequence[Put],
-        cuts: Sequence[Cut],
-        saved: Callable[[], None],
-        lost: Callable[[StorageFault], None] | None,
-    ) -> None:
-        self.puts, self.cuts, self.saved, self.lost = puts, cuts, saved, lost
-        self.is_joined = False  # with the entry behind it: both in one commit
-        self.is_suspect = False  # a commit it was in failed, and not for the disk
-        self.size = ENTRY_OVERHEAD_BYTES + sum([len(value) for _, _, value in puts])
+    puts: Sequence[Put]
+    cuts: Sequence[Cut]
+    saved: Callable[[], None]
+    lost: Callable[[StorageFault], None] | None
+    size: int
+    is_joined: bool = False  # with the entry behind it: both in one commit
+    is_suspect: bool = False  # a commit it was in failed, and not for the disk
 
 
 def _as_fault(outcome: BaseException) -> StorageFault:
@@ -112,13 +108,18 @@ class Journal:
         """
         if self.is_closed:
             return  # a fold that was under way when the node ended: the next start does it again
-        entry = Entry(puts, cuts, saved, lost)
         if self.fault is not None and lost is not None:
             lost(self.fault)
             return
-        self.backlog += entry.size
-        self._queue.append(entry)
-        self._has_haste |= not can_wait
+        size = ENTRY_OVERHEAD_BYTES
+        for put in puts:
+            size += len(put[2])
+        self.backlog += size
+        self._queue.append(Entry(puts, cuts, saved, lost, size))
+        if not can_wait:
+            self._has_haste = True
+        elif self._company is not None and not self._has_haste and len(self._queue) < COMPANY_MAX:
+            return
         if not self._batch and self.fault is None and not self._together:
             self._commit_in_time()
 
@@ -178,20 +179,19 @@ class Journal:
         if self._company is not None:
             self._company.cancel()
             self._company = None
-        size = 0
-        joined = False
-        while self._queue and (
-            joined or not self._batch or size + self._queue[0].size <= self._config.commit_bytes_max
-        ):
-            if self._queue[0].cuts and self._batch and not joined:
+        queue, batch, left, joined = self._queue, self._batch, self._config.commit_bytes_max, True
+        puts: list[Put] = []
+        cuts: list[Cut] = []
+        while queue:
+            entry = queue[0]
+            left -= entry.size
+            if not joined and (left < 0 or entry.cuts):
                 break  # a commit does its cuts first, and these are meant for the puts before them too
-            entry = self._queue.popleft()
-            size += entry.size
+            batch.append(queue.popleft())
+            puts += entry.puts
+            cuts += entry.cuts
             joined = entry.is_joined
-            self._batch.append(entry)
-        self._has_haste &= bool(self._queue)
-        puts = [put for entry in self._batch for put in entry.puts]
-        cuts = [cut for entry in self._batch for cut in entry.cuts]
+        self._has_haste &= bool(queue)
         storage = self._storage
         self._env.offload(lambda: storage.commit(puts, cuts), self._on_committed, Thread.DISK)
 

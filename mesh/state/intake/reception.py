@@ -7,8 +7,9 @@ from collections.abc import Callable, Iterable, Mapping
 
 from crdt.core.hlc import LOGICAL_BITS
 from mesh.messages import Have
-from mesh.protocol.effects import TRANSIENT, Repeated, Slot
+from mesh.protocol.effects import TRANSIENT, Repeated, slot_of
 from mesh.protocol.facts import ClockAhead, Dropped
+from mesh.protocol.members import MEMBERS_FEW
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.services import Services
 from mesh.state.intake.verifier import Done, Pending, Verifier
@@ -37,6 +38,11 @@ class Reception:
             services.env, services.mesh, services.config, accept=self._accept, is_ready=self._is_ready
         )
         self._ahead_told: dict[Origin, int] = {}
+        self._in_time_ms = 0  # a stamp that was not too far ahead: nor is any before it
+
+    def members(self, present: int) -> None:
+        """So many members are present now. Frames of many are gathered."""
+        self.verifier.gather_ns = int(self._services.config.gather_ms * MILLISECOND) if present > MEMBERS_FEW else 0
 
     # -- frames ------------------------------------------------------------------------------------------------------
 
@@ -53,17 +59,15 @@ class Reception:
             self._refuse(peer, "a frame is of this mesh and of a known kind", done)
             return
         replica = self._replicas.get(frame.stream)
-        if frame in self.verifier or (replica is not None and self._holds(replica, frame)):
-            self._services.feed(Repeated(peer, Slot(frame.stream, frame.origin), frame.last))
-            self._services.later(done)
+        try:
+            is_repeat = frame in self.verifier or (replica is not None and replica.holds(frame))
+        except StorageFault:
+            is_repeat = False  # it will be looked at again once it is verified
+        if is_repeat:
+            self._services.feed(Repeated(peer, slot_of(frame.stream, frame.origin), frame.last))
+            done()
             return
         self.verifier.put(Pending(frame, peer, done))
-
-    def _holds(self, replica: Replica, frame: SignedFrame) -> bool:
-        try:
-            return bool(replica.holds(frame))
-        except StorageFault:
-            return False  # it will be looked at again once it is verified
 
     def _refuse(self, peer: NodeId, rule: str, done: Done) -> None:
         self._services.on_fault(peer, rule)
@@ -80,11 +84,12 @@ class Reception:
         try:
             if not pending.is_genuine:
                 self._services.on_fault(peer, "a frame is signed by its origin")
-            elif (replica := self._claim(frame.stream)) is None:
+            elif (replica := self._replicas.get(frame.stream) or self._claim(frame.stream)) is None:
                 if not self._is_over(frame.stream):  # who sent it hears of that as well
                     self._services.tell_dropped(DropReason.SPACES_MAX)
             else:
-                self._look_at_clock(frame)
+                if frame.hlc >> LOGICAL_BITS > self._in_time_ms:
+                    self._look_at_clock(frame)
                 replica.offer(frame, peer)
         except StorageFault:  # not held, so repair brings it again once the disk can be read
             self._services.tell_dropped(DropReason.DISK_UNREADABLE)
@@ -94,6 +99,7 @@ class Reception:
         now = self._services.env.now() // MILLISECOND
         ahead = (frame.hlc >> LOGICAL_BITS) - now
         if ahead <= self._services.config.clock_ahead_max_s * 1000:
+            self._in_time_ms = now + ahead
             return
         mono = self._services.env.mono()
         told = self._ahead_told.get(frame.origin)

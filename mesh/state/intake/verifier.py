@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
+from msgspec import Struct
+
 from mesh.state.config import FRAME_OPERATIONS, StateConfig
 from mesh.transport.base import Env
 from mesh.transport.frame import SignedFrame
@@ -15,14 +17,14 @@ Done = Callable[[], None]
 LONE_OPERATIONS = 16  # a frame of so few that comes after a quiet moment is not made to wait for the next turn: 0.1 ms
 
 
-class Pending:
+class Pending(Struct, eq=False):
     """A frame that waits for its turn; ``done`` gives its link the credit back. ``is_told``: the application has it."""
 
-    __slots__ = ("done", "frame", "is_genuine", "is_told", "peer")
-
-    def __init__(self, frame: SignedFrame, peer: NodeId, done: Done) -> None:
-        self.frame, self.peer, self.done = frame, peer, done
-        self.is_genuine = self.is_told = False
+    frame: SignedFrame
+    peer: NodeId
+    done: Done
+    is_genuine: bool = False
+    is_told: bool = False
 
 
 class Verifier:
@@ -32,7 +34,7 @@ class Verifier:
     work (the signature check leaves the interpreter, so the loop really runs meanwhile). ``accept`` then gets them one
     by one, as many operations a loop turn as ``config`` says; while ``is_ready`` says no, they wait. A small frame that
     comes after a quiet moment goes all the way within ``put``; what comes right behind it is gathered until the turn
-    ends.
+    ends, or with ``gather_ns`` until so long after the last frame was accepted.
     """
 
     def __init__(
@@ -52,17 +54,23 @@ class Verifier:
         self._waiting: dict[bytes, None] = {}  # digests of what is in either, so that nothing is verified twice
         self._is_verifying = False
         self._is_armed = False
-        self._accepted_ns = -QUIET_NS  # when a frame last went all the way at once
+        self._accepted_ns = -QUIET_NS  # when a frame last went all the way at once, or gathered ones did
+        self.gather_ns = 0
         self._is_closed = False
 
     def __contains__(self, frame: SignedFrame) -> bool:
         return frame.digest in self._waiting
 
+    @property
+    def is_handing_on(self) -> bool:
+        """Whether more frames are about to be accepted."""
+        return bool(self._checked)
+
     def is_quiet(self, frame: SignedFrame) -> bool:
         """Whether ``frame`` comes alone: small, with nothing before it here."""
         return (
             not self._is_armed and not self._waiting and frame.count <= LONE_OPERATIONS
-            and self._env.mono() - self._accepted_ns >= QUIET_NS
+            and self._env.mono() - self._accepted_ns >= (self.gather_ns or QUIET_NS)
         )  # fmt: skip
 
     def put(self, pending: Pending, *, now: bool = True) -> None:
@@ -70,7 +78,7 @@ class Verifier:
         if self._is_closed:
             return
         frame = pending.frame
-        if now and self.is_quiet(frame) and self._is_ready(frame):
+        if now and not self._waiting and self.is_quiet(frame) and self._is_ready(frame):
             self._is_armed = True  # one within the other would overtake it
             try:
                 _check([pending], self._mesh, self._env.suite)
@@ -84,19 +92,26 @@ class Verifier:
         self._waiting[frame.digest] = None
         self.senders[pending.peer] = self.senders.get(pending.peer, 0) + 1
         self._queue.append(pending)
-        self.wake()
+        if not self._is_armed and not (self._is_verifying and self.gather_ns):
+            self.wake()
 
     def wake(self) -> None:
         """Go on at the next turn of the loop, with all that came in this one."""
         if not self._is_armed:
             self._is_armed = True
-            self._env.call_at(self._env.mono(), self._turn)
+            self._env.call_at(self._due_ns(), self._turn)
+
+    def _due_ns(self) -> int:
+        """When to go on: now, unless a group is still being gathered."""
+        if self._checked or len(self._queue) >= self._config.verify_group_max:
+            return self._env.mono()
+        return max(self._env.mono(), self._accepted_ns + self.gather_ns)
 
     def _turn(self) -> None:
         self._is_armed = False
         if self._is_closed:
             return
-        if not self._is_verifying and self._queue:
+        if not self._is_verifying and self._queue and not (self.gather_ns and self._checked):
             self._verify()
         self._hand_on()
 
@@ -120,19 +135,23 @@ class Verifier:
         self._env.offload(lambda: _check(group, mesh, suite), on_checked)
 
     def _hand_on(self) -> None:
-        operations = 0
-        while self._checked and operations < self._config.apply_ops_per_turn:
-            pending = self._checked[0]
-            if not self._is_ready(pending.frame):
+        checked, senders, left = self._checked, self.senders, self._config.apply_ops_per_turn
+        if checked and self.gather_ns:
+            self._accepted_ns = self._env.mono()
+        while checked and left > 0:
+            pending = checked[0]
+            frame, peer = pending.frame, pending.peer
+            if not self._is_ready(frame):
                 return  # whoever was not ready calls ``wake``
-            self._checked.popleft()
-            del self._waiting[pending.frame.digest]
-            self.senders[pending.peer] -= 1
-            if not self.senders[pending.peer]:
-                del self.senders[pending.peer]
-            operations += FRAME_OPERATIONS + pending.frame.count
+            checked.popleft()
+            del self._waiting[frame.digest]
+            if (count := senders[peer]) > 1:
+                senders[peer] = count - 1
+            else:
+                del senders[peer]
+            left -= FRAME_OPERATIONS + frame.count
             self._accept(pending)
-        if self._checked or (self._queue and not self._is_verifying):
+        if checked or (self._queue and not self._is_verifying):
             self.wake()
 
     def close(self) -> None:

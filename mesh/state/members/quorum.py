@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Literal, NamedTuple, TypeAlias
+from functools import lru_cache
+from typing import Literal, TypeAlias
+
+from msgspec import Struct, structs
 
 from mesh.state.base import records
 from mesh.state.base.services import Services
@@ -20,7 +23,7 @@ DURABLE, MET = 1, 2  # bits of the first byte on disk
 PRESENT = ("alive", "suspect")
 
 
-class Standing(NamedTuple):
+class Standing(Struct, frozen=True, gc=False):
     """A member, as far as counting goes. ``since_ns``: monotonic, when it came to this state. Of one that is away that
     can lie before the start of this process. ``met``: this node itself has known it present."""
 
@@ -49,7 +52,7 @@ class Quorum:
     ) -> None:
         self._services, self._is_retired, self._recount = services, is_retired, recount
         self._members: dict[NodeId, Standing] = {}
-        self._heard: set[NodeId] = set()  # in this process; the others are known from disk, or by hearsay
+        self._unheard: set[NodeId] = set()  # of those: known from disk or by hearsay, and not as members now
         self._kept: dict[NodeId, tuple[int, int]] = {}  # on disk: the bits, and seconds away
         self._timer: Timer | None = None
         self._is_closed = False
@@ -64,24 +67,26 @@ class Quorum:
             node = NodeId(key)
             self._kept[node] = bits, away_s = value[0], int.from_bytes(value[1:], "big")  # 92cbdc1 kept the bits alone
             self._members[node] = Standing(node, "down", bool(bits & DURABLE), now - away_s * SECOND, bool(bits & MET))
+            self._unheard.add(node)
         self._look_later()
 
     def members(self, standings: Iterable[tuple[NodeId, str, bool, int]]) -> list[NodeId]:
         """The members that are known now, this node or not. Answers who of them came (back)."""
-        before = self._members
-        known = {}
+        me, members, came = self._services.identity.id, self._members, []
+        self._unheard = set(members)
         for node, state, durable, since in standings:
-            if node != self._services.identity.id:
-                held = before.get(node)
+            if node != me:
+                self._unheard.discard(node)
+                held = members.pop(node, None)  # they are kept in this order
                 if held is not None and held.state == state == "down":
                     since = min(since, held.since_ns)  # it was away already when this process first heard of it
-                met = state in PRESENT or (held is not None and held.met)
-                known[node] = Standing(node, str(state), durable, since, met)
-        self._heard = set(known)
-        self._members = {node: each for node, each in before.items() if node not in known} | known
+                is_present = state in PRESENT
+                if is_present and (held is None or held.state not in PRESENT):
+                    came.append(node)
+                members[node] = Standing(node, state, durable, since, is_present or (held is not None and held.met))
         self._keep()
         self._look_later()
-        return [node for node in known if self.is_present(node) and not _is_present(before.get(node))]
+        return came
 
     def _away_ns(self, each: Standing) -> int:
         return 0 if _is_present(each) else self._services.env.mono() - each.since_ns
@@ -102,21 +107,22 @@ class Quorum:
     def _keep(self, least_s: int = KEPT_EVERY_NS // SECOND // 2) -> None:
         """Keep on disk who is known, and for how much of its lease it has been away, once that is ``least_s`` more than
         is there. Forget who left, and whose lease ended long ago."""
-        unheard = [each for node, each in self._members.items() if node not in self._heard]
+        unheard = [self._members[node] for node in sorted(self._unheard)]
         unheard.sort(key=lambda each: (self._is_over(each), -each.since_ns))  # whom to forget comes last
         for at, each in enumerate(unheard):
             if at >= REMEMBERED_MAX or self._is_over(each):
                 del self._members[each.node]
+                self._unheard.remove(each.node)
         puts: list[Put] = []
         for node, each in self._members.items():
             if each.state == "left":
                 continue
             bits = DURABLE * each.durable | MET * each.met
-            away_s = min(self._away_ns(each), self._lease_ns(each) + SECOND) // SECOND
+            away_s = 0 if each.state in PRESENT else min(self._away_ns(each), self._lease_ns(each) + SECOND) // SECOND
             held = self._kept.get(node)
             if held is None or held[0] != bits or away_s < held[1] or away_s >= held[1] + least_s:
-                self._kept[node] = bits, away_s
-                puts.append((records.COUNTED, bytes(node), bytes((bits,)) + away_s.to_bytes(5, "big")))
+                self._kept[node], put = _record(node, bits, away_s)
+                puts.append(put)
         gone = [node for node in self._kept if node not in self._members or self._members[node].state == "left"]
         for node in gone:
             del self._kept[node]
@@ -131,7 +137,7 @@ class Quorum:
     def _look_later(self) -> None:
         """Ring when the next lease ends, and now and then to write down how long they have run."""
         now = self._services.env.mono()
-        away = [each for each in self._members.values() if self._counts(each) and not _is_present(each)]
+        away = [each for each in self._members.values() if each.state not in PRESENT and self._counts(each)]
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -160,7 +166,7 @@ class Quorum:
         unheard, others = [], []
         for each in self._members.values():
             if each.state == "down":
-                if each.node not in self._heard and self._counts(each):
+                if each.node in self._unheard and self._counts(each):
                     unheard.append(each)
                 elif each.durable:
                     others.append(each)
@@ -176,11 +182,12 @@ class Quorum:
             held = self._members.get(node)
             if held is not None:
                 if held.state == "down" and not held.met and since < held.since_ns:
-                    self._members[node], is_news = held._replace(since_ns=since), True
+                    self._members[node], is_news = structs.replace(held, since_ns=since), True
             elif node != self._services.identity.id and len(self._members) < REMEMBERED_MAX:
                 each = Standing(node, "down", durable, since)
                 if self._counts(each):
                     self._members[node], is_news = each, True
+                    self._unheard.add(node)
         if is_news:
             self._keep()
             self._look_later()
@@ -221,6 +228,11 @@ class Quorum:
     def is_present(self, node: NodeId) -> bool:
         """Whether it is alive or suspect: worth asking."""
         return _is_present(self._members.get(node))
+
+
+@lru_cache(REMEMBERED_MAX)  # nodes in one process, as in a simulated world, hold the same objects
+def _record(node: NodeId, bits: int, away_s: int) -> tuple[tuple[int, int], Put]:
+    return (bits, away_s), (records.COUNTED, bytes(node), bytes((bits,)) + away_s.to_bytes(5, "big"))
 
 
 def _is_present(standing: Standing | None) -> bool:

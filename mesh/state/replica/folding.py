@@ -35,12 +35,6 @@ class Span(NamedTuple):
     last: int
 
 
-def is_due(state: SpaceState, members: int) -> bool:
-    """Whether there is enough above the floors, the base they stand on is on disk, and that takes another. Cheap: asked
-    after every commit."""
-    return is_worth(state, members, state.frames, state.bytes) and state.may_replace_base
-
-
 def is_worth(state: SpaceState, members: int, frames: int, size: int) -> bool:
     """Whether folding so much is worth its price, which grows with the base: it is loaded and written anew."""
     config, weight = state.config, size + FRAME_WEIGHT * frames

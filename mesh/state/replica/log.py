@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from mesh.protocol.effects import Head, Slot
+from crdt.core.actors import shared
+from mesh.protocol.effects import Head, Slot, slot_of
 from mesh.state.base import records
 from mesh.transport.base import Records, Storage
 from mesh.transport.frame import GENESIS, SignedFrame, parse, span_of
@@ -39,8 +40,8 @@ class Log:
     )  # fmt: skip
 
     def __init__(self, slot: Slot, floor: Head = BOTTOM, stub: bytes = b"", fork: int = 0) -> None:
-        self.slot = slot
-        self.actor = str(slot.origin)
+        self.slot = slot_of(*slot)
+        self.actor = shared(str(slot.origin))
         self.key = records.log_key(slot)  # what its records' keys begin with
         self.floor = self.saved = self.head = floor
         self.stub = stub

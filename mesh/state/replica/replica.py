@@ -58,6 +58,7 @@ class Replica:
         self.title, self.logs, self.early = self.state.title, self.state.logs, self.state.early
         self.writer = Writer(self)
         self.fold_after = 0  # monotonic ns of the next attempt to fold
+        self._too_small: tuple[int, ...] = ()  # what was last found not to be worth a fold
         self._free: deque[Origin] = deque()  # whose frames may have become possible
         self._is_due = False  # the next turn goes on with them
         self._stalled: set[Origin] = set()
@@ -164,7 +165,8 @@ class Replica:
     def offer(self, frame: SignedFrame, peer: NodeId | None) -> None:
         """Take a genuine frame that ``peer`` sent (``None``: from our own disk), and what it makes possible."""
         self._take(frame, peer)
-        self.retry(())
+        if self._free:
+            self.retry(())
 
     def retry(self, origins: Iterable[Origin]) -> None:
         """Take from aside what has become possible for these, and what that makes possible: much of it in several
@@ -194,10 +196,11 @@ class Replica:
 
     def _take(self, frame: SignedFrame, peer: NodeId | None) -> None:
         origin, services, state = frame.origin, self.services, self.state
-        if origin not in self.logs and len(self.logs) >= services.config.origins_max:
-            services.tell(Dropped(DropReason.ORIGINS_MAX, 1))
-            return
-        log = self.log(origin)
+        if (log := self.logs.get(origin)) is None:
+            if len(self.logs) >= services.config.origins_max:
+                services.tell(Dropped(DropReason.ORIGINS_MAX, 1))
+                return
+            log = self.log(origin)
         if log.fork and frame.last >= log.fork:
             return
         if frame.last > log.head.seq and retirement.is_beyond(state, log, frame):
@@ -208,7 +211,7 @@ class Replica:
             return
         if log is state.own:
             self.perform(own_log.seen(state, origin, frame.last))
-        held = self.holds(frame)
+        held = None if frame.first > log.head.seq else self.holds(frame)
         if held is None and frame.previous == log.head.hash:
             if origin in state.ahead:
                 self.early.put(frame, peer)  # no room: not held, so repair brings it again
@@ -255,7 +258,7 @@ class Replica:
         state.seqs[log.actor] = head.seq
         services.journal.append(
             [(records.FRAMES, records.key_of(log.key, frame.last), frame.raw)],
-            saved=partial(self._on_saved, log, frame), can_wait=True,
+            saved=partial(self._on_saved, log, frame, head), can_wait=True,
         )  # fmt: skip
         services.feed(Held(log.slot, frame.first, head, peer, len(frame.raw)))
         if state.lost:
@@ -275,10 +278,10 @@ class Replica:
         if self.doc.end_of(self.state.own.actor) is not None:
             self.perform(retirement.look(self.state))
 
-    def _on_saved(self, log: Log, frame: SignedFrame) -> None:
+    def _on_saved(self, log: Log, frame: SignedFrame, head: Head) -> None:
         if log.unsaved.get(frame.first) is frame:
             del log.unsaved[frame.first]
-            log.saved = Head(frame.last, frame.digest)
+            log.saved = head
             self.services.on_durable(log.slot)
 
     def emit(self, events: list[Changed]) -> None:
@@ -291,7 +294,13 @@ class Replica:
 
     def may_fold(self) -> bool:
         """Whether a fold is worth it now."""
-        return folding.is_due(self.state, self.services.members)
+        state, members = self.state, self.services.members
+        if (sizes := (state.frames, state.bytes, state.base.size, members)) == self._too_small:
+            return False  # asked for each frame of a commit
+        if folding.is_worth(state, members, state.frames, state.bytes):
+            return state.may_replace_base
+        self._too_small = sizes
+        return False
 
     def fold(self, cut: Mapping[Origin, Head]) -> None:
         """Fold the logs up to ``cut``, which every member that counts has on disk, if that gains enough. Raises

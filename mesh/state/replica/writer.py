@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from crdt import Change
+from crdt import Change, LogClosed
+from crdt.engine.writer import CAUSES_FEW
 from mesh.errors import BacklogFull, Closed, MeshError, SpaceDropped, SpaceReadOnly
 from mesh.own_loop import check_home
 from mesh.protocol.effects import Head, Held
@@ -18,11 +20,13 @@ from mesh.state.replica.log import Log
 from mesh.state.replica.own_log import take_back
 from mesh.state.replica.rebuilding import go_on
 from mesh.state.replica.signer import Sealer
-from mesh.transport.base import StorageFault
+from mesh.transport.base import MILLISECOND, StorageFault
 from mesh.transport.frame import SignedFrame, seal
 
 if TYPE_CHECKING:
     from mesh.state.replica.replica import Replica
+
+BUNDLE_AFTER_NS = 100 * MILLISECOND  # guess: by then all that was written at the same time has crossed a LAN
 
 
 class Writer:
@@ -40,6 +44,7 @@ class Writer:
         self._flushes: deque[tuple[int, asyncio.Future[None]]] = deque()
         self._deferred: dict[object, Callable[[], None]] = {}  # what had to wait for the end of a transaction
         self._kept: Log | None = None  # the log whose name is written down, or about to be
+        self._is_bundling = False
         self.is_closed = False
         self._over: SpaceDropped | None = None
         self.open_transaction: object | None = None
@@ -121,6 +126,15 @@ class Writer:
             puts.append((records.OWN, self._key, log.slot.origin.log))
         self._state.seqs[log.actor] = self._replica.grow(log, frame).seq
         services.journal.append(puts, saved=partial(self._on_own_saved, log, frame), lost=self._on_own_lost)
+        if len(self._state.logs) > CAUSES_FEW and not self._is_bundling:
+            self._is_bundling = True
+            services.env.call_at(services.env.mono() + BUNDLE_AFTER_NS, self._bundle)
+
+    def _bundle(self) -> None:
+        self._is_bundling = False
+        if self.open_transaction is None:
+            with contextlib.suppress(BacklogFull, Closed, LogClosed, SpaceDropped, SpaceReadOnly):
+                self._state.doc.bundle_causes()  # without it the next changes are larger, no more
 
     def _on_own_saved(self, log: Log, frame: SignedFrame) -> None:
         if log.unsaved.get(frame.first) is not frame:

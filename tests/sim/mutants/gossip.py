@@ -81,8 +81,8 @@ def liar_asked_for_ever() -> Iterator[None]:
 
     def pump(self: Any, now: int) -> list[Any]:
         out: list[Any] = []
-        for slot in list(self._queue):
-            tries = self._queue.pop(slot)
+        for slot in list(self.queue):
+            tries = self.queue.pop(slot)
             holders = sorted(self._logs.holders(slot))
             if slot in self._logs.asked or not holders:
                 continue
