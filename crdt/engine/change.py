@@ -322,7 +322,7 @@ class _Reader:
             return
         self._known = len(OPERATIONS)
         operations: Any = functools.reduce(operator.or_, (OPERATIONS[tag] for tag in sorted(OPERATIONS)), Additions)
-        item = msgspec.defstruct("Item", [("ops", list[operations])], bases=(Item,), array_like=True, gc=False)
+        item = msgspec.defstruct("Item", [("ops", tuple[operations, ...])], bases=(Item,), array_like=True, gc=False)
         body: Any = Annotated[list[item], Meta(max_length=ITEMS_MAX)]  # type: ignore[valid-type]
         fields: Any = [("what", item), ("needs", _Unreadable, NOBODY)]
         change = msgspec.defstruct("Change", fields, bases=(Change,), array_like=True, tag=VERSION, gc=False, eq=False)

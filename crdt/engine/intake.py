@@ -51,19 +51,23 @@ class Intake(Writer):
         # The fast lanes: the next changes of one other author, all of them ready. One such change of one operation that
         # names nobody, as it comes when people work by themselves, is done right here: every call saved is felt.
         change = batch[0]
-        index = self.actors.indices.get(change.actor, self.index)
-        if index == self.index or index in self._root.closed:
+        try:
+            index = self.actors.indices[change.actor]
+        except KeyError:
+            index = self.index  # new here
+        root = self._root
+        if index == self.index or (root.closed and index in root.closed):
             return self._apply_each(batch, events, admitted)
         ops, seq = change.what.ops, change.seq
-        if len(batch) > 1 or len(ops) > 1 or change.needs is not NOBODY or seq != self._clock[index] + 1:
+        if len(batch) > 1 or len(ops) > 1 or change.needs is not NOBODY or seq - self._clock[index] != 1:
             return self._apply_run(batch, index, events, admitted)
         op = ops[0]
         path, store, stamp = op.path, op.store, change.hlc
         slot: Any = None
         if type(path) is str:
-            slot = self._root.children.get(path)
+            slot = root.children.get(path)
         elif len(path) == 2 and type(path[1]) is str:  # an entry of a map
-            above = self._root.children.get(path[0])
+            above = root.children.get(path[0])
             if type(above) is MapStore:
                 slot = above.children.get(path[1])
         if type(slot) is not store:

@@ -23,7 +23,7 @@ class Author:
     widths[i]``.
     """
 
-    __slots__ = ("count", "firsts", "has_gaps", "last", "seqs", "spans", "starts", "tail", "widths")
+    __slots__ = ("count", "firsts", "has_gaps", "last", "seqs", "spans", "starts", "tail", "width", "widths")
 
     def __init__(self) -> None:
         self.count = 0
@@ -37,6 +37,7 @@ class Author:
         self.seqs = array("q")  # numbers, not objects: an operation by itself costs 24 B
         self.starts = array("q")
         self.widths = array("q")
+        self.width = 0  # the last of these, or 0: who types on does not ask the array
 
     def begin(self, seq: int, size: int) -> int:
         """Note that operation ``seq`` puts in ``size`` elements. Returns the number of the first."""
@@ -45,7 +46,7 @@ class Author:
             self.seqs.append(seq)
             self.starts.append(number)
             self.widths.append(size)
-        self.last = seq
+        self.last, self.width = seq, size
         self.count += size
         return number
 
@@ -113,6 +114,7 @@ class Author:
         """Forget which operations the numbers past ``count`` came from: whole operations."""
         while self.starts and self.starts[-1] > count:
             del self.seqs[-1], self.starts[-1], self.widths[-1]
+            self.width = 0
         self.count = count
         self.last = self.outside(count)[0] if count else 0
 

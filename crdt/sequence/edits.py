@@ -35,14 +35,14 @@ class Insert(Op):
         actor, seq = dot & INDEX_MASK, dot >> INDEX_BITS
         if type(place) is int:
             author = store.authors.get(actor)
-            if author is not None and seq - place == author.last:
+            if author is not None and seq - author.last == place:
                 span, size = author.tail, len(content)
                 if (
                     place == 1
                     and span is author.spans[-1]
                     and span.live
                     and span.size < SPAN_MAX
-                    and author.widths[-1] == size
+                    and author.width == size
                     and not author.has_gaps
                 ):  # as ``type_on`` does: the commonest edit of all
                     author.last = seq

@@ -104,7 +104,7 @@ class Fugue:
                 return False
             author.tail = span
         size = len(content)
-        if seq == author.last + 1 and author.widths[-1] == size:
+        if seq == author.last + 1 and author.width == size:
             author.last = seq  # as ``begin`` does
             author.count += size
         else:
