@@ -12,7 +12,7 @@ from gossamer.moved import with_old_settings
 class MessagingConfig:
     """Limits and intervals of messages. They may differ between nodes."""
 
-    seal_items: int = 256  # messages under one signature: more buys little, as measured
+    seal_items: int = 1024  # messages under one signature: more buys little, as measured
     seal_bytes: int = 64 << 10  # or so many bytes: above 64 KiB a WebSocket message gets slower
     linger_ms: float = 1.0  # how long a published message waits for company; an urgent one not at all
     pending_bytes_max: int = 256 << 10  # published, not yet signed; past it publish waits, fails, drops

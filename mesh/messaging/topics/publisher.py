@@ -31,7 +31,7 @@ class Outlet(Protocol):
 
 
 class Publisher:
-    """Items of one log, closed into a frame when 256 are there, or 64 KiB, or it is time.
+    """Items of one log, closed into a frame when 1,024 are there, or 64 KiB, or it is time.
 
     A lone message goes with the loop's next turn; after a frame the next one waits until 1 ms has passed. What comes in
     the second half of that millisecond waits no more: loops tick in milliseconds, so it would wait for a whole one. An
@@ -74,8 +74,8 @@ class Publisher:
 
     async def publish(self, item: bytes, on_full: OnFull, urgent: bool) -> None:
         """Take ``item``. Raises ``PublishFull`` if asked to, and ``Closed`` when the node ends meanwhile: not taken."""
-        size = len(item) + ITEM_EXTRA
-        while self._bytes + size > self._pending_max and self._items:
+        size, items = len(item) + ITEM_EXTRA, self._items
+        while self._bytes + size > self._pending_max and items:
             if on_full == "error":
                 await self._env.sleep(0)  # so that a caller who tries again and again lets the frames go
                 raise PublishFull(self._bytes, self._pending_max)
@@ -88,10 +88,12 @@ class Publisher:
             await room
         if self._is_closed:
             raise Closed("node.publish()")
-        self._items.append(item)
+        items.append(item)
         self._bytes += size
-        is_first, self._is_urgent = urgent and not self._is_urgent, urgent or self._is_urgent
-        if len(self._items) >= self._items_max or self._bytes >= self._seal_bytes:
+        if is_first := urgent and not self._is_urgent:
+            self._is_urgent = True
+        count = len(items)
+        if count >= self._items_max or self._bytes - ITEM_EXTRA * count >= self._seal_bytes:
             self._close_frames()
             await self._env.sleep(0)  # a loop that only publishes must not starve those that send
         elif self._timer is None or is_first:
@@ -134,7 +136,8 @@ class Publisher:
             self._let_in()
 
     def _is_due(self, now: int) -> bool:
-        full = len(self._items) >= self._items_max or self._bytes >= self._seal_bytes
+        count = len(self._items)
+        full = count >= self._items_max or self._bytes - ITEM_EXTRA * count >= self._seal_bytes
         return full or self._is_urgent or self._has_lingered(now)
 
     def _has_lingered(self, now: int) -> bool:
@@ -158,11 +161,11 @@ class Publisher:
 
     def _close_one(self) -> None:
         items = self._items[: self._items_max]
-        size = sum(map(len, items)) + ITEM_EXTRA * len(items)
+        size = sum(map(len, items))
         while size > self._seal_bytes and len(items) > 1:
-            size -= len(items.pop()) + ITEM_EXTRA
+            size -= len(items.pop())
         del self._items[: len(items)]
-        self._bytes -= size
+        self._bytes -= size + ITEM_EXTRA * len(items)
         frame = seal(
             self._identity, self._mesh, kind=KIND_TOPIC, stream=self._stream, log=self.log, first=self._next,
             count=len(items), hlc=max(0, self._env.now() // MILLISECOND) << STAMP_BITS, previous=self._previous,
