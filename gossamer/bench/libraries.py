@@ -152,8 +152,12 @@ def ours(work: Work, count: int = OPERATIONS) -> Spent:
         for event in watched.apply([Change.decode(update)]):
             seen.append((event.key, event.path, event.type, event.value if is_one_value else None))
 
+    def take() -> None:  # the others need no function around their call either
+        for update in made:
+            twin.apply([Change.decode(update)])
+
     seen: list[Any] = []
-    remote = taken(lambda update: twin.apply([Change.decode(update)]), made)
+    remote = spent(take)
     looked = taken(look, made)
     assert twin.digest() == watched.digest() == doc.digest()
     assert len(seen) == count
@@ -232,10 +236,10 @@ def runs(work: Work) -> dict[str, Run]:
     return found
 
 
-def in_turns(sides: dict[str, Run]) -> dict[str, Spent]:
+def in_turns(sides: dict[str, Run], rounds: int = ROUNDS) -> dict[str, Spent]:
     """The least each side spent."""
     best: dict[str, Spent] = {}
-    for _ in range(ROUNDS):
+    for _ in range(rounds):
         for name, run in sides.items():
             figures = run()
             best[name] = Spent(*map(min, figures, best.get(name, figures)))

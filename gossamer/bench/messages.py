@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import statistics
 import sys
 from functools import partial
@@ -185,6 +186,21 @@ async def measure(side: Any, seen: Seen, count: int) -> None:
         seen.add(f"answers, {IN_FLIGHT} in flight", side.name, await side.ask_many(10 * QUESTIONS, IN_FLIGHT))
 
 
+async def crowded(sides: list[type[Side]], seen: Seen, count: int) -> None:
+    """One round while other processes keep every core busy."""
+    spin = (sys.executable, "-c", "while True: pass")
+    spinners = [await asyncio.create_subprocess_exec(*spin) for _ in range(os.cpu_count() or 1)]
+    try:
+        for kind in sides:
+            async with kind() as side:
+                told = await side.stream(count)
+                seen.add("topic, all cores busy", side.name, told["got"] / told["took_s"])
+    finally:
+        for each in spinners:
+            each.kill()
+            await each.wait()
+
+
 async def main(count: int) -> None:
     seen = Seen()
     others: list[type[Side]] = [Bare, *(each for each in RIVALS if not each.missing())]
@@ -193,8 +209,10 @@ async def main(count: int) -> None:
         await measure(Single(), seen, min(count, SINGLE_COUNT))
         for rival in others:
             await measure(rival(), seen, min(count, RIVALS_COUNT))
+        await crowded([Gossamer, *others], seen, min(count, RIVALS_COUNT))
     lines = [
         seen.line("topic", "/s", at_least=250_000),
+        seen.line("topic, all cores busy", "/s"),
         Line("topic, beside bare aiohttp", seen.ratio("topic", Bare.name), "x", at_least=1.5),
         Line("topic, beside one message a frame", seen.ratio("topic", Single.name), "x"),
         seen.line("CPU to publish one", "us"),

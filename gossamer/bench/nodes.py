@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+from gossamer.bench.memory import resident_mb
 from mesh import Fact, MemberDown, MemberSuspect, Node
 
 SECRET = "bench-" + "0" * 26
@@ -70,6 +71,8 @@ async def _serve(options: dict[str, Any]) -> None:
                     answer = True
                 case "doubts":  # how often a member was suspected, or down without having left
                     answer = sum(getattr(each, "cause", "") != "left" for each in doubts)
+                case "memory":
+                    answer = resident_mb()
                 case "digest":
                     answer = space.digest()
                 case other:

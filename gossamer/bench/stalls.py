@@ -1,0 +1,59 @@
+"""How long a node makes its program wait: steps of the event loop, and flushes."""
+
+from __future__ import annotations
+
+import asyncio
+import statistics
+import time
+
+from mesh import Space
+
+LOOK_S = 0.001
+PAUSE_S = 0.01  # between two small writes
+
+
+class Steps:
+    """The longest steps of the event loop while the block runs, in milliseconds: as the clock says, and of these what
+    this process computed, on the loop or in a thread that holds the interpreter."""
+
+    def __init__(self) -> None:
+        self.whole = self.longest = 0.0
+
+    async def __aenter__(self) -> Steps:
+        self._watch = asyncio.create_task(self._run())
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._watch.cancel()
+
+    async def _run(self) -> None:
+        while True:  # nothing here may read a file: each time another thread would go first, for 5 ms
+            began, busy = time.perf_counter(), time.process_time()
+            await asyncio.sleep(LOOK_S)
+            took, busy = time.perf_counter() - began - LOOK_S, time.process_time() - busy
+            self.whole = max(self.whole, 1e3 * took)
+            self.longest = max(self.longest, 1e3 * min(took, busy))
+
+
+class Flushes:
+    """Small writes to ``space`` while the block runs. Then ``p99`` is that of their flushes, in ms."""
+
+    def __init__(self, space: Space) -> None:
+        self._space, self._took, self._is_over = space, list[float](), False
+
+    async def __aenter__(self) -> Flushes:
+        self._writing = asyncio.create_task(self._run())
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._is_over = True
+        await self._writing
+        self.p99 = statistics.quantiles(self._took, n=100, method="inclusive")[98]
+
+    async def _run(self) -> None:
+        while not self._is_over:
+            self._space.counter("small").increment()
+            began = time.perf_counter()
+            await self._space.flush()
+            self._took.append(1e3 * (time.perf_counter() - began))
+            await asyncio.sleep(PAUSE_S)
