@@ -55,6 +55,7 @@ CORE_NEVER = frozenset(
 # The world beside ``Env``: clocks, randomness, threads. Only its two implementations hold the door.
 DOORS = (
     "transport/system.py", "transport/threads.py", "transport/host_names.py", "mesh/agents/runner.py", "sim/*",
+    "transport/switch_interval.py",
     "mesh/gateway/http/tls.py",  # whether a certificate has expired
 )  # fmt: skip
 WORLD_MODULES = frozenset({"time", "uuid", "secrets", "threading", "concurrent", "multiprocessing"})

@@ -27,6 +27,7 @@ from .identity import ED25519, KEY_BYTES, Suite
 from .interfaces import Interfaces, system_interfaces
 from .keyfile import KEY_FILE, load_or_create_seed
 from .process_forks import let_go
+from .switch_interval import SHARING
 from .tasks import start_later
 from .threads import Worker
 from .worker_process import Helper
@@ -230,6 +231,8 @@ class SystemEnv:
         if self._closed or self._offloads >= OFFLOADS_MAX:
             raise Misuse("offload after close" if self._closed else f"more than {OFFLOADS_MAX} offloads under way")
         self._offloads += 1
+        if thread is Thread.LONG:
+            work = partial(SHARING.run, work)
         if thread is Thread.DISK and not self._has_disk:  # memory takes less time than a thread does to begin
             self._loop.call_soon(self._done, done, _outcome(work))
         else:

@@ -78,6 +78,10 @@ class DropReason(StrEnum):
     SPACES_MAX = "spaces_max", "there are more spaces than this node keeps", "spaces"
     ORIGINS_MAX = "origins_max", "a space has more writers than this node keeps", "origins of a space"
     SNAPSHOTS_BUSY = "snapshots_busy", "too many snapshots were arriving at once", "snapshots on their way"
+    SNAPSHOT_TOO_LARGE = (
+        "snapshot_too_large",
+        "a space is larger than this node takes from a peer: raise StateConfig.snapshot_bytes_max",
+    )
     SNAPSHOT_TOO_SLOW = "snapshot_too_slow", "a snapshot arrived too slowly", "a snapshot that came too slowly"
     DISK_UNREADABLE = (
         "disk_unreadable", "reading from disk failed, so that what peers sent or asked for had to wait",

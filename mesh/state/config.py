@@ -27,6 +27,7 @@ class StateConfig:
     fold_frames: int = 1024  # a space's log is folded once its stable part has so many frames,
     fold_bytes: int = 1 << 20  # or so many bytes, and at least as many as the last snapshot has
     join_inline_bytes: int = 128 << 10  # a snapshot and its base; what is larger is joined away from the loop
+    snapshot_bytes_max: int = 1 << 30  # the largest that is taken from a peer; the format allows 4 GiB
     durable_every_s: float = 2.0  # how often a member is asked what is on its disk, when folding waits for that …
     durable_slow_s: float = 60.0  # … and how seldom at last, while the answers allow no folding
     lease_s: float = 7 * 86400.0  # a member that is offline for longer no longer delays compaction or confirm()

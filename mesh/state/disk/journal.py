@@ -33,6 +33,7 @@ class Entry(Struct, eq=False):
     saved: Callable[[], None]
     lost: Callable[[StorageFault], None] | None
     size: int
+    can_wait: bool
     is_joined: bool = False  # with the entry behind it: both in one commit
     is_suspect: bool = False  # a commit it was in failed, and not for the disk
 
@@ -76,6 +77,8 @@ class Journal:
         self._committed = -COMPANY_NS  # monotonic ns of the last commit
         self.is_closed = self._together = False
         self.backlog = 0
+        self._unasked = 0  # of it, what can wait
+        self._unasked_max = min(config.commit_bytes_max, config.backlog_bytes_max // 2)
         self.fault: StorageFault | None = None
         self.on_recovered: Callable[[], None] = nothing
         self.on_room: Callable[[], None] = nothing
@@ -88,6 +91,12 @@ class Journal:
     @property
     def has_room(self) -> bool:
         return self.backlog < self._config.backlog_bytes_max
+
+    @property
+    def has_spare_room(self) -> bool:
+        """For what can wait. While the disk works that gets a part only, so that local writes go on."""
+        is_few = self._unasked < self._unasked_max or self.fault is not None
+        return is_few and self.backlog < self._config.backlog_bytes_max
 
     @property
     def is_idle(self) -> bool:
@@ -115,8 +124,9 @@ class Journal:
         for put in puts:
             size += len(put[2])
         self.backlog += size
-        self._queue.append(Entry(puts, cuts, saved, lost, size))
-        if not can_wait:
+        self._unasked += size * can_wait
+        self._queue.append(Entry(puts, cuts, saved, lost, size, can_wait))
+        if not can_wait or self._unasked >= self._unasked_max:
             self._has_haste = True
         elif self._company is not None and not self._has_haste and len(self._queue) < COMPANY_MAX:
             return
@@ -200,10 +210,11 @@ class Journal:
         if outcome is None:
             if self._queue:
                 self._commit_in_time()  # before the callbacks: the disk need not wait for them
-            had_room = self.has_room
+            had_room = self.has_spare_room
             self.backlog -= sum([entry.size for entry in batch])
+            self._unasked -= sum([entry.size for entry in batch if entry.can_wait])
             _call([entry.saved for entry in batch])
-            if not had_room and self.has_room:
+            if not had_room and self.has_spare_room:
                 self.on_room()
             return
         fault = self.fault = _as_fault(outcome)
@@ -214,6 +225,7 @@ class Journal:
         batch.extend(self._queue)
         self._queue = deque(kept + [entry for entry in self._queue if entry.lost is None])
         self.backlog = sum(entry.size for entry in self._queue)
+        self._unasked = sum(entry.size for entry in self._queue if entry.can_wait)
         self._schedule_retry()
         _call([partial(entry.lost, fault) for entry in batch if entry.lost is not None])
         if is_bug:

@@ -77,7 +77,7 @@ class Reception:
         replica = self._replicas.get(frame.stream)
         if replica is not None and replica.writer.open_transaction is not None:
             return False
-        return self._services.journal.has_room
+        return self._services.journal.has_spare_room
 
     def _accept(self, pending: Pending) -> None:
         frame, peer = pending.frame, pending.peer

@@ -26,7 +26,7 @@ from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Ori
 
 PURPOSE = b"snapshot"
 VERSION = 1
-SNAPSHOT_BYTES_MAX = 256 << 20
+SNAPSHOT_BYTES_MAX = (4 << 30) - 1  # of a byte string in MessagePack
 ORIGINS_MAX = 65_536
 
 

@@ -1,0 +1,37 @@
+"""Python's switch interval is short while long work runs, and the program's own at all other times."""
+
+import sys
+
+import pytest
+
+from mesh.transport.base import Thread
+from mesh.transport.offload import offloaded
+from mesh.transport.switch_interval import SHARING, SWITCH_S
+from tests.transport.scouting import env
+
+
+@pytest.fixture(autouse=True)
+def as_before():
+    before = sys.getswitchinterval()
+    yield
+    sys.setswitchinterval(before)
+
+
+@pytest.mark.parametrize("own", [0.005, 0.0071, 0.0001])
+async def test_it_is_short_for_long_work_alone(own):
+    sys.setswitchinterval(own)
+    own, world = sys.getswitchinterval(), env(list)
+    assert await offloaded(world, sys.getswitchinterval, Thread.LONG) == pytest.approx(min(own, SWITCH_S))
+    with pytest.raises(ZeroDivisionError):
+        await offloaded(world, lambda: 1 / 0, Thread.LONG)
+    assert await offloaded(world, sys.getswitchinterval) == own
+    await world.close()
+
+
+def test_it_stays_short_until_the_last_work_ends():
+    assert SHARING.run(lambda: SHARING.run(list) or sys.getswitchinterval()) == pytest.approx(SWITCH_S)
+
+
+def test_what_the_program_sets_meanwhile_stays():
+    SHARING.run(lambda: sys.setswitchinterval(0.02))
+    assert sys.getswitchinterval() == pytest.approx(0.02)
