@@ -21,6 +21,7 @@ from mesh.transport.identity import NodeId
 from mesh.wire import encode
 
 READ_BYTES = 256 << 10  # from the journal at a time, per peer
+TURN_BYTES = 512 << 10  # sent to a peer in one turn of the loop: a few milliseconds
 STILL_NS = 30 * SECOND  # a snapshot that nobody pulls on is let go; asked again, it begins anew
 
 
@@ -69,13 +70,14 @@ class Serving:
     def go(self, peer: NodeId) -> None:
         """Send until the lane is full, the receiver's window is, or nothing is left."""
         queue, link = self._queues.get(peer), self._links.get(peer)
-        if queue is None or link is None:
+        if queue is None or link is None or queue.is_resting:
             return
-        while True:
+        sent = 0
+        while sent < TURN_BYTES:
             while queue.ready:
                 if not link.try_send(Lane.SYNC, queue.ready[0]):
                     return
-                queue.ready.popleft()
+                sent += len(queue.ready.popleft())
             if (sending := queue.sending) is not None:
                 if sending.is_stalled:
                     return
@@ -85,6 +87,7 @@ class Serving:
                     continue
                 if not link.try_send(Lane.SYNC, part):
                     return
+                sent += len(part)
                 sending.next += 1
                 if sending.next == sending.parts:
                     self._let_go(queue)
@@ -94,6 +97,12 @@ class Serving:
                 self._read(peer, queue, slot, after)
             else:
                 return
+        queue.is_resting = True
+        self._env.call_at(self._env.mono(), lambda: self._go_on(peer, queue))
+
+    def _go_on(self, peer: NodeId, queue: _Queue) -> None:
+        queue.is_resting = False
+        self.go(peer)
 
     def _read(self, peer: NodeId, queue: _Queue, slot: Slot, after: int) -> None:
         if self._topics.holds(slot):
@@ -151,11 +160,12 @@ class _Queue:
     """What one peer asked for: logs still to be read, bytes that are next, the snapshot that is being sent, and which
     ones went over this link for which logs (at most one each of the streams there are)."""
 
-    __slots__ = ("ready", "sending", "snapshots", "timer", "wanted")
+    __slots__ = ("is_resting", "ready", "sending", "snapshots", "timer", "wanted")
 
     def __init__(self) -> None:
         self.wanted: dict[Slot, int] = {}
         self.ready: deque[bytes] = deque()
+        self.is_resting = False  # until the next turn of the loop
         self.sending: _Sending | None = None
         self.timer: Timer | None = None
         self.snapshots: dict[str, tuple[bytes, dict[Slot, None]]] = {}

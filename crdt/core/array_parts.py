@@ -8,6 +8,7 @@ from crdt.core.array_diff import Unlike, count_of, ends
 from crdt.core.errors import InvalidBytes
 
 PORTION = 1024  # items
+PORTION_BYTES = 64 << 10  # or fewer, that are about so large
 
 
 def is_long(plain: bytes) -> bool:
@@ -21,11 +22,12 @@ def portions(plain: bytes) -> Iterator[bytes]:
     raw = memoryview(plain)
     try:
         left = count_of(raw)
-        places = ends(raw, left, PORTION, 1)
+        each = max(1, min(PORTION, left * PORTION_BYTES // len(raw)))
+        places = ends(raw, left, each, 1)
         begin = next(places)
         for end in places:
-            yield b"\xdc" + min(left, PORTION).to_bytes(2, "big") + raw[begin:end]
-            begin, left = end, left - PORTION
+            yield b"\xdc" + min(left, each).to_bytes(2, "big") + raw[begin:end]
+            begin, left = end, left - each
         if begin < len(raw):
             raise InvalidBytes("more than a list")
     except (Unlike, IndexError):

@@ -163,7 +163,7 @@ class MapStore(Slots, Store):
             return
         here = {} if names.here is None else names.here.children
         for part in portions(plain) if len(plain) > LARGE_BYTES and is_long(plain) else (plain,):
-            if self._enter_registers(part, names, here):
+            if len(part) <= LARGE_BYTES and self._enter_registers(part, names, here):
                 continue
             for key, kind, payload in _entries_decode(part):
                 self.enter_checked(key, kind, payload, names, depth)

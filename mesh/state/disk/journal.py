@@ -18,6 +18,7 @@ from mesh.transport.base import MILLISECOND, SECOND, Cut, Env, Put, Storage, Sto
 
 COMPANY_NS = 50 * MILLISECOND  # guess: at a hundred writes a second five share a commit
 COMPANY_MAX = 32  # entries that wait for more to come
+UNASKED_BYTES_MAX = 2 << 20  # of such entries: a flush waits for all of them
 ENTRY_OVERHEAD_BYTES = 128  # what an entry weighs in the backlog besides its values
 
 
@@ -78,7 +79,7 @@ class Journal:
         self.is_closed = self._together = False
         self.backlog = 0
         self._unasked = 0  # of it, what can wait
-        self._unasked_max = min(config.commit_bytes_max, config.backlog_bytes_max // 2)
+        self._unasked_max = min(UNASKED_BYTES_MAX, config.backlog_bytes_max // 2)
         self.fault: StorageFault | None = None
         self.on_recovered: Callable[[], None] = nothing
         self.on_room: Callable[[], None] = nothing

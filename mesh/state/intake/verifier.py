@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from mesh.state.config import FRAME_OPERATIONS, StateConfig
+from mesh.state.config import FRAME_OPERATIONS, OPERATION_BYTES, StateConfig
 from mesh.transport.base import Env
 from mesh.transport.frame import SignedFrame
 from mesh.transport.identity import Mesh, NodeId, Suite
@@ -149,7 +149,7 @@ class Verifier:
                 senders[peer] = count - 1
             else:
                 del senders[peer]
-            left -= FRAME_OPERATIONS + frame.count
+            left -= FRAME_OPERATIONS + frame.count + len(frame.raw) // OPERATION_BYTES
             self._accept(pending)
         if checked or (self._queue and not self._is_verifying):
             self.wake()

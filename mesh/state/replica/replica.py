@@ -22,7 +22,7 @@ from mesh.protocol.reasons import DropReason
 from mesh.reader import Readers
 from mesh.state.base import records
 from mesh.state.base.services import Services
-from mesh.state.config import FRAME_OPERATIONS
+from mesh.state.config import FRAME_OPERATIONS, OPERATION_BYTES
 from mesh.state.disk.journal import nothing
 from mesh.state.disk.pieces import Whole, named
 from mesh.state.replica import backup, base, bridge, folding, forks, own_log, rejected_writes, retirement
@@ -181,7 +181,7 @@ class Replica:
             origin = self._free.popleft()
             found = self.early.take(origin, self.logs[origin].head.seq + 1)
             if found is not None:
-                operations += FRAME_OPERATIONS + found[0].count
+                operations += FRAME_OPERATIONS + found[0].count + len(found[0].raw) // OPERATION_BYTES
                 self._take(*found)
 
     def _go_on(self) -> None:
