@@ -183,3 +183,8 @@ def test_found_who_waited_for_the_other_side_of_a_cut_looks_whether_it_went_on()
     """n4 had waited while n2 did all steps of a task. After the heal it began the task from its first step, until it
     heard that it did not own it any more."""
     find("tasks")(1000)
+
+
+@pytest.mark.parametrize("seed", [64, 97])
+def test_found_a_newcomer_whose_first_neighbour_is_behind_reads_no_old_messages(seed: int) -> None:
+    find("newcomers")(seed)

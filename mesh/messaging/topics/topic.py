@@ -274,14 +274,18 @@ class Topics:
         return 0 if self._joined is None else self._env.mono() - self._joined
 
     def _on_past(self, peer: NodeId, message: Past) -> None:
-        """Where a neighbour stood of late. Logs older than this node begin where that was when this node joined."""
+        """Where a neighbour stood of late. Logs older than this node begin where that was when this node joined.
+        The first neighbour may be behind, or new itself: the others count too, until a frame of the log was taken."""
         age = self._age
         if age >= JOINING_NS:
             return
         for entry in message.entries:
             slot = Slot(TOPICS, Origin(entry.origin))
-            if slot not in self._logs and entry.ago * MILLISECOND >= age:
-                self._begin(self._logs.use(slot), entry.seq)
+            if entry.ago * MILLISECOND < age or (log := self._logs.use(slot)) is self._logs.own:
+                continue
+            if log.head.hash == GENESIS and log.head.seq < entry.seq and not log.fork:
+                self._begin(log, entry.seq)
+                self._take_aside(log)
 
     def _begin(self, log: TopicLog, seq: int) -> None:
         """``log`` goes on after ``seq``, whatever was before."""
