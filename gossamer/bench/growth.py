@@ -22,8 +22,8 @@ class Cost(NamedTuple):
     deliveries: int  # writes of one node that another one applied
 
 
-def main(nodes: int, seconds: int, writes: int = 1) -> None:
-    """Run ``nodes`` that write so often a second each, and print the cost."""
+def main(nodes: int, seconds: int, writes: int = 1, apart: int = 0) -> None:
+    """Run ``nodes`` that write so often a second each, at once or evenly ``apart``, and print the cost."""
     from sim import World
 
     with World(seed=1) as world:  # imports, and the key of the mesh's secret
@@ -34,14 +34,17 @@ def main(nodes: int, seconds: int, writes: int = 1) -> None:
         for _ in range(seconds):
             for each in world.nodes * writes:
                 each.node.counter("n").increment()
-            world.run_for(1.0)
+                if apart:
+                    world.run_for(1 / (nodes * writes))
+            if not apart:
+                world.run_for(1.0)
         deliveries = nodes * (nodes - 1) * seconds * writes
         print(json.dumps(Cost(time.process_time() - began, resident_mb() - before, deliveries)))
 
 
-def cost(nodes: int, seconds: int, writes: int = 1) -> Cost:
+def cost(nodes: int, seconds: int, writes: int = 1, apart: bool = False) -> Cost:
     """The same in a new process, so that its memory is this mesh's alone."""
     path = os.pathsep.join(each or "." for each in sys.path)
-    command = [sys.executable, "-c", PROGRAM, str(nodes), str(seconds), str(writes)]
+    command = [sys.executable, "-c", PROGRAM, str(nodes), str(seconds), str(writes), str(int(apart))]
     done = subprocess.run(command, env={**os.environ, "PYTHONPATH": path}, capture_output=True, text=True, check=True)
     return Cost(*json.loads(done.stdout.splitlines()[-1]))

@@ -29,8 +29,8 @@ from sim.scenarios.split import everybody_sees_everybody
 STORY, SEEDS = "chaos", range(1, 17)
 NAMES, EXAMPLES = [f"n{number}" for number in range(1, 6)], 100
 GROWN, GROWN_S = (10, 100), 10  # nodes of the usual size and of ten times that, and simulated seconds
-# Nodes, simulated seconds, writes of each a second: the target in s.
-LARGE = {(100, 60, 1): 60.0, (400, 10, 0): None, (1000, 60, 0): 120.0}
+# Nodes, simulated seconds, writes of each a second, whether one after another: the target in s.
+LARGE = {(100, 60, 1, False): 60.0, (100, 60, 1, True): 60.0, (1000, 60, 0, False): 120.0}
 SIZES = {5: (30, None), 12: (20, 15.0), 30: (8, None)}  # nodes: seconds of the world's time, and the target
 
 
@@ -163,9 +163,9 @@ def grown() -> list[Line]:
 def large() -> list[Line]:
     """Worlds of many nodes, with their start."""
     lines = []
-    for (nodes, seconds, writes), at_most in LARGE.items():
-        each = cost(nodes, seconds, writes)
-        what = f"{nodes} nodes, {writes} writes a second each: start and {seconds} simulated seconds"
+    for (nodes, seconds, writes, apart), at_most in LARGE.items():
+        each = cost(nodes, seconds, writes, apart)
+        what = f"{nodes} nodes, {writes} writes a second each{', apart' * apart}: start and {seconds} simulated seconds"
         lines.append(Line(what, [each.cpu_s], "s", at_most=at_most, note=f"{each.memory_mb:.0f} MB"))
     return lines
 
