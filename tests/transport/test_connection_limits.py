@@ -140,13 +140,17 @@ async def test_half_open_connections_are_cut_in_time(net: Net, monkeypatch: pyte
         writer.close()
 
 
-async def test_a_hello_in_pieces_is_understood(net: Net) -> None:
-    listener = await net.listen()
+def client_hello() -> bytes:
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     tls = client_context().wrap_bio(incoming, outgoing)
     with pytest.raises(ssl.SSLWantReadError):
         tls.do_handshake()
-    hello = outgoing.read()
+    return outgoing.read()
+
+
+async def test_a_hello_in_pieces_is_understood(net: Net) -> None:
+    listener = await net.listen()
+    hello = client_hello()
     reader, writer = await asyncio.open_connection("127.0.0.1", listener.port)
     tail = len(hello) // 2
     for piece in (hello[:1], hello[1:4], hello[4:tail], hello[tail:]):
@@ -215,9 +219,15 @@ async def test_who_comes_after_one_that_was_pushed_out_is_heard(net: Net, monkey
     monkeypatch.setattr(connection_limits, "UPGRADE_S", 3600.0)  # nobody is cut for being slow: who is deaf stays so
     listener = await net.listen()
     for _ in range(5):
+        stalled = [await asyncio.open_connection("127.0.0.1", listener.port) for _ in range(12)]
+        for reader, writer in stalled:  # they take all places, however fast the machine is
+            writer.write(client_hello())
+            await asyncio.wait_for(reader.readexactly(3), WAIT_S)
         outcomes = await asyncio.gather(*(net.dial(listener.addresses[0]) for _ in range(24)))
         assert DialFault.TIMEOUT not in {each.fault for each in outcomes if isinstance(each, DialFailed)}
-    assert listener.explain()["crowded"] > 0
+        for _, writer in stalled:
+            writer.close()
+    assert listener.explain()["crowded"] >= 5
 
 
 async def test_who_is_pushed_out_before_anybody_looked_is_hung_up_on(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
