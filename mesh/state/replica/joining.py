@@ -214,7 +214,8 @@ def _both(state: SpaceState, snapshot: Snapshot, new: NewDocument, live: Live | 
         old = new.load(there)
         if old is None:
             return None
-        size = len(old.state) + len(snapshot.state)
+        is_work = old.state or (live is not None and live.ends)  # a new member takes it as it is
+        size = len(old.state) + len(snapshot.state) if is_work else 0
         joined = state.compute(size, _join, old, snapshot, live)
         if not isinstance(joined, Snapshot):
             raise LogClosed({} if live is None else live.ends, joined)
@@ -224,6 +225,6 @@ def _both(state: SpaceState, snapshot: Snapshot, new: NewDocument, live: Live | 
 
 def _join(old: Snapshot, other: Snapshot, live: Live | None) -> Snapshot | dict[str, tuple[int, int]]:
     """Both in one, or what ``other`` has beyond the end of closed logs."""
-    if live is not None and (beyond := read_snapshot(other.state).beyond(*live)):
+    if live is not None and live.ends and (beyond := read_snapshot(other.state).beyond(*live)):
         return beyond
     return old.joined(other)
