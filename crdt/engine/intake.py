@@ -177,7 +177,8 @@ class Intake(Writer):
         return events
 
     def _take(self, batch: list[Change], out: list[Change] | None, admitted: bool) -> None:
-        closed, refused = () if admitted else self._root.closed, list[Change]()
+        closed = () if admitted else self._root.closed
+        refused: list[Change] = []
         for change in batch:
             index = self._intern(change.actor)
             if closed and index in closed and self._is_beyond(change, index):

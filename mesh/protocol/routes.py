@@ -7,20 +7,14 @@ then on.
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import TypeAlias
 
 from mesh.protocol.effects import TRANSIENT, Slot
 from mesh.protocol.hyparview import HyParView
 from mesh.transport.identity import NodeId, Origin
 
-NOBODY: dict[NodeId, bool] = {}
-
-
-class Route(NamedTuple):
-    """The neighbours that care for a log, in the order of the links; its author has it and is in none."""
-
-    eager: tuple[NodeId, ...]
-    lazy: tuple[NodeId, ...]
+# The eager and the lazy neighbours for a log, in the order of the links; its author has it and is in none.
+Route: TypeAlias = tuple[tuple[NodeId, ...], tuple[NodeId, ...]]
 
 
 class Routes:
@@ -112,24 +106,25 @@ class Routes:
 
     def set(self, origin: Origin, peer: NodeId, eager: bool) -> None:
         """From now on ``peer`` gets frames of ``origin`` at once, or is only told."""
-        tree = self._trees.pop(origin, {})
-        self._trees[origin] = tree
+        tree = self._trees.pop(origin, None) or self._first_tree(origin)
         tree[peer] = eager
+        self._keep(origin, tree)
+
+    def _keep(self, origin: Origin, tree: dict[NodeId, bool]) -> None:
+        self._trees[origin] = tree
         self._changed(origin)
         if len(self._trees) > self._origins_max:
             oldest = next(iter(self._trees))
             del self._trees[oldest]
             self._changed(oldest)
 
-    def _plant(self, origin: Origin) -> dict[NodeId, bool]:
-        """Begin the tree of ``origin``: some links are eager, chosen by its key and so alike at random everywhere."""
+    def _first_tree(self, origin: Origin) -> dict[NodeId, bool]:
+        """How the tree of ``origin`` begins: some links are eager, chosen by its key and so at random everywhere."""
         peers, eager = list(self._links), self._first_links
-        if len(peers) <= eager:
-            return NOBODY
+        if len(peers) <= eager or self._overlay.is_full_mesh or origin.node == self._me:
+            return {}
         first = int.from_bytes(origin[:4], "big") % len(peers)
-        for peer in (peers + peers)[first + eager : first + len(peers)]:
-            self.set(origin, peer, False)
-        return self._trees[origin]
+        return dict.fromkeys((peers + peers)[first + eager : first + len(peers)], False)
 
     def to(self, slot: Slot) -> Route:
         """Who gets a new frame of ``slot``, and who is told."""
@@ -153,17 +148,21 @@ class Routes:
         is_full_mesh = self._overlay.is_full_mesh
         author, chosen = slot.origin.node, self._trees.get(slot.origin)
         if chosen is None:
-            chosen = NOBODY if author == self._me or is_full_mesh else self._plant(slot.origin)
+            chosen = self._first_tree(slot.origin)
+            if chosen:
+                self._keep(slot.origin, chosen)
         is_own = author == self._me and not slot.stream.startswith(TRANSIENT)
         usually = author == self._me or not is_full_mesh
-        eager, lazy = list[NodeId](), list[NodeId]()
+        eager: tuple[NodeId, ...] = ()
+        lazy: tuple[NodeId, ...] = ()
+        listeners = self._listeners
         for peer in self._links:
             if peer == author:
                 continue
-            if slot in self._behind[peer] or (is_own and peer in self._fresh):
-                lazy.append(peer)
+            if ((behind := self._behind[peer]) and slot in behind) or (is_own and peer in self._fresh):
+                lazy += (peer,)
             elif chosen.get(peer, usually):
-                eager.append(peer)
-            elif self._listeners.get(peer) in (b"", author):
-                lazy.append(peer)
-        return Route(tuple(eager), tuple(lazy))
+                eager += (peer,)
+            elif peer in listeners and listeners[peer] in (b"", author):
+                lazy += (peer,)
+        return eager, lazy

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import lru_cache
 
 from crdt.core.actors import shared
 from mesh.protocol.effects import Head, Slot, slot_of
@@ -11,6 +12,7 @@ from mesh.transport.base import Records, Storage
 from mesh.transport.frame import GENESIS, SignedFrame, parse, span_of
 
 BOTTOM = Head(0, GENESIS)
+_head_of = lru_cache(256)(Head)  # made once for all nodes of a simulated world
 
 
 def read_frames(there: Records, slot: Slot, after: int, up_to: int) -> Iterator[bytes]:
@@ -54,7 +56,7 @@ class Log:
     def grow(self, frame: SignedFrame) -> Head:
         """``frame`` follows the head and was applied; it is not on disk yet."""
         self.unsaved[frame.first] = frame
-        self.head, self.tip = Head(frame.last, frame.digest), frame.stub()
+        self.head, self.tip = _head_of(frame.last, frame.digest), frame.stub()
         self.frames += 1
         self.bytes += len(frame.raw)
         return self.head

@@ -55,3 +55,17 @@ def test_a_kept_route_is_what_would_be_found_now(rng: Random, members: int) -> N
         act()
         kept = [routes.to(slot) for slot in SLOTS[:4]]
         assert kept == [routes.find(slot) for slot in SLOTS[:4]]
+
+
+def test_a_first_frame_goes_by_few_links_though_a_second_copy_came_while_it_was_verified() -> None:
+    overlay = HyParView(NODES[0], HyParViewConfig(), Random(1))
+    routes = Routes(NODES[0], overlay, first_links=3, origins_max=4)
+    for node in NODES[1:]:
+        overlay.handle(MemberChanged(node, None, State.ALIVE, ()), 0)
+    for peer in NODES[5:15]:
+        overlay.links[peer] = None
+        routes.linked(peer)
+    routes.set(SLOTS[2].origin, NODES[5], False)
+    eager, _ = routes.to(SLOTS[2])
+    assert 2 <= len(eager) <= 3
+    assert NODES[5] not in eager
