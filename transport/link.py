@@ -17,6 +17,7 @@ from .lanes import Lanes, LanesConfig
 
 CONDUIT_BYTES_MAX = 64 << 10  # kept in the conduit at most, that control cannot overtake: 64 ms on a poor radio link
 QUIET_NS = MILLISECOND // 10  # about a turn of a busy loop; answers to what just left take longer than that
+SENDS = 3  # plus so many times what sending took: else a slow or busy core finds each frame of a burst alone
 
 
 def ignore(*_: object) -> None:
@@ -26,8 +27,8 @@ def ignore(*_: object) -> None:
 class EstablishedLink:
     """``transport.base.Link`` over a conduit. Made by an ``Opening`` only."""
 
-    __slots__ = ("_closing", "_conduit", "_env", "_flush_timer", "_is_blocked", "_is_open", "_lanes", "_left_ns",
-                 "_on_end", "boot", "dialed", "fault", "on_close", "on_frame", "on_writable", "peer", "remote",
+    __slots__ = ("_closing", "_conduit", "_env", "_flush_timer", "_is_blocked", "_is_open", "_lanes", "_on_end",
+                 "_quiet_at", "boot", "dialed", "fault", "on_close", "on_frame", "on_writable", "peer", "remote",
                  "rtt_ns")  # fmt: skip
 
     def __init__(
@@ -46,7 +47,7 @@ class EstablishedLink:
         self._is_open, self._is_blocked = True, False
         self._closing: str | None = None
         self._flush_timer: Timer | None = None
-        self._left_ns = -QUIET_NS  # when a frame last went at once
+        self._quiet_at = 0  # from when on a frame goes at once again
         conduit.on_message, conduit.on_drained, conduit.on_close = self._on_message, self._on_drained, self._on_closed
         self._flush_soon()
 
@@ -57,12 +58,12 @@ class EstablishedLink:
         is_quiet = False
         if self._flush_timer is None and not self._is_blocked:
             now = self._env.mono()
-            is_quiet = now - self._left_ns >= QUIET_NS
+            is_quiet = now >= self._quiet_at
             if is_quiet and self._conduit.backlog < CONDUIT_BYTES_MAX:
                 message = self._lanes.alone(lane, frame)
                 if message is not None:  # nearly every frame of a quiet link
-                    self._left_ns = now
                     self._conduit.send(message)
+                    self._quiet_at = now + QUIET_NS + SENDS * (self._env.mono() - now)
                     return True
         if not self._lanes.offer(lane, frame, urgent):
             if lane is not Lane.CONTROL:

@@ -150,6 +150,21 @@ def test_what_comes_after_a_quiet_turn_goes_at_once_and_what_follows_goes_togeth
     assert len(sent) == 5
 
 
+@pytest.mark.parametrize("takes_ns", [10_000, 100_000, MILLISECOND])
+def test_a_burst_goes_together_however_slow_the_core_is(takes_ns: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Making a frame takes so long, and so does sending a message."""
+    pair = Pair().up()
+    pair.env.run_for(0.01)
+    link, steps, mono = pair.links["a"], list[str](), pair.env.mono
+    monkeypatch.setattr(pair.env, "mono", lambda: mono() + len(steps) * takes_ns)
+    inside.conduit(link).send = lambda message: steps.append("sent")
+    for _ in range(20):
+        steps.append("made")
+        assert link.try_send(Lane.DIRECT, b"request")
+    pair.env.run_for(0.1)
+    assert steps.count("sent") == 2
+
+
 def test_frames_arrive_whole_in_order_and_lanes_overtake() -> None:
     pair = Pair().up()
     pair.env.run_for(0.01)
