@@ -20,8 +20,9 @@ from mesh.transport.base import SECOND, Env, Lane, Link, StorageFault, Timer
 from mesh.transport.identity import NodeId
 from mesh.wire import encode
 
-READ_BYTES = 256 << 10  # from the journal at a time, per peer
-TURN_BYTES = 512 << 10  # sent to a peer in one turn of the loop: a few milliseconds
+READ_BYTES = 64 << 10  # from the journal at a time, per peer
+TURN_BYTES = 256 << 10  # sent to a peer before the loop gets a turn: a few milliseconds
+FRAME_BYTES = 1 << 10  # each frame counts as so much more: small ones cost by their number
 STILL_NS = 30 * SECOND  # a snapshot that nobody pulls on is let go; asked again, it begins anew
 
 
@@ -70,15 +71,14 @@ class Serving:
     def go(self, peer: NodeId) -> None:
         """Send until the lane is full, the receiver's window is, or nothing is left."""
         queue, link = self._queues.get(peer), self._links.get(peer)
-        if queue is None or link is None or queue.is_resting:
+        if queue is None or link is None or queue.sent >= TURN_BYTES:
             return
-        sent = 0
-        while sent < TURN_BYTES:
-            while queue.ready:
+        while queue.sent < TURN_BYTES:
+            if queue.ready:
                 if not link.try_send(Lane.SYNC, queue.ready[0]):
                     return
-                sent += len(queue.ready.popleft())
-            if (sending := queue.sending) is not None:
+                queue.sent += FRAME_BYTES + len(queue.ready.popleft())
+            elif (sending := queue.sending) is not None:
                 if sending.is_stalled:
                     return
                 part = sending.part()
@@ -87,7 +87,7 @@ class Serving:
                     continue
                 if not link.try_send(Lane.SYNC, part):
                     return
-                sent += len(part)
+                queue.sent += len(part)
                 sending.next += 1
                 if sending.next == sending.parts:
                     self._let_go(queue)
@@ -97,11 +97,10 @@ class Serving:
                 self._read(peer, queue, slot, after)
             else:
                 return
-        queue.is_resting = True
         self._env.call_at(self._env.mono(), lambda: self._go_on(peer, queue))
 
     def _go_on(self, peer: NodeId, queue: _Queue) -> None:
-        queue.is_resting = False
+        queue.sent = 0
         self.go(peer)
 
     def _read(self, peer: NodeId, queue: _Queue, slot: Slot, after: int) -> None:
@@ -160,12 +159,12 @@ class _Queue:
     """What one peer asked for: logs still to be read, bytes that are next, the snapshot that is being sent, and which
     ones went over this link for which logs (at most one each of the streams there are)."""
 
-    __slots__ = ("is_resting", "ready", "sending", "snapshots", "timer", "wanted")
+    __slots__ = ("ready", "sending", "sent", "snapshots", "timer", "wanted")
 
     def __init__(self) -> None:
         self.wanted: dict[Slot, int] = {}
         self.ready: deque[bytes] = deque()
-        self.is_resting = False  # until the next turn of the loop
+        self.sent = 0  # since the last rest; from ``TURN_BYTES`` on it rests until the next turn of the loop
         self.sending: _Sending | None = None
         self.timer: Timer | None = None
         self.snapshots: dict[str, tuple[bytes, dict[Slot, None]]] = {}

@@ -34,7 +34,7 @@ from mesh.state.replica.snapshot import Snapshot
 from mesh.state.space import Space
 from mesh.state.store import Store
 from mesh.transport.base import SECOND, Cut, Put, StorageFault
-from mesh.transport.frame import STREAM_BYTES_MAX, parse
+from mesh.transport.frame import STREAM_BYTES_MAX, span_of
 from mesh.transport.identity import NodeId, Origin
 
 FOREVER_S = 10 * 365 * 24 * 3600  # what no timeout means: a bound, like any
@@ -281,10 +281,10 @@ class Spaces:
         size = 0
         try:
             for raw in replica.frames_after(log, after):
-                if frames and size + len(raw) > bytes_max:
-                    break
                 frames.append(raw)
                 size += len(raw)
+                if size >= bytes_max:
+                    break
         except StorageFault:  # what was read is good; the rest is another member's to serve
             self._services.tell_dropped(DropReason.DISK_UNREADABLE)
         return None if after < log.floor.seq else frames  # it was folded for this very request
@@ -305,7 +305,7 @@ class Spaces:
     @staticmethod
     def last_of(raw: bytes) -> int:
         """Sequence of the last operation in a frame."""
-        return parse(raw).last
+        return span_of(raw)[1]
 
     def snapshot(self, stream: str) -> Whole:
         """The stream up to its floors, signed by this node, for ``SnapshotPart``s; to be closed."""

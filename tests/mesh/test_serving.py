@@ -1,12 +1,17 @@
-"""What peers pull, end to end: snapshots larger than what may be on its way at once."""
+"""What peers pull, end to end: snapshots and logs larger than what is sent at once."""
 
 from __future__ import annotations
+
+from collections import Counter
+
+import pytest
 
 from mesh.config import NodeConfig
 from mesh.messages import CHUNK_BYTES_MAX, PARTS_AHEAD, SnapshotPart
 from mesh.serving import STILL_NS
 from mesh.state.config import StateConfig
-from mesh.transport.base import SECOND
+from mesh.transport.base import SECOND, Lane
+from mesh.transport.link import EstablishedLink
 from sim.checkers.convergence import converged
 from sim.world import World
 from tests import inside
@@ -53,3 +58,22 @@ def test_a_receiver_that_does_not_pull_is_let_go_and_may_ask_again() -> None:
         deaf = False
         world.run_until(converged, within=60.0)
         assert inside.serving(a.node).waiting == 0
+
+
+def test_many_small_frames_are_sent_over_many_turns_of_the_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    with World(3) as world:
+        (a,) = world.spawn(1, config=NodeConfig(state=StateConfig(fold_frames=10_000)))
+        for _ in range(1500):
+            a.node.counter("n").increment()
+            world.run_for(0.02)
+        turns, send = Counter[int](), EstablishedLink.try_send
+
+        def counted(link: EstablishedLink, lane: Lane, frame: bytes, urgent: bool = False) -> bool:
+            turns[world.loop.steps] += lane is Lane.SYNC
+            return send(link, lane, frame, urgent)
+
+        monkeypatch.setattr(EstablishedLink, "try_send", counted)
+        (b,) = world.spawn(1)
+        world.run_until(lambda: b.node.counter("n").value == 1500, within=20.0)
+        assert turns.total() >= 1500
+        assert max(turns.values()) <= 256
