@@ -12,7 +12,7 @@ begin as lazy ones.
 Nor does every lazy link carry *ihave*, but only those that the other end listens to (``frame_sources.py``).
 
 A relay gathers: the first frame after a quiet moment goes on at once, and what follows within ``relay_ms`` leaves
-together, to who did not bring it meanwhile.
+together, to who did not bring it meanwhile. In a large mesh frames of spaces were gathered as they came in, and go on.
 
 Who brought a frame first stays the parent in that origin's tree, so a fresh tree is one of shortest paths. It is kept
 so (the paper's section 3.8, by time instead of hops): a peer whose *ihave* comes clearly before the payload, twice

@@ -13,7 +13,7 @@ from sim.world import World
 
 REPLAYS = Path(__file__).with_name("replays")  # what was found, as whole plans: the draws of a seed may change since
 CHAOS = ["chaos", "chaos-folding"]
-STORIES = sorted(set(shipped()) - {*CHAOS, "hour", "hundred"})  # the last two take minutes
+STORIES = sorted(set(shipped()) - {*CHAOS, "hour", "hundred"})  # the last two take long
 
 
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.soak)])  # a swarm takes thousands
