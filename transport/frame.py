@@ -65,7 +65,7 @@ class SignedFrame:
 
     __slots__ = (
         "_body_at", "_proven", "_signed", "_stub", "count", "digest", "first", "former", "hlc", "is_shared", "items",
-        "kind", "last", "mesh_tag", "origin", "previous", "raw", "read", "stream",
+        "kind", "last", "mesh_tag", "origin", "place", "previous", "raw", "read", "stream",
     )  # fmt: skip
 
     _body_at: int
@@ -86,6 +86,7 @@ class SignedFrame:
     digest: bytes  # hash of its stub without a mark: the next frame's ``previous``, and the chain head
     former: bytes  # the id of the mesh in its mark; empty: it has none, and was signed under the present one
     read: Any  # what a reader made of the body, for the next that reads the same frame
+    place: Any  # likewise, where it stands in its log and on a disk
     is_shared: bool  # others will read this very object
 
     @property
@@ -152,7 +153,7 @@ def seal(
     signed = head + hashlib.sha256(body).digest()
     signature = identity.sign(PURPOSE, mesh.id, signed)
     frame = SignedFrame()
-    frame.read, frame.former, frame.is_shared = None, b"", False
+    frame.read, frame.place, frame.former, frame.is_shared = None, None, b"", False
     frame.raw, frame.kind, frame.mesh_tag, frame.origin = head + body + signature, kind, mesh.tag, origin
     frame.stream, frame.first, frame.items, frame.count = stream, first, len(items), count
     frame.last = first + count - 1
@@ -194,7 +195,7 @@ def _read(raw: bytes) -> SignedFrame:
         raise FrameInvalid(None, "a frame of another version or shape")
     _check_counts(first, items, count, hlc)
     frame = SignedFrame()
-    frame.read, frame.former, frame.is_shared = None, raw[1:at], False
+    frame.read, frame.place, frame.former, frame.is_shared = None, None, raw[1:at], False
     try:
         frame.stream = str(raw[name_at:body_at], "utf-8")
     except UnicodeDecodeError:

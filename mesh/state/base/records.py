@@ -18,8 +18,6 @@ Frames are keyed by their *last* sequence, so that "what follows n" is one seek.
 
 from __future__ import annotations
 
-from functools import lru_cache
-
 from mesh.protocol.effects import Slot
 from mesh.transport.base import Cut
 from mesh.transport.identity import KEY_BYTES, LOG_BYTES, Origin
@@ -41,7 +39,6 @@ def read_stream(key: bytes) -> str:
     return str(key[1 : 1 + key[0]], "utf-8")
 
 
-@lru_cache(4096)
 def log_key(slot: Slot) -> bytes:
     return stream_key(slot.stream) + slot.origin
 
@@ -50,7 +47,6 @@ def frame_key(slot: Slot, seq: int) -> bytes:
     return key_of(log_key(slot), seq)
 
 
-@lru_cache(256)  # the nodes of a simulated world keep one object for a key
 def key_of(log: bytes, seq: int) -> bytes:
     """``frame_key`` where ``log_key`` is at hand."""
     return log + seq.to_bytes(SEQ_BYTES, "big")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from functools import lru_cache
 
 from crdt.core.actors import shared
 from mesh.protocol.effects import Head, Slot, slot_of
@@ -12,7 +11,6 @@ from mesh.transport.base import Records, Storage
 from mesh.transport.frame import GENESIS, SignedFrame, parse, span_of
 
 BOTTOM = Head(0, GENESIS)
-_head_of = lru_cache(256)(Head)  # made once for all nodes of a simulated world
 
 
 def read_frames(there: Records, slot: Slot, after: int, up_to: int) -> Iterator[bytes]:
@@ -53,10 +51,17 @@ class Log:
         self.unsaved: dict[int, SignedFrame] = {}  # by first sequence, in order
         self.frames = self.bytes = 0  # above the floor, about: what folding could gain
 
+    def place_of(self, frame: SignedFrame) -> tuple[Head, bytes]:
+        """The head after ``frame``, and the key of its record. Nodes that share the frame share these too."""
+        place: tuple[Head, bytes] | None = frame.place
+        if place is None:
+            place = frame.place = Head(frame.last, frame.digest), records.key_of(self.key, frame.last)
+        return place
+
     def grow(self, frame: SignedFrame) -> Head:
         """``frame`` follows the head and was applied; it is not on disk yet."""
         self.unsaved[frame.first] = frame
-        self.head, self.tip = _head_of(frame.last, frame.digest), frame.stub()
+        self.head, self.tip = self.place_of(frame)[0], frame.stub()
         self.frames += 1
         self.bytes += len(frame.raw)
         return self.head

@@ -257,7 +257,7 @@ class Replica:
             self.perform(own_log.settle(state, log))  # what a peer has of it follows what is here
         state.seqs[log.actor] = head.seq
         services.journal.append(
-            [(records.FRAMES, records.key_of(log.key, frame.last), frame.raw)],
+            [(records.FRAMES, log.place_of(frame)[1], frame.raw)],
             saved=partial(self._on_saved, log, frame, head), can_wait=True,
         )  # fmt: skip
         services.feed(Held(log.slot, frame.first, head, peer, len(frame.raw)))
