@@ -22,7 +22,7 @@ from mesh.wire import encode
 
 READ_BYTES = 64 << 10  # from the journal at a time, per peer
 TURN_BYTES = 256 << 10  # sent to a peer before the loop gets a turn: a few milliseconds
-FRAME_BYTES = 1 << 10  # each frame counts as so much more: small ones cost by their number
+FRAME_EXTRA_BYTES = 1 << 10  # each frame counts as so much more: small ones cost by their number
 STILL_NS = 30 * SECOND  # a snapshot that nobody pulls on is let go; asked again, it begins anew
 
 
@@ -69,7 +69,7 @@ class Serving:
             self.lost(peer)
 
     def go(self, peer: NodeId) -> None:
-        """Send until the lane is full, the receiver's window is, or nothing is left."""
+        """Send until the lane is full, the receiver's window is, or nothing is left; ``TURN_BYTES`` at a time."""
         queue, link = self._queues.get(peer), self._links.get(peer)
         if queue is None or link is None or queue.sent >= TURN_BYTES:
             return
@@ -77,7 +77,7 @@ class Serving:
             if queue.ready:
                 if not link.try_send(Lane.SYNC, queue.ready[0]):
                     return
-                queue.sent += FRAME_BYTES + len(queue.ready.popleft())
+                queue.sent += FRAME_EXTRA_BYTES + len(queue.ready.popleft())
             elif (sending := queue.sending) is not None:
                 if sending.is_stalled:
                     return

@@ -1,9 +1,9 @@
 """A link to another node, after the handshake: frames in both directions, by priority. It works by callbacks, without
 tasks.
 
-The first frame after a quiet moment goes at once, and costs the loop no turn; what follows within ``QUIET_NS`` is
-gathered, one message a turn, for as long as each turn brings more. The conduit's backlog sets the pace, so that what is
-urgent waits behind 64 KiB at the most.
+The first frame after a quiet moment goes at once, and costs the loop no turn; what follows within ``QUIET_NS``, or
+longer where sending is slow, is gathered: one message a turn, for as long as each turn brings more. The conduit's
+backlog sets the pace, so that what is urgent waits behind 64 KiB at the most.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from .lanes import Lanes, LanesConfig
 
 CONDUIT_BYTES_MAX = 64 << 10  # kept in the conduit at most, that control cannot overtake: 64 ms on a poor radio link
 QUIET_NS = MILLISECOND // 10  # about a turn of a busy loop; answers to what just left take longer than that
-SENDS = 3  # plus so many times what sending took: else a slow or busy core finds each frame of a burst alone
+QUIET_SENDS = 3  # plus so many times what sending took: else a slow or busy core finds each frame of a burst alone
 
 
 def ignore(*_: object) -> None:
@@ -63,7 +63,7 @@ class EstablishedLink:
                 message = self._lanes.alone(lane, frame)
                 if message is not None:  # nearly every frame of a quiet link
                     self._conduit.send(message)
-                    self._quiet_at = now + QUIET_NS + SENDS * (self._env.mono() - now)
+                    self._quiet_at = now + QUIET_NS + QUIET_SENDS * (self._env.mono() - now)
                     return True
         if not self._lanes.offer(lane, frame, urgent):
             if lane is not Lane.CONTROL:

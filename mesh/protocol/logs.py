@@ -168,9 +168,8 @@ class Logs:
         for slot, peers in listeners.items():
             if slot in self.heads:
                 have = self.have(slot)
-                for peer in peers:
-                    if peer in news and self.known[peer].get(slot, 0) < have.seq:
-                        news[peer].append(have)
+                for peer in self.without(peers, slot, have.seq):
+                    news[peer].append(have)
         return news
 
     def claims(self, peer: NodeId, entries: Iterable[Have]) -> list[Slot]:

@@ -270,7 +270,7 @@ class Spaces:
     # -- frames out --------------------------------------------------------------------------------------------------
 
     def frames_after(self, slot: Slot, after: int, bytes_max: int) -> list[bytes] | None:
-        """The held frames of a log after ``after``, in order, up to about ``bytes_max`` (at least one, if any).
+        """The held frames of a log after ``after``, in order, up to the one that reaches ``bytes_max``.
         ``None``: they were folded away, serve ``snapshot``."""
         replica, log = self._replicas.get(slot.stream), self._log_of(slot)
         if replica is None or log is None:

@@ -121,7 +121,7 @@ class Writer:
             services.identity, services.mesh, stream=self._replica.name, log=log.slot.origin.log, first=first,
             count=count, hlc=hlc, previous=log.head.hash, items=items,
         )  # fmt: skip
-        puts = [(records.FRAMES, records.key_of(log.key, frame.last), frame.raw)]
+        puts = [(records.FRAMES, log.place_of(frame)[1], frame.raw)]
         if log.head.seq == 0:
             puts.append((records.OWN, self._key, log.slot.origin.log))
         self._state.seqs[log.actor] = self._replica.grow(log, frame).seq
