@@ -48,8 +48,8 @@ class Intake(Writer):
             self._tell()
         if self._transaction is not None or self._buffer.held or not batch:
             return self._apply_each(batch, events, admitted)
-        # The fast lanes: the next changes of one other author, all of them ready. One such change of one operation that
-        # names nobody, as it comes when people work by themselves, is done right here: every call saved is felt.
+        # The fast lanes: the next changes of one other author, all of them ready. One such change of one operation is
+        # done right here: every call saved is felt.
         change = batch[0]
         try:
             index = self.actors.indices[change.actor]
@@ -59,8 +59,13 @@ class Intake(Writer):
         if index == self.index or (root.closed and index in root.closed):
             return self._apply_each(batch, events, admitted)
         ops, seq = change.what.ops, change.seq
-        if len(batch) > 1 or len(ops) > 1 or change.needs is not NOBODY or seq - self._clock[index] != 1:
+        if len(batch) > 1 or len(ops) > 1 or seq - self._clock[index] != 1:
             return self._apply_run(batch, index, events, admitted)
+        refs: Sequence[int] = ()
+        if change.needs is not NOBODY:
+            if change.needs is not self._sure and self._missing(change) is not None:
+                return self._apply_each(batch, events, admitted)
+            refs = self._refs_of(change.what.names)
         op = ops[0]
         path, store, stamp = op.path, op.store, change.hlc
         slot: Any = None
@@ -74,10 +79,12 @@ class Intake(Writer):
             if type(path) is tuple and is_deep(path):
                 return self._apply_run(batch, index, events, admitted)
             slot = self._opened(path, store)
-        if op.perform(slot, seq * ONE + index, (), stamp):  # the dot: a sum costs less than a shift and an or
+        if op.perform(slot, seq * ONE + index, refs, stamp):  # the dot: a sum costs less than a shift and an or
             self.settle(as_keys(path), True)
         self._clock[index] = seq
         self._news[index] = None
+        if refs:
+            self._cover((change.needs,))
         if self._digest is not None:
             self._digest = self._digest.after(batch)
         if self._kept is not None:
@@ -314,8 +321,10 @@ class Intake(Writer):
 
     def _refs_of(self, names: Sequence[str]) -> Sequence[int]:
         """The numbers of these actors."""
-        refs = [*map(self.actors.indices.get, names)]
-        return [self._intern(name) for name in names] if None in refs else refs  # type: ignore[return-value]
+        indices, refs = self.actors.indices, []
+        for name in names:  # mostly one or two, for which a loop is fastest
+            refs.append(indices[name] if name in indices else self._intern(name))
+        return refs
 
     def _missing(self, change: Change) -> tuple[int, int] | None:
         """Actor number and count that ``change`` waits for, or ``None``."""
