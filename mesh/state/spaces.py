@@ -296,7 +296,8 @@ class Spaces:
 
     def frame_at(self, slot: Slot, first: int) -> bytes | None:
         """The held frame that begins at ``first``; ``None`` when it was folded away meanwhile."""
-        replica, log = self._replicas.get(slot.stream), self._log_of(slot)
+        replica = self._replicas.get(slot.stream)
+        log = None if replica is None else replica.logs.get(slot.origin)
         try:
             return None if replica is None or log is None else replica.frame_at(log, first)
         except StorageFault:
@@ -381,13 +382,13 @@ class Spaces:
         for peer in self._linked:
             self._services.send(peer, message)
 
-    def _on_durable(self, slot: Slot) -> None:
-        replica = self._replicas.get(slot.stream)
+    def _on_durable(self, stream: str, origins: list[Origin]) -> None:
+        replica = self._replicas.get(stream)
         if replica is None:
             return  # dropped meanwhile
-        self._confirmations.on_durable(replica.logs[slot.origin])
+        self._confirmations.on_durable(replica.logs[origin] for origin in origins)
         self._upkeep.maybe_fold(replica)
-        if slot.stream == DECISIONS:
+        if stream == DECISIONS:
             self._decisions.look()
 
     def _on_recovered(self) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from mesh.messages import LinkMessage
-from mesh.protocol.effects import Event, Slot
+from mesh.protocol.effects import Event
 from mesh.protocol.facts import Dropped, Fact
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.early_frames import Allowance
@@ -14,7 +14,7 @@ from mesh.state.config import StateConfig
 from mesh.state.disk.journal import Journal
 from mesh.state.disk.sweeper import Sweeper
 from mesh.transport.base import SECOND, Env, Storage
-from mesh.transport.identity import Identity, Mesh, NodeId
+from mesh.transport.identity import Identity, Mesh, NodeId, Origin
 
 DROPPED_TOLD_EVERY_NS = 60 * SECOND
 
@@ -41,7 +41,7 @@ class Services:
     journal: Journal = field(init=False)
     sweeper: Sweeper = field(init=False)
     early: Allowance = field(init=False)  # of all spaces together
-    on_durable: Callable[[Slot], None] = field(init=False)  # a log is on disk further than before
+    on_durable: Callable[[str, list[Origin]], None] = field(init=False)  # more of these logs of a stream is on disk
     before_seal: Callable[[], None] = field(init=False)  # a frame is about to be signed
     spread: Callable[[LinkMessage], None] = field(init=False)  # to every linked peer
     members: int = field(default=1, init=False)  # known now, this node among them

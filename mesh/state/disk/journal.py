@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from typing import Any, TypeVar
 
 from msgspec import Struct
 
@@ -17,9 +18,11 @@ from mesh.state.config import StateConfig
 from mesh.transport.base import MILLISECOND, SECOND, Cut, Env, Put, Storage, StorageFault, Thread, Timer
 
 COMPANY_NS = 50 * MILLISECOND  # guess: at a hundred writes a second five share a commit
-COMPANY_MAX = 32  # entries that wait for more to come
-UNASKED_BYTES_MAX = 2 << 20  # of such entries: a flush waits for all of them
+COMPANY_BYTES_MAX = 64 << 10  # of records that wait for more to come
+UNASKED_BYTES_MAX = 2 << 20  # of such records: a flush waits for all of them
 ENTRY_OVERHEAD_BYTES = 128  # what an entry weighs in the backlog besides its values
+
+T = TypeVar("T")
 
 
 def nothing() -> None:
@@ -29,14 +32,22 @@ def nothing() -> None:
 class Entry(Struct, eq=False):
     """Records that become durable together, and whom to tell. Without ``lost`` it waits for a better disk."""
 
-    puts: Sequence[Put]
+    puts: list[Put]
     cuts: Sequence[Cut]
     saved: Callable[[], None]
     lost: Callable[[StorageFault], None] | None
     size: int
-    can_wait: bool
+    can_wait: bool = False
     is_joined: bool = False  # with the entry behind it: both in one commit
     is_suspect: bool = False  # a commit it was in failed, and not for the disk
+
+
+class Run(Struct, eq=False):
+    """The last entry of the queue, while ``add`` puts more records into it."""
+
+    entry: Entry
+    saved: Callable[[list[Any]], None]
+    labels: list[Any]
 
 
 def _as_fault(outcome: BaseException) -> StorageFault:
@@ -71,6 +82,7 @@ class Journal:
         self._env, self._storage, self._config = env, storage, config
         self._queue: deque[Entry] = deque()
         self._batch: list[Entry] = []
+        self._run: Run | None = None
         self._retry: Timer | None = None
         self._pause_ns = int(config.retry_min_s * SECOND)
         self._company: Timer | None = None  # when what can wait is written
@@ -110,12 +122,8 @@ class Journal:
         *,
         saved: Callable[[], None],
         lost: Callable[[StorageFault], None] | None = None,
-        can_wait: bool = False,
     ) -> None:
-        """Make these durable, cuts first. A broken journal answers ``lost`` at once, or keeps the entry for later.
-
-        ``can_wait``: nobody asked for it yet. Under steady writing it shares a commit with what comes within 50 ms.
-        """
+        """Make these durable, cuts first. A broken journal answers ``lost`` at once, or keeps the entry for later."""
         if self.is_closed:
             return  # a fold that was under way when the node ended: the next start does it again
         if self.fault is not None and lost is not None:
@@ -125,13 +133,27 @@ class Journal:
         for put in puts:
             size += len(put[2])
         self.backlog += size
-        self._unasked += size * can_wait
-        self._queue.append(Entry(puts, cuts, saved, lost, size, can_wait))
-        if not can_wait or self._unasked >= self._unasked_max:
-            self._has_haste = True
-        elif self._company is not None and not self._has_haste and len(self._queue) < COMPANY_MAX:
+        self._queue.append(Entry([*puts], cuts, saved, lost, size))
+        self._run = None
+        self.hasten()
+
+    def add(self, put: Put, saved: Callable[[list[T]], None], label: T) -> None:
+        """Make a record durable that no caller waits for yet. Under steady writing it shares a commit with what comes
+        within 50 ms. Records that follow each other with the same ``saved`` are one entry: it gets their labels."""
+        if self.is_closed:
             return
-        if not self._batch and self.fault is None and not self._together:
+        run, size = self._run, ENTRY_OVERHEAD_BYTES + len(put[2])
+        if run is None or run.saved != saved or run.entry.size >= COMPANY_BYTES_MAX:
+            labels: list[T] = []
+            run = self._run = Run(Entry([], (), partial(saved, labels), None, 0, True), saved, labels)
+            self._queue.append(run.entry)
+        run.labels.append(label)
+        run.entry.puts.append(put)
+        run.entry.size += size
+        self.backlog += size
+        self._unasked += size
+        is_waiting = self._company is not None and self._unasked < COMPANY_BYTES_MAX
+        if not (is_waiting or self._batch or self._together) and self.fault is None:
             self._commit_in_time()
 
     async def write(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
@@ -156,7 +178,7 @@ class Journal:
     def together(self) -> Iterator[None]:
         """What is appended in this block is one commit: all of it durable, or none. For entries without cuts but in
         the first; the block may not span an await."""
-        before, self._together = len(self._queue), True
+        before, self._together, self._run = len(self._queue), True, None
         try:
             yield
         finally:
@@ -175,7 +197,7 @@ class Journal:
     def _commit_in_time(self) -> None:
         """Now, if somebody waits for it or the last commit is a while ago; else with what comes until then."""
         due = self._committed + COMPANY_NS
-        if self._has_haste or len(self._queue) >= COMPANY_MAX or due <= self._env.mono():
+        if self._has_haste or self._unasked >= COMPANY_BYTES_MAX or due <= self._env.mono():
             self._commit()
         elif self._company is None:
             self._company = self._env.call_at(due, self._on_company)
@@ -186,7 +208,7 @@ class Journal:
             self._commit()
 
     def _commit(self) -> None:
-        self._committed = self._env.mono()
+        self._committed, self._run = self._env.mono(), None
         if self._company is not None:
             self._company.cancel()
             self._company = None
@@ -209,11 +231,11 @@ class Journal:
     def _on_committed(self, outcome: BaseException | None) -> None:
         batch, self._batch = self._batch, []
         if outcome is None:
-            if self._queue:
-                self._commit_in_time()  # before the callbacks: the disk need not wait for them
             had_room = self.has_spare_room
             self.backlog -= sum([entry.size for entry in batch])
             self._unasked -= sum([entry.size for entry in batch if entry.can_wait])
+            if self._queue:
+                self._commit_in_time()  # before the callbacks: the disk need not wait for them
             _call([entry.saved for entry in batch])
             if not had_room and self.has_spare_room:
                 self.on_room()

@@ -75,14 +75,13 @@ class Confirmations:
         if not self._asks[slot]:
             del self._asks[slot]
 
-    def on_durable(self, log: Log) -> None:
-        """A log is on disk here further than before."""
-        if not (asks := self._asks.get(log.slot)):
-            return
-        for (peer, number), seq in list(asks.items()):
-            if log.saved.seq >= seq:
-                self._drop(log.slot, (peer, number))
-                self._services.reach(peer, self._reports.of([log], number))
+    def on_durable(self, logs: Iterable[Log]) -> None:
+        """These are on disk here further than before."""
+        for log in logs if self._asks else ():
+            for (peer, number), seq in list(self._asks.get(log.slot, {}).items()):
+                if log.saved.seq >= seq:
+                    self._drop(log.slot, (peer, number))
+                    self._services.reach(peer, self._reports.of([log], number))
 
     # -- links and members -------------------------------------------------------------------------------------------
 

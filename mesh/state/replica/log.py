@@ -61,7 +61,7 @@ class Log:
     def grow(self, frame: SignedFrame) -> Head:
         """``frame`` follows the head and was applied; it is not on disk yet."""
         self.unsaved[frame.first] = frame
-        self.head, self.tip = self.place_of(frame)[0], frame.stub()
+        self.head, self.tip = (frame.place or self.place_of(frame))[0], frame.stub()
         self.frames += 1
         self.bytes += len(frame.raw)
         return self.head

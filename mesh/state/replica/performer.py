@@ -70,7 +70,7 @@ class Performer:
             case do.EndFlushes():
                 writer.end_flushes()
             case do.Durable(slot):
-                services.on_durable(slot)
+                services.on_durable(slot.stream, [slot.origin])
             case do.Rebuild():
                 self.perform(rebuilding.follow(replica.state))
             case do.Bridge():

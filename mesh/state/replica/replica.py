@@ -58,7 +58,6 @@ class Replica:
         self.title, self.logs, self.early = self.state.title, self.state.logs, self.state.early
         self.writer = Writer(self)
         self.fold_after = 0  # monotonic ns of the next attempt to fold
-        self._too_small: tuple[int, ...] = ()  # what was last found not to be worth a fold
         self._free: deque[Origin] = deque()  # whose frames may have become possible
         self._is_due = False  # the next turn goes on with them
         self._stalled: set[Origin] = set()
@@ -203,17 +202,18 @@ class Replica:
             log = self.log(origin)
         if log.fork and frame.last >= log.fork:
             return
-        if frame.last > log.head.seq and retirement.is_beyond(state, log, frame):
+        seq, digest = log.head
+        if frame.last > seq and retirement.is_beyond(state, log, frame):
             self.perform(retirement.refused(state, origin, frame.first, frame.last))
             return
-        if frame.first > log.head.seq + 1:
+        if frame.first > seq + 1:
             self._on_early(log, frame, peer)
             return
         if log is state.own:
             self.perform(own_log.seen(state, origin, frame.last))
-        held = None if frame.first > log.head.seq else self.holds(frame)
-        if held is None and frame.previous == log.head.hash:
-            if origin in state.ahead:
+        held = None if frame.first > seq else self.holds(frame)
+        if held is None and frame.previous == digest:
+            if state.ahead and origin in state.ahead:
                 self.early.put(frame, peer)  # no room: not held, so repair brings it again
             else:
                 self._apply(log, frame, peer)
@@ -256,10 +256,7 @@ class Replica:
         if log.brought and peer is not None:
             self.perform(own_log.settle(state, log))  # what a peer has of it follows what is here
         state.seqs[log.actor] = head.seq
-        services.journal.append(
-            [(records.FRAMES, log.place_of(frame)[1], frame.raw)],
-            saved=partial(self._on_saved, log, frame, head), can_wait=True,
-        )  # fmt: skip
+        services.journal.add((records.FRAMES, frame.place[1], frame.raw), self._on_saved, (log, frame))
         services.feed(Held(log.slot, frame.first, head, peer, len(frame.raw)))
         if state.lost:
             self.perform(rejected_writes.returned(state, log.slot, frame))
@@ -271,18 +268,17 @@ class Replica:
             self._free.extend(self.early.freed(log.actor, head.seq))
         if events:
             self.emit(events)
-        self.look()
+        if self.doc.end_of(state.own.actor) is not None:
+            self.perform(retirement.look(state))
 
-    def look(self) -> None:
-        """The own log may have been closed."""
-        if self.doc.end_of(self.state.own.actor) is not None:
-            self.perform(retirement.look(self.state))
-
-    def _on_saved(self, log: Log, frame: SignedFrame, head: Head) -> None:
-        if log.unsaved.get(frame.first) is frame:
-            del log.unsaved[frame.first]
-            log.saved = head
-            self.services.on_durable(log.slot)
+    def _on_saved(self, frames: list[tuple[Log, SignedFrame]]) -> None:
+        grown = []
+        for log, frame in frames:
+            if log.unsaved.get(frame.first) is frame:
+                del log.unsaved[frame.first]
+                log.saved = frame.place[0]
+                grown.append(log.slot.origin)
+        self.services.on_durable(self.name, grown)
 
     def emit(self, events: list[Changed]) -> None:
         """Tell watchers."""
@@ -294,13 +290,8 @@ class Replica:
 
     def may_fold(self) -> bool:
         """Whether a fold is worth it now."""
-        state, members = self.state, self.services.members
-        if (sizes := (state.frames, state.bytes, state.base.size, members)) == self._too_small:
-            return False  # asked for each frame of a commit
-        if folding.is_worth(state, members, state.frames, state.bytes):
-            return state.may_replace_base
-        self._too_small = sizes
-        return False
+        state = self.state
+        return folding.is_worth(state, self.services.members, state.frames, state.bytes) and state.may_replace_base
 
     def fold(self, cut: Mapping[Origin, Head]) -> None:
         """Fold the logs up to ``cut``, which every member that counts has on disk, if that gains enough. Raises

@@ -126,7 +126,7 @@ class Writer:
             puts.append((records.OWN, self._key, log.slot.origin.log))
         self._state.seqs[log.actor] = self._replica.grow(log, frame).seq
         services.journal.append(puts, saved=partial(self._on_own_saved, log, frame), lost=self._on_own_lost)
-        if len(self._state.logs) > CAUSES_FEW and not self._is_bundling:
+        if (first == 1 or len(self._state.logs) > CAUSES_FEW) and not self._is_bundling:
             self._is_bundling = True
             services.env.call_at(services.env.mono() + BUNDLE_AFTER_NS, self._bundle)
 
@@ -142,7 +142,7 @@ class Writer:
         log.saved = Head(frame.last, frame.digest)
         self._services.feed(Held(log.slot, frame.first, log.saved, None, len(frame.raw)))
         log.unsaved.pop(frame.first, None)
-        self._services.on_durable(log.slot)
+        self._services.on_durable(log.slot.stream, [log.slot.origin])
         if log is self.own:
             self.end_flushes()
 

@@ -46,7 +46,7 @@ class Bench:
 
     def take_in(self, key: bytes) -> None:
         """What a peer wrote, and nobody asked for yet."""
-        self.journal.append([("frames", key, b"")], saved=lambda: self.saved.append(key), can_wait=True)
+        self.journal.add(("frames", key, b""), self.saved.extend, key)
 
     def put(self, key: bytes, keep: bool = False, cuts: Sequence[Cut] = (), value: bytes = b"") -> None:
         self.journal.append(
