@@ -80,7 +80,7 @@ class EstablishedLink:
     def gather(self) -> None:
         """See ``base.Link``."""
         if self._flush_timer is None and self._is_open and not self._is_blocked:
-            self._flush_soon()
+            self._flush_timer = self._env.call_at(self._env.mono(), self._flush_gathered)
 
     def has_room(self, lane: Lane, size: int, urgent: bool = False) -> bool:
         """See ``base.Link``."""
@@ -128,12 +128,16 @@ class EstablishedLink:
     def _flush_soon(self) -> None:
         self._flush_timer = self._env.call_at(self._env.mono(), self._flush)
 
-    def _flush(self) -> None:
-        """A turn is over: send what it brought. If it brought nothing, the next frame need not wait for company."""
+    def _flush_gathered(self) -> None:
+        self._flush(is_complete=True)
+
+    def _flush(self, is_complete: bool = False) -> None:
+        """A turn is over: send what it brought. If it brought nothing, or a group that ``is_complete``, the next
+        frame need not wait for company."""
         self._flush_timer = None
         if not self._is_open:
             return
-        if self._pour() and not self._is_blocked:
+        if self._pour() and not (is_complete or self._is_blocked):
             self._flush_soon()
         if self._closing is None:
             for lane in self._lanes.writable():

@@ -34,12 +34,13 @@ from mesh.protocol.effects import (
     Slot,
     Started,
     TimerFired,
+    slot_of,
 )  # fmt: skip
 from mesh.protocol.facts import Dropped
 from mesh.protocol.logs import Logs
 from mesh.protocol.reasons import DropReason
 from mesh.transport.base import MILLISECOND, SECOND
-from mesh.transport.identity import NodeId, Origin
+from mesh.transport.identity import NodeId
 
 Event: TypeAlias = Started | LinkUp | LinkClosed | Received | Arriving | LoopLate | Held | Forked | TimerFired | Leave
 
@@ -190,7 +191,7 @@ class AntiEntropy:
     def _on_vector(self, peer: NodeId, entries: list[Have], now: int) -> list[Effect]:
         out: list[Effect] = []
         for entry in entries:
-            slot = Slot(entry.stream, Origin(entry.origin))
+            slot = slot_of(entry.stream, entry.origin)
             head = self._logs.head(slot)
             if self._logs.claim(peer, slot, entry.seq):
                 if slot not in self._logs.asked:

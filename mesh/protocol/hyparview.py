@@ -40,7 +40,7 @@ from mesh.protocol.effects import (
     Wanted,
 )  # fmt: skip
 from mesh.protocol.facts import LinkLost, LinkOpened
-from mesh.protocol.members import MemberChanged, MemberForgotten, State
+from mesh.protocol.members import LEFT, MemberChanged, MemberForgotten, State
 from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.identity import NodeId
 
@@ -226,7 +226,7 @@ class HyParView:
         news = each.addresses != addresses or state.is_present > each.state.is_present
         each.state, each.addresses = state, addresses
         self._passive.pop(member, None)
-        if state is State.LEFT:
+        if state is LEFT:
             self._wished.pop(member, None)
             return [Forget(member), CancelTimer(("overlay", "dial", member))]
         if news:
@@ -250,7 +250,7 @@ class HyParView:
 
     def _lacks(self, member: NodeId) -> bool:
         each = self._peers.get(member)
-        return self._started and each is not None and each.state is not State.LEFT and member not in self.links
+        return self._started and each is not None and each.state is not LEFT and member not in self.links
 
     def _fill(self, now: int) -> list[Effect]:
         """Wish for as many links as the target says."""
@@ -271,7 +271,10 @@ class HyParView:
 
     def _draw(self, count: int, besides: Iterable[NodeId] = ()) -> list[NodeId]:
         """At most ``count`` members that are present and not linked, at random."""
-        others = [*filterfalse({*self._absent, *self.links, *besides}.__contains__, self._peers)]
+        left_out = {*self._absent, *self.links, *besides}
+        if len(self._peers) > 8 * (enough := count + len(left_out)):  # then it is cheaper not to look at each
+            return [*filterfalse(left_out.__contains__, self._rng.sample([*self._peers], enough))][:count]
+        others = [*filterfalse(left_out.__contains__, self._peers)]
         return others if len(others) < count else self._rng.sample(others, count)
 
     def _on_dial_due(self, member: NodeId) -> list[Effect]:

@@ -164,12 +164,14 @@ class Logs:
 
     def news(self, listeners: Mapping[Slot, Iterable[NodeId]]) -> dict[NodeId, list[Have]]:
         """For each neighbour, the logs that it listens to and is not known to hold as far as this node."""
-        news: dict[NodeId, list[Have]] = {peer: [] for peer in self.known}
+        known, heads = self.known, self.heads
+        news: dict[NodeId, list[Have]] = {peer: [] for peer in known}
         for slot, peers in listeners.items():
-            if slot in self.heads:
+            if slot in heads:
                 have = self.have(slot)
-                for peer in self.without(peers, slot, have.seq):
-                    news[peer].append(have)
+                for peer in peers:
+                    if peer in known and known[peer].get(slot, 0) < have.seq:
+                        news[peer].append(have)
         return news
 
     def claims(self, peer: NodeId, entries: Iterable[Have]) -> list[Slot]:

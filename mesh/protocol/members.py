@@ -141,7 +141,7 @@ class MemberTable:
 
     def by_name(self) -> list[Member]:
         """Every member, itself included, by name and key."""
-        return sorted(self._members.values(), key=attrgetter("record.name", "record.node"))
+        return sorted(self._members.values(), key=attrgetter("record.order"))
 
     def standings(self) -> list[tuple[NodeId, MemberState, bool, int]]:
         """Of each member: its key, its state, whether it has a disk, and since when it is in that state."""

@@ -112,14 +112,14 @@ class Plumtree:
 
     def handle(self, event: Event, now: int) -> list[Effect]:
         match event:
-            case Held():
-                return self.on_held(event, now)
             case Received():
                 return (
                     self._on_message(event.peer, cast(Message, event.message), now) if event.peer in self._links else []
                 )
             case TimerFired():
                 return self._on_timer(event.key, now)
+            case Repeated():
+                return self._on_repeated(event.peer, event.slot, event.seq, now)
             case LinkUp(peer):
                 self.routes.linked(peer)
                 return self.tellers.changed()
@@ -134,8 +134,8 @@ class Plumtree:
                 self.routes.caught_up(peer, slot)
                 self._logs.given(peer, slot, seq)
                 return []
-            case Repeated(peer, slot, seq):
-                return self._on_repeated(peer, slot, seq, now)
+            case Held():
+                return self.on_held(event, now)
             case Gap(peer, slot, first):
                 return self._on_gap(peer, slot, first, now)
             case Spent(slot, peers):
@@ -294,15 +294,15 @@ class Plumtree:
         match message:
             case IHave():
                 return self._on_ihave(peer, message.entries, now)
+            case Prune():
+                self.routes.set(origin_of(message.origin), peer, False)
+                return []
             case Graft(stream, origin, after):
                 slot = slot_of(stream, origin)
                 self.routes.set(slot.origin, peer, True)
                 return self._serve(peer, slot, after)
             case Want(stream, origin, after):
                 return self._serve(peer, slot_of(stream, origin), after)
-            case Prune(origin):
-                self.routes.set(origin_of(origin), peer, False)
-                return []
             case Listen(on, of):
                 return self._on_listen(peer, on, of, now)
             case _:

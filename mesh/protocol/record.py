@@ -53,6 +53,7 @@ class MemberRecord(msgspec.Struct, frozen=True):
     version: int
     durable: bool  # it has a disk: it counts for quorum and all even while it is down
     raw: bytes
+    order: str  # sorts as name and key do, and several times as fast
 
     @property
     def rank(self) -> tuple[int, bool]:
@@ -122,4 +123,5 @@ def _read(raw: bytes) -> MemberRecord:
         body.version,
         body.durable,
         raw,
+        f"{body.name}\0{body.node.hex()}",
     )

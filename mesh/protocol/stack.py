@@ -148,8 +148,8 @@ class Stack:
         match event:
             case Heard():
                 return self._swim(event, now)
-            case PushRefused(peer) | Served(peer) | Repeated(peer) | Gap(peer):
-                if peer not in self.links:
+            case Repeated() | PushRefused() | Served() | Gap():
+                if event.peer not in self.overlay.links:
                     return []  # of a link that ended meanwhile
                 return [*self.tree.handle(event, now), *self.repair.watch()]
             case Started():

@@ -115,4 +115,4 @@ def json_of(line: str) -> str:
 
 def mark(raw: bytes) -> str:
     """Eight digits that stand for ``raw`` in a line: to tell runs apart, not to resist anybody."""
-    return f"{crc32(raw):08x}"
+    return crc32(raw).to_bytes(4).hex()
