@@ -31,6 +31,7 @@ from sim.base.seed import Source
 from sim.base.task import SimFuture, SimTask
 from sim.loop.border import Border
 from sim.loop.calendar import Calendar
+from sim.loop.huge_pages import use_huge_pages
 from sim.loop.task_list import TaskList
 
 T = TypeVar("T")
@@ -39,6 +40,8 @@ Ts = TypeVarTuple("Ts")
 STEPS_PER_INSTANT_MAX = 200_000  # handles run without time moving on, before it is called a livelock
 STEPS_PER_COLLECTION = 500_000  # garbage goes at fixed steps, so finalizers run at the same ones in every process
 STEPS_PER_MACHINE = 10_000  # at least: a collection looks at all that all of them hold, 6 s for a thousand
+STEPS_PER_UPKEEP = 25_000  # about a second
+MACHINES_MANY = 64  # so many get huge pages
 FOR_EVER = 1 << 100  # ns
 COMPACT_MIN = 256  # cancelled timers are swept once they are this many, and as many as the last sweep left
 
@@ -67,6 +70,7 @@ class SimLoop(Border):
         self.tasks = TaskList()
         self.machines = 0
         self._collected = 0  # ``steps`` when garbage went last
+        self._upkeep_at = STEPS_PER_UPKEEP
         self.graveyard: list[object] = []  # what belonged to the dead: kept, so that no ``finally`` runs
         self._handlers: dict[Owner | None, Callable[[Any, dict[str, Any]], object] | None] = {}
         self._home = threading.get_ident()
@@ -295,7 +299,6 @@ class SimLoop(Border):
         horizon = FOR_EVER if until is None else until
         failures, ready, steppable, soon = self.failures, self._ready, self._steppable, self._soon
         heap, turn = self._calendar.near, self._calendar.turn
-        between_collections = max(STEPS_PER_COLLECTION, STEPS_PER_MACHINE * self.machines)
         while not failures:
             if done is not None and done():
                 return True
@@ -341,10 +344,18 @@ class SimLoop(Border):
                     self._failed(owner, callback, wrong)
             if self.steps - self._instant_began > STEPS_PER_INSTANT_MAX:
                 raise Livelock(f"{STEPS_PER_INSTANT_MAX} steps at {self.time():.9f} s without time moving on")
-            if self.steps - self._collected >= between_collections:
-                gc.collect()
-                self._collected = self.steps
+            if self.steps >= self._upkeep_at:
+                self._keep_up()
         return False
+
+    def _keep_up(self) -> None:
+        """Look after the memory of this process."""
+        self._upkeep_at = self.steps + STEPS_PER_UPKEEP
+        if self.steps - self._collected >= max(STEPS_PER_COLLECTION, STEPS_PER_MACHINE * self.machines):
+            gc.collect()
+            self._collected = self.steps
+        if self.machines >= MACHINES_MANY:
+            use_huge_pages()
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """What nobody else dealt with: it fails the run, unless its node is dead or has a handler for it."""
