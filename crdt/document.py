@@ -128,7 +128,12 @@ class Document(Intake, Objects):
             self._kept = Kept.of(snapshots.read(raw), self._root, is_read=False)
         return raw
 
-    def join(self, snapshot: bytes, *, events: bool = True, admitted: bool = False) -> list[Event]:
+    def snapshot_parts(self) -> Iterator[bytes]:
+        """The bytes of ``snapshot`` in parts, for a file or a socket. Do not write to the document meanwhile."""
+        self._settled()
+        return snapshots.write_parts(self._root, self.actors, self._clock, self.hlc.now)
+
+    def join(self, snapshot: bytes | memoryview, *, events: bool = True, admitted: bool = False) -> list[Event]:
         """Become the least upper bound with a snapshot: nothing here is lost, nothing there is missed. Of long maps and
         large sets it reads only what differs from the snapshot that was written or read here last (``last_snapshot``).
 
@@ -181,7 +186,7 @@ class Document(Intake, Objects):
 
     @classmethod
     def load(
-        cls, raw: bytes, actor: str, *, clock_ms: Callable[[], int] | None = None,
+        cls, raw: bytes | memoryview, actor: str, *, clock_ms: Callable[[], int] | None = None,
         on_change: Callable[[Change], None] | None = None, keep_history: bool = True,
     ) -> Document:  # fmt: skip
         """The document of a snapshot. ``actor`` goes on with its own log if the snapshot knows it; then it must be the

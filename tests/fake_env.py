@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 from mesh.transport.base import SECOND, Discovery, Storage, Thread, Transport
 from mesh.transport.identity import ED25519, Suite
+from mesh.transport.spool import Spool, Spools
 
 T = TypeVar("T")
 EPOCH_NS = 1_700_000_000 * SECOND  # wall time when the world begins
@@ -124,6 +125,10 @@ class FakeEnv:
             done(outcome)
 
         self.call_at(self.mono(), run)
+
+    @property
+    def spool(self) -> Spools:
+        return Spool
 
     def compute(self, size: int, function: Callable[..., T], *arguments: Any) -> T:
         return function(*arguments)

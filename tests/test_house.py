@@ -31,7 +31,7 @@ CORES = (
     "transport/candidates.py", "transport/halfopen.py", "transport/repeated_refusals.py", "transport/dial_attempts.py",
     "transport/address.py", "transport/discovery/lan_multicast_core.py",
     "transport/link.py", "transport/opening.py", "transport/dialer.py", "transport/reconnect.py",
-    "transport/config.py",
+    "transport/config.py", "transport/spool.py",
     "mesh/config.py", "mesh/state/config.py", "mesh/messaging/config.py", "mesh/messaging/topics/pattern.py",
     "mesh/messaging/topics/window.py", "mesh/errors.py", "mesh/messages.py", "mesh/dispatch.py", "mesh/wire.py",
     "mesh/protocol/*",
@@ -42,7 +42,7 @@ CORES = (
     "mesh/state/base/records.py", "mesh/state/base/early_frames.py", "mesh/state/disk/pieces.py",
     *(f"mesh/state/replica/{each}.py" for each in ("state", "actions", "log", "fork_proof", "snapshot", "replay")),
     *(f"mesh/state/replica/{each}.py" for each in ("forks", "backup", "own_log", "retirement", "rejected_writes")),
-    *(f"mesh/state/replica/{each}.py" for each in ("base", "folding", "bridge")),
+    *(f"mesh/state/replica/{each}.py" for each in ("base", "folding", "bridge", "spooled_logs")),
     *(f"mesh/state/replica/{each}.py" for each in ("new_document", "joining", "rebuilding")),
     "mesh/diagnosis.py", "mesh/cli/values.py", "mesh/cli/requests.py",
 )  # fmt: skip

@@ -16,6 +16,7 @@ from typing import Any, Literal, Protocol, TypeVar
 from gossamer.root import MeshError
 
 from .identity import NodeId, Suite
+from .spool import Spools
 
 T = TypeVar("T")
 
@@ -247,6 +248,10 @@ class Env(Protocol):
     @property
     def elsewhere(self) -> Callable[[], Elsewhere]:
         """Why the caller may not touch what lives here; "": it may. A node lives on one loop, in one thread."""
+
+    @property
+    def spool(self) -> Spools:
+        """Where large values are collected: beside the storage, once that is open. ``compute`` can pass it on."""
 
     def now(self) -> int:
         """Wall time: ns since 1970, may jump. For stamps and people only; it decides nothing."""

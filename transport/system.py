@@ -23,10 +23,12 @@ from typing import Any, TypeVar
 
 from .base import SECOND, Discovery, Elsewhere, Storage, StorageFault, Thread, Timer, Transport
 from .errors import Forked, KeyFileUnsafe, Misuse
+from .file_spool import FileSpool
 from .identity import ED25519, KEY_BYTES, Suite
 from .interfaces import Interfaces, system_interfaces
 from .keyfile import KEY_FILE, load_or_create_seed
 from .process_forks import let_go
+from .spool import Spool, Spools
 from .switch_interval import SHARING
 from .tasks import start_later
 from .threads import Worker
@@ -151,6 +153,7 @@ class SystemEnv:
         self._streams: dict[str, Random] = {}  # their names are constants of the code, so it stays small
         self._workers = {thread: Worker(f"gossamer-{thread.value}") for thread in Thread}
         self._helper = Helper()
+        self.spool: Spools = Spool
         self._has_disk = True
         self._offloads = 0
         self._tasks: dict[asyncio.Task[Any], None] = {}
@@ -219,6 +222,7 @@ class SystemEnv:
     def open_storage(self, data: str | None) -> Storage:
         """See ``transport.base.Env``."""
         self._has_disk = data is not None
+        self.spool = self._helper.spool = Spool if data is None else partial(FileSpool, str(Path(data).absolute()))
         return self._open_storage(data)
 
     def offload(

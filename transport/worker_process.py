@@ -12,9 +12,12 @@ import os
 import pickle
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from types import SimpleNamespace
+from typing import IO, Any, TypeVar
+
+from .spool import COPY_BYTES, Spool, Spools
 
 T = TypeVar("T")
 
@@ -23,11 +26,15 @@ _NICER = 10  # than the program it helps: whoever waits for it can wait
 
 
 class Helper:
-    """Calls functions elsewhere, one at a time. ``call`` blocks; ``end`` may come from another thread meanwhile."""
+    """Calls functions elsewhere, one at a time. ``call`` blocks; ``end`` may come from another thread meanwhile.
+
+    A ``memoryview`` in the arguments or the answer travels in parts, and is collected by ``spool`` at the other end.
+    """
 
     def __init__(self) -> None:
         self._process: subprocess.Popen[bytes] | None = None
         self._has_ended = False
+        self.spool: Spools = Spool
 
     def call(self, function: Callable[..., T], *arguments: Any) -> T:
         """What ``function``, which is pure and has a name, returns or raises. Without an answer it is called here: not
@@ -48,9 +55,9 @@ class Helper:
                 process.kill()
             assert process.stdin is not None and process.stdout is not None
             try:
-                pickle.dump((function, arguments), process.stdin)
-                process.stdin.flush()
-                answer: T = pickle.load(process.stdout)
+                pickle.dump(self.spool, process.stdin)
+                _send((function, arguments), process.stdin)
+                answer: T = _receive(process.stdout, self.spool)
             finally:
                 process.kill()  # it has nothing more to do, or nobody to do it for
                 self._process = None
@@ -73,6 +80,29 @@ def serve() -> None:
     gc.disable()  # it ends before that would pay
     with contextlib.suppress(AttributeError, OSError):
         os.nice(_NICER)
-    function, arguments = pickle.load(sys.stdin.buffer)
-    pickle.dump(function(*arguments), sys.stdout.buffer)
-    sys.stdout.buffer.flush()
+    spool = pickle.load(sys.stdin.buffer)
+    function, arguments = _receive(sys.stdin.buffer, spool)
+    _send(function(*arguments), sys.stdout.buffer)
+
+
+def _send(value: object, pipe: IO[bytes]) -> None:
+    """The sizes of the views in ``value``, their content, then the rest of it (out-of-band buffers, PEP 574)."""
+    views: list[pickle.PickleBuffer] = []
+    rest: list[bytes] = []
+    pickler = pickle.Pickler(SimpleNamespace(write=rest.append), 5, buffer_callback=views.append)
+    pickler.dispatch_table = {memoryview: lambda view: (memoryview, (pickle.PickleBuffer(view),))}
+    pickler.dump(value)
+    pickle.dump([len(view.raw()) for view in views], pipe)
+    pipe.writelines((*views, *rest))
+    pipe.flush()
+
+
+def _receive(pipe: IO[bytes], spool: Spools) -> Any:
+    views = [spool().finish(_parts(pipe, size)) for size in pickle.load(pipe)]
+    return pickle.load(pipe, buffers=views)
+
+
+def _parts(pipe: IO[bytes], size: int) -> Iterator[bytes]:
+    while size and (part := pipe.read(min(size, COPY_BYTES))):  # if it ends early, the next read raises
+        size -= len(part)
+        yield part

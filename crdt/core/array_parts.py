@@ -17,6 +17,13 @@ def is_long(plain: bytes) -> bool:
     return kind[:1] == b"\xdd" or (kind[:1] == b"\xdc" and int.from_bytes(kind[1:3], "big") > PORTION)
 
 
+def array_header(count: int) -> bytes:
+    """What MessagePack puts before so many items."""
+    if count < 16:
+        return bytes((0x90 | count,))
+    return b"\xdc" + count.to_bytes(2) if count < 1 << 16 else b"\xdd" + count.to_bytes(4)
+
+
 def portions(plain: bytes) -> Iterator[bytes]:
     """The array ``plain`` as shorter ones, one after the other. Raises ``InvalidBytes``."""
     raw = memoryview(plain)

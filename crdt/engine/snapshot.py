@@ -8,8 +8,9 @@ past the end of its log, mostly 0. So a past actor costs what its name does not 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import groupby, islice
 from typing import Annotated, Any
 
 import msgspec
@@ -17,7 +18,7 @@ from msgspec import Meta
 
 from crdt.core.actors import ActorTable, check_actor
 from crdt.core.array_diff import Beside, Unlike, end_of
-from crdt.core.array_parts import is_long
+from crdt.core.array_parts import array_header, is_long
 from crdt.core.causal import Names, Thaw
 from crdt.core.clock import SEQ_MAX, VectorClock
 from crdt.core.errors import InvalidBytes
@@ -27,6 +28,7 @@ from crdt.engine.retirement import Root
 from crdt.types.map import Entries, MapStore
 
 VERSION = 2
+PART_OBJECTS = 16  # 4 MiB of the largest registers
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -94,12 +96,12 @@ class Snapshot:
         return root, clock
 
 
-def read(raw: bytes) -> Snapshot:
+def read(raw: bytes | memoryview) -> Snapshot:
     """The outside of a snapshot. Raises ``InvalidBytes``."""
     try:
         tree = _tree_at(raw)
-        if is_long(raw[tree : tree + 5]):  # not gone through in here, since one call for 100 MB stops all threads
-            parts = _decode(raw[:tree] + _NOTHING)
+        if is_long(bytes(raw[tree : tree + 5])):  # not gone through here: one call for 100 MB stops all threads
+            parts = _decode(bytes(raw[:tree]) + _NOTHING)
             parts.tree = msgspec.Raw(memoryview(raw)[tree:])
         else:
             parts = _decode_few(raw)
@@ -119,7 +121,7 @@ def read(raw: bytes) -> Snapshot:
     return Snapshot(actors, counts, closed, parts.forgets, parts.hlc, parts.tree)
 
 
-def _tree_at(raw: bytes) -> int:
+def _tree_at(raw: bytes | memoryview) -> int:
     """Where the tree begins. Raises ``ValueError``."""
     try:
         return end_of(raw, 1, 6)
@@ -154,6 +156,29 @@ def _write_names(names: list[str]) -> list[int | str]:
 
 def write(root: Root, table: ActorTable, clock: Sequence[int], hlc: int) -> bytes:
     """The snapshot of a document."""
+    return _encode(_fields(root, table, clock, hlc))
+
+
+def write_parts(root: Root, table: ActorTable, clock: Sequence[int], hlc: int) -> Iterator[bytes]:
+    """The same bytes, a few objects at a time."""
+    *outside, tree = _fields(root, table, clock, hlc)
+    yield _encode((*outside, None)).removesuffix(_NOTHING)
+    yield from _map_parts(tree)
+
+
+def _map_parts(entries: list[tuple[str, str, Any]]) -> Iterator[bytes]:
+    yield array_header(len(entries))
+    for is_map, run in groupby(entries, lambda entry: entry[1] == MapStore.kind):
+        if is_map:
+            for key, kind, below in run:
+                yield _encode((key, kind, None)).removesuffix(_NOTHING)
+                yield from _map_parts(below)
+        else:
+            while part := b"".join(map(_encode, islice(run, PART_OBJECTS))):
+                yield part
+
+
+def _fields(root: Root, table: ActorTable, clock: Sequence[int], hlc: int) -> tuple[Any, ...]:
     names = _names(root, table, clock)
     counts = [clock[table.intern(name)] for name in names.names]
     closed: list[int] = []
@@ -162,7 +187,7 @@ def write(root: Root, table: ActorTable, clock: Sequence[int], hlc: int) -> byte
         closed += (place - last - 1, counts[place] - end)
         last = place
     tree = root.freeze(names, live=False)
-    return _encode((VERSION, _write_names(names.names), counts, closed, root.forgets, hlc, tree))
+    return VERSION, _write_names(names.names), counts, closed, root.forgets, hlc, tree
 
 
 def weights(root: MapStore, table: ActorTable, clock: Sequence[int]) -> dict[str, dict[str, Any]]:

@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from mesh.transport.base import MILLISECOND, SECOND, Discovery, Elsewhere, Thread
 from mesh.transport.identity import Suite
+from mesh.transport.spool import Spool, Spools
 from sim.base.errors import Gone
 from sim.base.occurrence import Occurrence
 from sim.base.seed import exponential
@@ -123,6 +124,10 @@ class SimEnv:
 
         pending = process.at(process.loop.now + delay, finish)
         process.offloaded[pending] = work
+
+    @property
+    def spool(self) -> Spools:
+        return Spool
 
     def compute(self, size: int, function: Callable[..., T], *arguments: Any) -> T:
         return function(*arguments)

@@ -62,6 +62,25 @@ def test_exchanging_changes_equals_joining_snapshots(history: History) -> None:
 
 @some
 @given(histories())
+def test_a_snapshot_is_the_same_in_parts_and_is_read_from_a_view(history: History) -> None:
+    for doc in history.docs:
+        raw = bytearray().join(doc.snapshot_parts())
+        assert raw == doc.snapshot()
+        twin = Document.load(memoryview(raw), actor="observer")
+        raw.clear()  # raises if the document still holds on to it
+        assert state(twin) == state(doc)
+
+
+@pytest.mark.parametrize("keys", [15, 16, 65_535, 65_536])
+def test_the_parts_of_a_snapshot_are_small_however_long_a_map_is(keys: int) -> None:
+    doc = Document.from_value({"above": {str(key): key for key in range(keys)}}, actor="ann")
+    parts = [*doc.snapshot_parts()]
+    assert b"".join(parts) == doc.snapshot()
+    assert max(map(len, parts)) < 1000
+
+
+@some
+@given(histories())
 def test_a_change_is_a_delta(history: History) -> None:
     """m(X) = X joined with the delta of m: applying a change equals joining the state it leads to."""
     before, after = Document("observer"), Document("observer")

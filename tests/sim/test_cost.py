@@ -6,6 +6,7 @@ import pytest
 
 from sim import World
 from sim.checkers.overlay import connected
+from tests import inside
 
 
 def dials(world: World) -> int:
@@ -72,6 +73,19 @@ def test_a_frozen_member_of_many_is_noticed_within_three_seconds() -> None:
         frozen, *others = nodes
         frozen.pause()
         world.run_until(lambda: not any(each.inside.stack.is_present(frozen.node.id) for each in others), within=3.0)
+
+
+def test_the_second_writes_of_many_are_small_already() -> None:
+    """Each named all other writers: a node that knew no other log at its first write did not bundle their causes."""
+    with World(seed=7) as world:
+        nodes = world.spawn(36)
+        for _ in range(2):
+            world.run_for(1.0)
+            for each in nodes:
+                each.node.counter("n").increment()
+        world.run_for(1.0)
+        state = inside.replicas(nodes[0].inside.spaces)["main"].state
+        assert state.bytes < 500 * state.frames
 
 
 def test_many_that_write_at_once_send_small_frames_and_several_in_a_message() -> None:

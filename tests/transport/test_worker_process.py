@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import mmap
 import os
 import sys
 import threading
+from functools import partial
+from pathlib import Path
 
 import pytest
 
+from mesh.transport.file_spool import MEMORY_BYTES_MAX, FileSpool
 from mesh.transport.worker_process import Helper, is_python
 from tests.transport.sockets import WAIT_S
 
@@ -23,6 +27,19 @@ def pause() -> None:
 
 def refuse() -> None:
     raise KeyError("mine")
+
+
+def echo(*views: memoryview) -> tuple[int, list[bool], tuple[memoryview, ...]]:
+    return os.getpid(), [isinstance(view.obj, mmap.mmap) for view in views], views
+
+
+def test_large_views_are_in_files_at_both_ends(tmp_path: Path) -> None:
+    helper = Helper()
+    helper.spool = partial(FileSpool, str(tmp_path))
+    values = (b"", os.urandom(MEMORY_BYTES_MAX + 1), b"small")
+    process, were_mapped, back = helper.call(echo, *map(memoryview, values))
+    assert process != os.getpid() and back == values
+    assert were_mapped == echo(*back)[1] == [False, True, False]
 
 
 def test_it_calls_in_another_process() -> None:

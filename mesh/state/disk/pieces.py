@@ -8,11 +8,11 @@ The head is written after the pieces. Until then the old value stands.
 
 from __future__ import annotations
 
-import io
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 
 from mesh.messages import CHUNK_BYTES_MAX
 from mesh.transport.base import Cut, Put, Records
+from mesh.transport.spool import Bytes, Spool, Spools
 
 PIECE_BYTES = CHUNK_BYTES_MAX  # as snapshots travel
 NAME_BYTES = 8
@@ -21,36 +21,29 @@ MARK_BYTES = 64  # a signature, or all of a head
 _END = b"\xff" * (NAME_BYTES + 5)  # above every name and number
 
 
-def split(table: str, key: bytes, value: bytes, entropy: Callable[[int], bytes]) -> tuple[Iterator[Put], Put]:
+def split(table: str, key: bytes, value: Bytes, entropy: Callable[[int], bytes]) -> tuple[Iterator[Put], Put]:
     """``value`` as records: its pieces, if it needs any, and what makes them the value of ``key``. A piece is copied
     when it is asked for: to free thousands at once would take as long as to free the value."""
     if len(value) <= PIECE_BYTES:
-        return iter(()), (table, key, value)
+        return iter(()), (table, key, bytes(value))
     name, places = entropy(NAME_BYTES), range(0, len(value), PIECE_BYTES)
     puts = (
-        (table, key + name + number.to_bytes(4, "big"), value[at : at + PIECE_BYTES])
+        (table, key + name + number.to_bytes(4, "big"), bytes(value[at : at + PIECE_BYTES]))
         for number, at in enumerate(places)
     )
     return puts, (table, key, HEAD + name + len(places).to_bytes(4, "big"))
 
 
-def join(parts: Iterable[bytes | bytearray | memoryview]) -> bytes:
-    """``b"".join`` that copies a piece at a time. In one call, 100 MB keep all other threads waiting for 0.1 s."""
-    views = [memoryview(part) for part in parts]
-    whole = io.BytesIO(bytes(sum(map(len, views))))  # as long as it will be: to grow it would copy all of it at once
-    for view in views:
-        for at in range(0, len(view), PIECE_BYTES):
-            whole.write(view[at : at + PIECE_BYTES])
-    return whole.getvalue()  # not a copy
-
-
-def load(there: Records, table: str, key: bytes) -> bytes | None:
+def load(there: Records, table: str, key: bytes, spool: Spools = Spool) -> Bytes | None:
     """The value of ``key``; ``None`` when it has none, or some of it is damaged. Raises ``StorageFault``."""
     head = there.get(table, key)
     if head is None or not head.startswith(HEAD):
         return head
-    parts = [part for cut in named(table, key, head) for _, part in there.scan(*cut)]
-    return join(parts) if len(parts) == int.from_bytes(head[-4:], "big") else None
+    whole, missing = spool(), int.from_bytes(head[-4:], "big")
+    for _, part in there.scan(*named(table, key, head)[0]):
+        whole.write([part])
+        missing -= 1
+    return None if missing else whole.finish()
 
 
 def named(table: str, key: bytes, head: bytes) -> list[Cut]:
@@ -78,12 +71,12 @@ class Whole:
     every other value of its key."""
 
     def __init__(
-        self, head: bytes, read: Callable[[int], bytes | None] | None = None, on_close: Callable[[], None] | None = None
+        self, head: Bytes, read: Callable[[int], bytes | None] | None = None, on_close: Callable[[], None] | None = None
     ) -> None:
         """``head`` is the value itself, unless ``read`` gives its pieces by number."""
-        self.mark = head[-MARK_BYTES:]
+        self.mark = bytes(head[-MARK_BYTES:])
         self.parts = max(1, -(-len(head) // PIECE_BYTES)) if read is None else int.from_bytes(head[-4:], "big")
-        self._read = read or (lambda number: head[number * PIECE_BYTES : (number + 1) * PIECE_BYTES])
+        self._read = read or (lambda number: bytes(head[number * PIECE_BYTES : (number + 1) * PIECE_BYTES]))
         self._on_close = on_close
 
     def part(self, number: int) -> bytes | None:
@@ -97,4 +90,4 @@ class Whole:
             on_close()
 
     def __bytes__(self) -> bytes:
-        return join(part for number in range(self.parts) if (part := self.part(number)) is not None)
+        return b"".join(part for number in range(self.parts) if (part := self.part(number)) is not None)

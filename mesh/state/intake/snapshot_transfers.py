@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from mesh.messages import CHUNK_BYTES_MAX, PARTS_AHEAD, SnapshotPart, SnapshotPull
 from mesh.protocol.facts import Dropped
@@ -12,6 +13,7 @@ from mesh.state.replica.snapshot import SNAPSHOT_BYTES_MAX, Snapshot
 from mesh.transport.base import SECOND, Thread, Timer
 from mesh.transport.errors import PeerFault
 from mesh.transport.identity import NodeId
+from mesh.transport.spool import Spool
 
 STILL_NS = 20 * SECOND  # looked at every half of it: nobody holds our memory for half a minute with half a snapshot
 RATE_BYTES_S = 64 << 10  # on average, after its first ``STILL_NS``; a slower one is given up
@@ -43,7 +45,7 @@ class Transfers:
     @property
     def size(self) -> int:
         """Bytes of all parts that wait for the others."""
-        return sum(len(each.data) for each in self._transfers.values())
+        return sum(each.size for each in self._transfers.values())
 
     def lost(self, peer: NodeId) -> None:
         """Its link ended."""
@@ -67,7 +69,7 @@ class Transfers:
         now = self._services.env.mono()
         for peer, each in list(self._transfers.items()):
             late_s = (now - each.began - STILL_NS) / SECOND
-            if now - each.moved >= STILL_NS or len(each.data) < late_s * RATE_BYTES_S:
+            if now - each.moved >= STILL_NS or each.size < late_s * RATE_BYTES_S:
                 del self._transfers[peer]
                 if len(self._paused) >= PAUSED_MAX:
                     del self._paused[next(iter(self._paused))]
@@ -77,6 +79,7 @@ class Transfers:
 
     def close(self) -> None:
         """Nothing more is looked after."""
+        self._transfers.clear()
         if self._timer is not None:
             self._timer.cancel()
 
@@ -94,16 +97,32 @@ class Transfers:
             del self._transfers[peer]
             self._services.on_fault(peer, "a snapshot's parts are sent as they are pulled")
             return
-        transfer.data += part.data
+        transfer.unwritten.append(part.data)
+        transfer.size += len(part.data)
         transfer.next += 1
         transfer.moved, transfer.is_moving = self._services.env.mono(), True
         self._look_after()
-        if transfer.next == part.parts:
+        self._go_on(peer, transfer)
+
+    def _go_on(self, peer: NodeId, transfer: _Transfer) -> None:
+        """Check it if it is whole. Else spool what came, off the loop, and pull more: a slow disk sets the pace."""
+        if transfer.is_writing:
+            return
+        if transfer.next == transfer.parts:
             del self._transfers[peer]
-            self._check(peer, part.stream, transfer.data)
-        elif transfer.granted < part.parts and transfer.granted - transfer.next <= PARTS_AHEAD // 2:
+            self._check(peer, transfer)
+        elif transfer.granted < transfer.parts and transfer.granted - transfer.next <= PARTS_AHEAD // 2:
             transfer.granted = transfer.next + PARTS_AHEAD
-            self._services.send(peer, SnapshotPull(part.transfer, transfer.granted))
+            self._services.send(peer, SnapshotPull(transfer.number, transfer.granted))
+            parts, transfer.unwritten, transfer.is_writing = transfer.unwritten, [], True
+            self._services.env.offload(partial(transfer.spool.write, parts), partial(self._on_written, peer, transfer))
+
+    def _on_written(self, peer: NodeId, transfer: _Transfer, outcome: BaseException | None) -> None:
+        if outcome is not None:
+            raise outcome  # it stands still, and is given up
+        transfer.is_writing = False
+        if self._transfers.get(peer) is transfer:
+            self._go_on(peer, transfer)
 
     def _begin(self, peer: NodeId, part: SnapshotPart) -> bool:
         """Whether a transfer of so many parts may begin now."""
@@ -122,10 +141,10 @@ class Transfers:
             self._services.tell(Dropped(DropReason.SNAPSHOTS_BUSY, 1))
             return False
         self._paused.pop(peer, None)
-        self._transfers[peer] = _Transfer(part, now)
+        self._transfers[peer] = _Transfer(part, now, self._services.env.spool())
         return True
 
-    def _check(self, peer: NodeId, stream: str, raw: bytearray) -> None:
+    def _check(self, peer: NodeId, transfer: _Transfer) -> None:
         mesh, env = self._services.mesh, self._services.env
         self._checking[peer] = None
 
@@ -141,7 +160,8 @@ class Transfers:
                 self._on_snapshot(peer, outcome)
 
         def work() -> Snapshot:
-            return Snapshot.check(peer, stream, raw, mesh, env.suite, env.compute)
+            raw = transfer.spool.finish(transfer.unwritten)
+            return Snapshot.check(peer, transfer.stream, raw, mesh, env.suite, env.compute)
 
         env.offload(work, checked, Thread.LONG)
 
@@ -149,15 +169,14 @@ class Transfers:
 class _Transfer:
     """A snapshot on its way in, part by part."""
 
-    __slots__ = ("began", "data", "granted", "is_moving", "moved", "next", "number", "parts", "stream")
-
-    def __init__(self, part: SnapshotPart, now: int) -> None:
+    def __init__(self, part: SnapshotPart, now: int, spool: Spool) -> None:
         self.stream, self.number, self.parts = part.stream, part.transfer, part.parts
-        self.data = bytearray()
-        self.next = 0
+        self.spool = spool
+        self.unwritten: list[bytes] = []  # ``PARTS_AHEAD`` at most
+        self.next = self.size = 0
         self.granted = PARTS_AHEAD  # parts that may be sent, in all
         self.began = self.moved = now  # when its last part came
-        self.is_moving = False
+        self.is_moving = self.is_writing = False
 
     def continues(self, part: SnapshotPart) -> bool:
         return (part.stream, part.transfer, part.parts, part.part) == (

@@ -19,13 +19,14 @@ from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import SpaceState
 from mesh.transport.base import Cut, Put, StorageFault
 from mesh.transport.identity import Origin
+from mesh.transport.spool import Bytes
 
 
 class NewBase(NamedTuple):
     """One that was made, as this node vouches for it, and its records."""
 
     snapshot: Snapshot  # without its state
-    raw: bytes
+    raw: Bytes
     parts: Iterator[Put]
     head: Put
 
@@ -35,7 +36,7 @@ def read(state: SpaceState) -> Snapshot | None:
     Raises ``StorageFault``."""
     raw = state.base.unsaved
     if raw is None:
-        raw = pieces.load(state.disk, records.BASE, state.key)
+        raw = pieces.load(state.disk, records.BASE, state.key, state.spool)
     state.base.size = len(raw or b"")
     if raw is None:
         return None if state.has_floors else Snapshot(state.name, {}, b"")
@@ -87,7 +88,7 @@ def _sealed(state: SpaceState, work: Callable[[], Snapshot | None]) -> NewBase |
 
 
 def _seal(state: SpaceState, snapshot: Snapshot) -> NewBase:
-    raw = snapshot.seal(state.identity, state.mesh)
+    raw = snapshot.seal(state.identity, state.mesh, state.spool)
     return NewBase(snapshot.bare, raw, *pieces.split(records.BASE, state.key, raw, state.entropy))
 
 

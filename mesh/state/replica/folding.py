@@ -16,6 +16,7 @@ from mesh.state.replica.actions import Actions
 from mesh.state.replica.log import Log, read_frames
 from mesh.state.replica.replay import fold as fold_frames
 from mesh.state.replica.snapshot import Snapshot
+from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.state.replica.state import SpaceState
 from mesh.transport.base import StorageFault
 from mesh.transport.identity import Origin
@@ -102,22 +103,20 @@ def _fold(state: SpaceState, spans: Mapping[Origin, Span], share: int, forks: Ma
     """The base with these on top, about ``share`` bytes of each log. ``None``: it is damaged, and what lies above it
     cannot rest on nothing."""
     with state.disk.reader() as there:
-        raw = pieces.load(there, records.BASE, state.key)
+        raw = pieces.load(there, records.BASE, state.key, state.spool)
         if raw is None and any(span.floor for span in spans.values()):
             return None
-        frames = {origin: _first_bytes(read_frames(there, *span), share) for origin, span in spans.items()}
+        logs = {origin: _first_bytes(read_frames(there, *span), share) for origin, span in spans.items()}
+        frames = SpooledLogs(((origin, raw) for origin, log in logs.items() for raw in log), state.spool)
     old = Snapshot(state.name, {}, b"") if raw is None else Snapshot.parse(raw)
-    size = len(old.state) + sum(len(frame) for log in frames.values() for frame in log)
-    folded: Snapshot = state.compute(size, fold_frames, old, frames, forks)
+    folded: Snapshot = state.compute(len(old.state) + frames.size, fold_frames, old, frames, forks, state.spool)
     return folded
 
 
-def _first_bytes(frames: Iterator[bytes], bytes_max: int) -> list[bytes]:
+def _first_bytes(frames: Iterator[bytes], bytes_max: int) -> Iterator[bytes]:
     """The first frames, about ``bytes_max`` of them, and at least one."""
-    taken: list[bytes] = []
     for raw in frames:
-        taken.append(raw)
+        yield raw
         bytes_max -= len(raw)
         if bytes_max <= 0:
             break
-    return taken

@@ -39,6 +39,7 @@ from mesh.state.replica.state import SpaceState
 from mesh.transport.base import SECOND, StorageFault
 from mesh.transport.frame import SignedFrame
 from mesh.transport.identity import NodeId, Origin
+from mesh.transport.spool import Spools
 
 AGAIN_NS = SECOND // 4  # a fold is under way, or the base on its way to disk
 Grown: TypeAlias = Mapping[Origin, SignedFrame]  # logs that a snapshot holds further than this node, and how far
@@ -216,15 +217,15 @@ def _both(state: SpaceState, snapshot: Snapshot, new: NewDocument, live: Live | 
             return None
         is_work = old.state or (live is not None and live.ends)  # a new member takes it as it is
         size = len(old.state) + len(snapshot.state) if is_work else 0
-        joined = state.compute(size, _join, old, snapshot, live)
+        joined = state.compute(size, _join, old, snapshot, live, state.spool)
         if not isinstance(joined, Snapshot):
             raise LogClosed({} if live is None else live.ends, joined)
         new.run(there, joined)
     return joined
 
 
-def _join(old: Snapshot, other: Snapshot, live: Live | None) -> Snapshot | dict[str, tuple[int, int]]:
+def _join(old: Snapshot, other: Snapshot, live: Live | None, spool: Spools) -> Snapshot | dict[str, tuple[int, int]]:
     """Both in one, or what ``other`` has beyond the end of closed logs."""
     if live is not None and live.ends and (beyond := read_snapshot(other.state).beyond(*live)):
         return beyond
-    return old.joined(other)
+    return old.joined(other, spool)

@@ -6,6 +6,7 @@ put on top before the new one takes its place.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import partial
 from itertools import islice
 
@@ -16,6 +17,7 @@ from mesh.state.replica.actions import Actions, Deciding, Notify, Pause, Seal, T
 from mesh.state.replica.log import read_frames
 from mesh.state.replica.replay import Replay
 from mesh.state.replica.snapshot import Snapshot
+from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.state.replica.state import SpaceState
 from mesh.transport.base import Records
 from mesh.transport.frame import SignedFrame, parse
@@ -44,7 +46,7 @@ class NewDocument:
         """What lies below the floors. ``None``: it rotted. Raises ``StorageFault``."""
         raw = self._unsaved
         if raw is None:
-            raw = pieces.load(there, records.BASE, self._state.key)
+            raw = pieces.load(there, records.BASE, self._state.key, self._state.spool)
         if raw is None:
             self.is_base_lost = self._has_floors
             return None if self._has_floors else Snapshot(self._state.name, {}, b"")
@@ -52,12 +54,15 @@ class NewDocument:
 
     def run(self, there: Records, base: Snapshot) -> None:
         """Put the frames that were held on top of ``base``. Raises ``StorageFault``."""
-        frames: dict[Origin, list[SignedFrame]] = {}
+        frames = SpooledLogs(self._frames(there, base), self._state.spool)
+        self.base, self.replay = base.bare, Replay(self._state.load(base), self._forks)
+        self.replay.run(frames.read())
+
+    def _frames(self, there: Records, base: Snapshot) -> Iterator[tuple[Origin, bytes]]:
         for slot, saved, unsaved in self._logs:
             after = base.stubs[slot.origin].last if slot.origin in base.stubs else 0
-            frames[slot.origin] = [*map(parse, read_frames(there, slot, after, saved)), *unsaved]
-        self.base, self.replay = base.bare, Replay(self._state.load(base), self._forks)
-        self.replay.run(frames)
+            yield from ((slot.origin, raw) for raw in read_frames(there, slot, after, saved))
+            yield from ((slot.origin, frame.raw) for frame in unsaved)
 
     def read(self, there: Records) -> None:
         """Make it of what this node holds. What cannot be read is missing in it, and comes back from peers."""

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import chain
 from operator import le
 
 from crdt import Change, CrdtError, Document
 from mesh.state.replica.snapshot import Snapshot, load
-from mesh.transport.frame import SignedFrame, parse, parse_stub
+from mesh.state.replica.spooled_logs import SpooledLogs
+from mesh.transport.frame import SignedFrame, parse_stub
 from mesh.transport.identity import Origin
+from mesh.transport.spool import Spool, Spools
 
 SMALL_BYTES_MAX = 512  # of frames that keep what was read from them, as long as they are kept themselves
 
@@ -27,18 +29,26 @@ class Replay:
         self.forks = forks
         self.tips: dict[Origin, SignedFrame] = {}  # the last frame that was applied, of each log that has grown
 
-    def run(self, logs: Mapping[Origin, Iterable[SignedFrame]]) -> None:
-        """Apply what can be applied; frames that lack a cause or break the order of their log stay out."""
-        queues = {origin: deque(frames) for origin, frames in logs.items()}
+    def run(
+        self, logs: Mapping[Origin, Iterable[SignedFrame]], on_applied: Callable[[SignedFrame], None] | None = None
+    ) -> Iterator[SignedFrame]:
+        """Apply what can be applied. Returns the frames that lack a cause or break the order of their log."""
+        rests = {origin: iter(frames) for origin, frames in logs.items()}  # read as they are needed
+        fronts = {origin: next(rest, None) for origin, rest in rests.items()}
         moved = True
         while moved:
             moved = False
-            for origin, queue in queues.items():
-                while queue and queue[0].last <= self.seqs.get(str(origin), 0):
-                    queue.popleft()  # in the document already
-                while queue and self._apply(queue[0]):
-                    self.tips[origin] = queue.popleft()
-                    moved = True
+            for origin, frame in fronts.items():
+                while frame is not None:
+                    if frame.last > self.seqs.get(str(origin), 0):  # else it is in the document already
+                        if not self._apply(frame):
+                            break
+                        self.tips[origin], moved = frame, True
+                        if on_applied is not None:
+                            on_applied(frame)
+                    frame = next(rests[origin], None)
+                fronts[origin] = frame
+        return chain(*(chain([frame], rests[origin]) for origin, frame in fronts.items() if frame is not None))
 
     def _apply(self, frame: SignedFrame) -> bool:
         actor = str(frame.origin)
@@ -95,13 +105,13 @@ def missing_cause(changes: Iterable[Change], seqs: Mapping[str, int]) -> tuple[s
     return None
 
 
-def fold(snapshot: Snapshot, logs: Mapping[Origin, Iterable[bytes]], forks: Mapping[str, int]) -> Snapshot:
+def fold(snapshot: Snapshot, logs: SpooledLogs, forks: Mapping[str, int], spool: Spools = Spool) -> Snapshot:
     """``snapshot`` with the frames of ``logs`` folded in: all whose causes are there too.
 
     Pure; as slow as the state is large: run it off the loop.
     """
     document = load(snapshot.state, "fold")
     replay = Replay(document, forks)
-    replay.run({origin: [parse(raw) for raw in frames] for origin, frames in logs.items()})
+    replay.run(logs.read())
     grown = {origin: parse_stub(frame.stub()) for origin, frame in replay.tips.items()}  # without their bodies
-    return Snapshot(snapshot.stream, {**snapshot.stubs, **grown}, document.snapshot())
+    return Snapshot(snapshot.stream, {**snapshot.stubs, **grown}, spool().finish(document.snapshot_parts()))

@@ -83,20 +83,16 @@ class Replica:
         self.doc = state.doc = self.load_document(folded)
         self.doc.guard = self.writer.check_writable
         replay = Replay(self.doc, state.forks)
-        replay.run(chained)
+        self._loose = [*loose, *replay.run(chained, self._on_read)]
         state.seqs = replay.seqs
-        self._loose = loose
-        for origin, frames in chained.items():
-            log = self.log(origin)
-            for frame in frames:
-                if frame.last <= state.seqs.get(log.actor, 0):
-                    self.grow(log, frame)
-                else:
-                    self._loose.append(frame)
-            log.unsaved.clear()
-            log.saved = log.head
+        for origin, log in self.logs.items():
             if log.frames and origin.node == state.node:
                 backup.brings(state, log)
+
+    def _on_read(self, frame: SignedFrame) -> None:
+        log = self.logs[frame.origin]
+        log.saved = self.grow(log, frame)
+        log.unsaved.clear()
 
     def settle(self) -> None:
         """Take up what was read: from now on the space is used."""

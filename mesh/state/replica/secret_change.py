@@ -26,6 +26,7 @@ from mesh.transport.base import Cut, Put, Storage
 from mesh.transport.frame import MARK_BYTES, NO_LONGER_KNOWN, SignedFrame, marked, parse, parse_stub
 from mesh.transport.identity import MESH_ID_BYTES, Identity, Mesh
 from mesh.transport.mesh_keys import admission
+from mesh.transport.spool import Bytes
 
 META, KEY = "node", b"mesh"  # what a node remembers of itself, and there: a ``Record``
 COMMIT_BYTES = 8 << 20  # of frames that are marked in one go: what a node holds in memory for it
@@ -86,11 +87,11 @@ def _signed(storage: Storage) -> Iterator[SignedFrame]:
     """All frames and stubs."""
     for _, raw in storage.scan(records.FRAMES, b""):
         yield parse(raw)
-    for _, raw in _bases(storage):
-        yield from Snapshot.parse(raw).stubs.values()
+    for _, base in _bases(storage):
+        yield from Snapshot.parse(base).stubs.values()
 
 
-def _bases(storage: Storage) -> Iterator[tuple[bytes, bytes]]:
+def _bases(storage: Storage) -> Iterator[tuple[bytes, Bytes]]:
     """The key and the folded history of each space; a damaged one is left as it is, and found when the space loads."""
     for key, _ in storage.scan(records.BASE, b""):
         if key == records.stream_key(records.read_stream(key)):  # else it is a piece
@@ -120,8 +121,8 @@ class _Change:
                     self._storage.commit([*puts, (META, KEY, under_way.pack())])
                     puts, size = [], 0
         cuts: list[Cut] = []
-        for key, raw in _bases(self._storage):
-            parts, head = pieces.split(records.BASE, key, self._vouched(Snapshot.parse(raw)), self._entropy)
+        for key, base in _bases(self._storage):
+            parts, head = pieces.split(records.BASE, key, self._vouched(Snapshot.parse(base)), self._entropy)
             cuts += pieces.named(records.BASE, key, self._storage.get(records.BASE, key) or b"")
             puts += [*parts, head]
         for key, raw in self._storage.scan(records.FORKS, b""):
@@ -141,7 +142,7 @@ class _Change:
         suite = self._identity.suite
         return next((each for each in (*ids, self._mesh.id) if frame.is_signed_under(each, suite)), NO_LONGER_KNOWN)
 
-    def _vouched(self, base: Snapshot) -> bytes:
+    def _vouched(self, base: Snapshot) -> Bytes:
         stubs = {origin: parse_stub(self._marked(stub, stub.stub())) for origin, stub in base.stubs.items()}
         return Snapshot(base.stream, stubs, base.state).seal(self._identity, self._mesh)
 

@@ -19,10 +19,10 @@ import msgspec
 from msgspec import Meta
 
 from crdt import Change, CrdtError, Document
-from mesh.state.disk import pieces
 from mesh.transport.errors import FrameInvalid, PeerFault
 from mesh.transport.frame import STUB_BYTES_MAX, SignedFrame, parse_stub
 from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Origin, Suite, verify
+from mesh.transport.spool import Bytes, Spool, Spools
 
 PURPOSE = b"snapshot"
 VERSION = 1
@@ -55,23 +55,23 @@ class Snapshot:
 
     stream: str
     stubs: Mapping[Origin, SignedFrame]
-    state: bytes  # of ``Document.snapshot``; empty: nothing was folded yet
+    state: Bytes  # of ``Document.snapshot``; empty: nothing was folded yet
 
-    def seal(self, identity: Identity, mesh: Mesh) -> bytes:
+    def seal(self, identity: Identity, mesh: Mesh, spool: Spools = Spool) -> Bytes:
         """The snapshot as this node vouches for it."""
         ordered = [self.stubs[origin].stub() for origin in sorted(self.stubs)]
         without = _encode(_Parts(VERSION, self.stream, bytes(identity.id), ordered, memoryview(b"")))
         opening = without[:-2] + _bytes_header(len(self.state))
         digest = hashlib.sha256(opening)
         digest.update(self.state)
-        return pieces.join((opening, self.state, identity.sign(PURPOSE, mesh.id, digest.digest())))
+        return spool().finish((opening, self.state, identity.sign(PURPOSE, mesh.id, digest.digest())))
 
     @property
     def bare(self) -> Snapshot:
         """It without the state, which may be large: for those who keep it for the stubs."""
         return Snapshot(self.stream, self.stubs, b"")
 
-    def joined(self, other: Snapshot) -> Snapshot:
+    def joined(self, other: Snapshot, spool: Spools = Spool) -> Snapshot:
         """Both, in one: of each log what reaches further."""
         stubs = dict(self.stubs)
         for origin, stub in other.stubs.items():
@@ -81,22 +81,22 @@ class Snapshot:
             return Snapshot(self.stream, stubs, other.state)
         document = load(self.state, "join")
         document.join(other.state, events=False, admitted=True)
-        return Snapshot(self.stream, stubs, document.snapshot())
+        return Snapshot(self.stream, stubs, spool().finish(document.snapshot_parts()))
 
     @classmethod
-    def parse(cls, raw: bytes | bytearray) -> Snapshot:
+    def parse(cls, raw: Bytes) -> Snapshot:
         """Read bytes of our own disk, or such as ``check`` let pass. Raises ``PeerFault`` on anything else."""
         try:
             parts = _decode(memoryview(raw)[:-SIGNATURE_BYTES])
             stubs = [parse_stub(stub) for stub in parts.stubs]
         except (msgspec.MsgspecError, FrameInvalid, ValueError) as wrong:
             raise PeerFault(None, f"a snapshot must be well formed ({wrong})") from None
-        state = parts.state.cast("B")  # its length is wrong as msgspec 0.19 makes it
-        return cls(parts.stream, {stub.origin: stub for stub in stubs}, pieces.join([state]))
+        state = parts.state.cast("B") if parts.state.nbytes else b""  # its length is wrong as msgspec 0.19 makes it
+        return cls(parts.stream, {stub.origin: stub for stub in stubs}, state)
 
     @classmethod
     def check(
-        cls, peer: NodeId, stream: str, raw: bytes | bytearray, mesh: Mesh, suite: Suite, compute: Compute = _at_once
+        cls, peer: NodeId, stream: str, raw: Bytes, mesh: Mesh, suite: Suite, compute: Compute = _at_once
     ) -> Snapshot:
         """The snapshot ``peer`` sent: signed by it, for this stream, with genuine stubs and a clock that fits them.
 
@@ -130,7 +130,7 @@ def _bytes_header(size: int) -> bytes:
     return bytes((0xC4 + width // 2,)) + size.to_bytes(width, "big")
 
 
-def _clock_of(state: bytes) -> dict[str, int] | str:
+def _clock_of(state: Bytes) -> dict[str, int] | str:
     """The clock of a document's state, or what is wrong with it."""
     try:
         return dict(load(state, "check").clock)
@@ -138,7 +138,7 @@ def _clock_of(state: bytes) -> dict[str, int] | str:
         return str(wrong)
 
 
-def load(state: bytes, actor: str, clock_ms: Callable[[], int] | None = None,
+def load(state: Bytes, actor: str, clock_ms: Callable[[], int] | None = None,
          on_change: Callable[[Change], None] | None = None) -> Document:  # fmt: skip
     """A document at ``state`` (empty: at the beginning) that writes as ``actor``."""
     if not state:

@@ -6,7 +6,7 @@ The functions of this folder read and change it, and return ``actions`` for the 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from crdt import Document
@@ -19,9 +19,11 @@ from mesh.state.base.early_frames import EarlyFrames
 from mesh.state.replica.fork_proof import unpack
 from mesh.state.replica.log import Log
 from mesh.state.replica.snapshot import Snapshot
+from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.transport.base import Cut
 from mesh.transport.frame import NO_LONGER_KNOWN, SignedFrame, parse, parse_stub
 from mesh.transport.identity import NodeId, Origin
+from mesh.transport.spool import Bytes
 
 if TYPE_CHECKING:
     from mesh.state.base.services import Services
@@ -37,7 +39,7 @@ class Base:
 
     def __init__(self) -> None:
         self.size = 0
-        self.unsaved: bytes | None = None
+        self.unsaved: Bytes | None = None
         self.pieces: list[Cut] = []
         self.lent: Counter[Cut] = Counter()
         self.is_held = self.is_outdated = False
@@ -71,7 +73,7 @@ class SpaceState:
         self.key = key = records.stream_key(name)
         self.identity, self.mesh, self.node = services.identity, services.mesh, services.identity.id
         self.config, self.disk, self.journal = services.config, services.storage, services.journal
-        self.entropy, self.compute = services.env.entropy, services.env.compute
+        self.entropy, self.compute, self.spool = services.env.entropy, services.env.compute, services.env.spool
         self.early = EarlyFrames(services.early)
         self.base = Base()
         self.frames = self.bytes = 0  # above the floors, about
@@ -133,22 +135,23 @@ class SpaceState:
             log = self.logs[origin] = Log(Slot(self.name, origin), fork=self.forks.get(str(origin), 0))
         return log
 
-    def read_frames(self) -> tuple[dict[Origin, list[SignedFrame]], list[SignedFrame], dict[Origin, None]]:
+    def read_frames(self) -> tuple[dict[Origin, Iterator[SignedFrame]], list[SignedFrame], dict[Origin, None]]:
         """The frames on disk: those that continue their log's floor in one chain, and the others. And the logs that
         have some below it, which the last life had not removed yet."""
-        chained: dict[Origin, list[SignedFrame]] = {}
         loose: list[SignedFrame] = []
         passed: dict[Origin, None] = {}
-        for _, raw in self.disk.scan(records.FRAMES, self.key, records.after_prefix(self.key)):
-            frame = parse(raw)
-            frames = chained.setdefault(frame.origin, [])
-            floor = self.log(frame.origin).floor
-            head = Head(frames[-1].last, frames[-1].digest) if frames else floor
-            if frame.last <= floor.seq:
-                passed[frame.origin] = None
-                continue
-            if (frame.first, frame.previous) == (head.seq + 1, head.hash):
-                frames.append(frame)
-            else:
-                loose.append(frame)
-        return chained, loose, passed
+
+        def chained() -> Iterator[tuple[Origin, bytes]]:
+            heads: dict[Origin, Head] = {}
+            for _, raw in self.disk.scan(records.FRAMES, self.key, records.after_prefix(self.key)):
+                frame = parse(raw)
+                floor = self.log(frame.origin).floor
+                if frame.last <= floor.seq:
+                    passed[frame.origin] = None
+                elif Head(frame.first - 1, frame.previous) == heads.get(frame.origin, floor):
+                    heads[frame.origin] = Head(frame.last, frame.digest)
+                    yield frame.origin, raw
+                else:
+                    loose.append(frame)
+
+        return SpooledLogs(chained(), self.spool).read(), loose, passed

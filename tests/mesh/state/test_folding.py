@@ -20,6 +20,7 @@ from mesh.state.disk.memory import MemoryStorage
 from mesh.state.replica import retirement
 from mesh.state.replica.replay import fold
 from mesh.state.replica.snapshot import Snapshot
+from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.transport.frame import parse
 from mesh.transport.identity import NodeId
 from mesh.transport.worker_process import Helper
@@ -62,8 +63,8 @@ def test_a_process_that_helps_folds_alike() -> None:
     table.env.run_for(1.0)
     frames = a.spaces.frames_after(slot_of(a), 0, 1 << 30)
     assert frames
-    log = {slot_of(a).origin: frames}
-    base = fold(Snapshot("main", {}, b""), {slot_of(a).origin: frames[:10]}, {})
+    log = SpooledLogs((slot_of(a).origin, raw) for raw in frames)
+    base = fold(Snapshot("main", {}, b""), SpooledLogs((slot_of(a).origin, raw) for raw in frames[:10]), {})
     process, there = Helper().call(fold_there, base, log, {})
     here = fold(base, log, {})
     assert process != os.getpid()

@@ -111,12 +111,12 @@ def test_a_large_join_that_fails_holds_no_folding_and_is_done_again(monkeypatch)
     monkeypatch.setattr(new_document, "TAIL_OPERATIONS", -1)
     caught_up, broken = new_document.Replay.run, []
 
-    def fails_once(self, logs):
+    def fails_once(self, logs, *more):
         if getattr(self, "has_run", False) and not broken:
             broken.append(self)
             raise MemoryError
         self.has_run = True
-        caught_up(self, logs)
+        return caught_up(self, logs, *more)
 
     monkeypatch.setattr(new_document.Replay, "run", fails_once)
     with pytest.raises(MemoryError):

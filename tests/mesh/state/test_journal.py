@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from functools import partial
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from mesh.state.config import StateConfig
 from mesh.state.disk.journal import Journal
@@ -82,6 +84,33 @@ def test_what_can_wait_shares_a_commit_unless_somebody_asks() -> None:
     bench.take_in(b"awaited")
     bench.env.run_for(0.011)
     assert bench.saved[-1] == b"awaited"
+
+
+@given(st.lists(st.sampled_from(["one", "one", "other", "append", "wait", "disk"]), max_size=40))
+def test_records_are_saved_once_and_in_order_however_they_are_grouped(steps: list[str]) -> None:
+    bench, keys = Bench(), []
+
+    def others(labels: list[bytes]) -> None:
+        assert all(key.startswith(b"other") and bench.disk.get("frames", key) for key in labels)
+        bench.saved.extend(labels)
+
+    for number, step in enumerate(steps):
+        if step == "wait":
+            bench.env.run_for(0.02)
+        elif step == "disk":
+            bench.disk.full = not bench.disk.full
+        else:
+            keys.append(key := f"{step} {number}".encode())
+            if step == "one":
+                bench.take_in(key)
+            elif step == "other":
+                bench.journal.add(("frames", key, bytes(40_000)), others, key)
+            else:
+                bench.put(key, keep=True)
+    bench.disk.full = False
+    bench.env.run_for(60.0)
+    assert bench.saved == keys == [key for commit in bench.disk.commits for key in commit if key != b"probe"]
+    assert bench.journal.backlog == 0
 
 
 def test_a_commit_takes_so_many_bytes_and_leaves_the_rest_to_the_next() -> None:

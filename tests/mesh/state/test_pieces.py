@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import io
 import sqlite3
 import tempfile
 from collections.abc import Sequence
-from typing import Any
 
 import msgspec
 import pytest
@@ -62,21 +60,6 @@ def test_the_last_value_written_is_read_and_everything_else_is_stray(values: lis
     assert pieces.load(disk, "base", key) == values[-1]
     assert pieces.strays(disk, "base", key, current) == []
     assert len(in_base(disk)) == 3 + (-(-len(values[-1]) // 100) if len(values[-1]) > 100 else 0)
-
-
-@given(parts=st.lists(st.binary(max_size=350)))
-def test_joining_copies_no_more_than_a_piece_at_once(parts: list[bytes]) -> None:
-    copied: list[int] = []
-
-    class Whole(io.BytesIO):
-        def write(self, part: Any, /) -> int:
-            copied.append(len(part))
-            return super().write(part)
-
-    with pytest.MonkeyPatch.context() as patched:
-        patched.setattr(pieces.io, "BytesIO", Whole)
-        assert pieces.join(parts) == b"".join(parts)
-    assert sum(copied) == sum(map(len, parts)) and max(copied, default=0) <= pieces.PIECE_BYTES
 
 
 @pytest.mark.parametrize("size", [0, 255, 256, 65_535, 65_536])

@@ -106,6 +106,19 @@ def test_half_snapshots_hold_no_more_memory_than_one_whole_and_not_for_long(monk
     assert not inside.transfers(a.spaces), "for a minute nothing is begun with who never ended"
 
 
+def test_no_more_is_pulled_while_the_disk_is_busy_with_what_came() -> None:
+    table = Table()
+    a, b = Peer(table, "a"), Peer(table, "b")
+    table.link_all()
+    first = PARTS_AHEAD // 2 + PARTS_AHEAD
+    for part in range(first):
+        inside.receive(a.spaces, b.id, SnapshotPart("main", 7, part, 40, b"x"))
+    transfer = inside.transfers(inside.transfers(a.spaces))[b.id]
+    assert transfer.granted == first
+    table.env.run_for(0.1)
+    assert transfer.granted == first + PARTS_AHEAD and not transfer.unwritten and not a.faults
+
+
 def test_a_snapshot_is_pulled_and_who_sends_more_than_that_is_at_fault() -> None:
     table = Table()
     a, b = Peer(table, "a"), Peer(table, "b")
@@ -120,6 +133,7 @@ def test_a_snapshot_is_pulled_and_who_sends_more_than_that_is_at_fault() -> None
         inside.receive(a.spaces, b.id, SnapshotPart("main", 7, part, 40, b"x"))
     assert pulls() == [PARTS_AHEAD // 2 + PARTS_AHEAD]
     for part in range(PARTS_AHEAD // 2, 20):
+        table.env.run_for(0.05)
         inside.receive(a.spaces, b.id, SnapshotPart("main", 7, part, 40, b"x"))
     assert pulls()[-1] == 20 + PARTS_AHEAD and not a.faults
     inside.transfers(inside.transfers(a.spaces))[b.id].granted = 20

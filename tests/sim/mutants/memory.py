@@ -86,8 +86,9 @@ def sequence_used_again() -> Iterator[None]:
     def short(self: Any) -> Any:
         chained, loose, passed = read(self)
         for origin, frames in chained.items():
-            if origin.node == self.node and len(frames) > 1:
-                frames.pop()
+            if origin.node == self.node:
+                own = [*frames]
+                chained[origin] = own[:-1] or own
         return chained, loose, passed
 
     with (

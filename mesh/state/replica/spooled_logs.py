@@ -1,0 +1,26 @@
+"""The frames of several logs in one spool: they may be as large as the space, and are needed one at a time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from mesh.transport.frame import SignedFrame, parse
+from mesh.transport.identity import Origin
+from mesh.transport.spool import Spool, Spools
+
+
+class SpooledLogs:
+    """``frames`` are in the order of their logs. It can be passed to another process."""
+
+    def __init__(self, frames: Iterable[tuple[Origin, bytes]], spool: Spools = Spool) -> None:
+        self._places: dict[Origin, list[slice]] = {}
+        self.size, whole = 0, spool()
+        for origin, raw in frames:
+            self._places.setdefault(origin, []).append(slice(self.size, self.size + len(raw)))
+            self.size += len(raw)
+            whole.write([raw])
+        self._raw = whole.finish()
+
+    def read(self) -> dict[Origin, Iterator[SignedFrame]]:
+        """The frames of each log, parsed when they are asked for."""
+        return {origin: (parse(bytes(self._raw[at])) for at in places) for origin, places in self._places.items()}

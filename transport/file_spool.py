@@ -1,0 +1,86 @@
+"""Collects a large value in a temporary file, so that it need not fit into memory.
+
+The file is mapped to be read: the system loads the pages in use, and drops them when memory is short. The file has no
+name, so a crash leaves nothing behind.
+"""
+
+from __future__ import annotations
+
+import _thread
+import contextlib
+import mmap
+import tempfile
+from collections.abc import Iterable
+from typing import IO
+
+from .spool import Bytes, Spool
+
+MEMORY_BYTES_MAX = 4 << 20  # a smaller value gets no file
+
+
+class FileSpool(Spool):
+    """In ``directory``. If its disk is full or maps no files, the value goes to memory: a node must still start."""
+
+    def __init__(self, directory: str) -> None:
+        super().__init__()
+        self._directory = directory
+        self._file: IO[bytes] | None = None
+        self._size = self._written = 0  # bytes of all parts; of those that are whole in the file
+        self._is_refused = False
+
+    def write(self, parts: Iterable[Bytes]) -> None:
+        for part in parts:
+            self._parts.append(part)
+            self._size += len(part)
+            if self._size > MEMORY_BYTES_MAX and not self._is_refused:
+                try:
+                    self._flush()
+                except OSError:
+                    self._is_refused = True
+
+    def _flush(self) -> None:
+        if self._file is None:
+            self._file = tempfile.TemporaryFile(dir=self._directory, buffering=0)  # noqa: SIM115 - see ``finish``
+        for part in self._parts:
+            rest = memoryview(part)
+            while rest:
+                rest = rest[self._file.write(rest) :]
+        self._parts, self._written = [], self._size
+
+    def finish(self, parts: Iterable[Bytes] = ()) -> Bytes:
+        self.write(parts)
+        file, self._file = self._file, None
+        if file is None:
+            return super().finish()
+        with file:
+            if not self._parts:
+                with contextlib.suppress(OSError):
+                    return memoryview(MappedFile(file.fileno(), self._written, access=mmap.ACCESS_READ))
+            file.seek(0)
+            self._parts.insert(0, memoryview(file.read())[: self._written])
+        return super().finish()
+
+    def __del__(self) -> None:
+        if self._file is not None:
+            _close_soon(self._file)
+
+
+class MappedFile(mmap.mmap):
+    """Closed when its last view is gone."""
+
+    def __del__(self) -> None:
+        _close_soon(self)
+
+
+def _close_soon(file: IO[bytes] | mmap.mmap) -> None:
+    """On a thread, since it takes the longer the larger the file is. Not by ``threading``: that takes a lock, and the
+    garbage collector may call this anywhere."""
+
+    def close() -> None:
+        with contextlib.suppress(BufferError, OSError):  # a view of it is still being collected, and then closes it
+            file.close()
+
+    try:
+        _thread.start_new_thread(close, ())
+    except RuntimeError:  # the program ends
+        close()
