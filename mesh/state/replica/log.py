@@ -59,7 +59,7 @@ class Log:
         return place
 
     def grow(self, frame: SignedFrame) -> Head:
-        """``frame`` follows the head and was applied; it is not on disk yet."""
+        """``frame`` follows the head and was applied; it is not on disk yet. It has its ``place`` from now on."""
         self.unsaved[frame.first] = frame
         self.head, self.tip = (frame.place or self.place_of(frame))[0], frame.stub()
         self.frames += 1

@@ -20,7 +20,7 @@ from mesh.state.replica.log import Log
 from mesh.state.replica.own_log import take_back
 from mesh.state.replica.rebuilding import go_on
 from mesh.state.replica.signer import Sealer
-from mesh.transport.base import MILLISECOND, StorageFault
+from mesh.transport.base import MILLISECOND, StorageFault, Timer
 from mesh.transport.frame import SignedFrame, seal
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ class Writer:
         self._flushes: deque[tuple[int, asyncio.Future[None]]] = deque()
         self._deferred: dict[object, Callable[[], None]] = {}  # what had to wait for the end of a transaction
         self._kept: Log | None = None  # the log whose name is written down, or about to be
-        self._is_bundling = False
+        self._bundling: Timer | None = None
         self.is_closed = False
         self._over: SpaceDropped | None = None
         self.open_transaction: object | None = None
@@ -126,12 +126,12 @@ class Writer:
             puts.append((records.OWN, self._key, log.slot.origin.log))
         self._state.seqs[log.actor] = self._replica.grow(log, frame).seq
         services.journal.append(puts, saved=partial(self._on_own_saved, log, frame), lost=self._on_own_lost)
-        if (first == 1 or len(self._state.logs) > CAUSES_FEW) and not self._is_bundling:
-            self._is_bundling = True
-            services.env.call_at(services.env.mono() + BUNDLE_AFTER_NS, self._bundle)
+        may_be_many = first == 1 or len(self._state.logs) > CAUSES_FEW  # all may write for the first time at once
+        if may_be_many and self._bundling is None:
+            self._bundling = services.env.call_at(services.env.mono() + BUNDLE_AFTER_NS, self._bundle)
 
     def _bundle(self) -> None:
-        self._is_bundling = False
+        self._bundling = None
         if self.open_transaction is None:
             with contextlib.suppress(BacklogFull, Closed, LogClosed, SpaceDropped, SpaceReadOnly):
                 self._state.doc.bundle_causes()  # without it the next changes are larger, no more
@@ -188,13 +188,19 @@ class Writer:
     def close(self) -> None:
         """Sign what waits; no write is taken after it."""
         self.seal()
-        self.is_closed = True
+        self._stop()
         self.end_flushes()
+
+    def _stop(self) -> None:
+        self.is_closed = True
+        if self._bundling is not None:
+            self._bundling.cancel()
 
     def end(self, over: SpaceDropped) -> None:
         """The space was dropped: what waits is not written either."""
         self._sealer.take()
-        self.is_closed, self._over = True, over
+        self._over = over
+        self._stop()
         self._fail_flushes(over)
 
     async def flush(self) -> None:
