@@ -35,7 +35,7 @@ from mesh.state.replica.fork_proof import hear
 from mesh.state.spaces import Spaces
 from mesh.timers import Timers
 from mesh.transport.address import for_others
-from mesh.transport.base import MILLISECOND, SECOND, Env, Hint, Lane, Link, Storage, Thread
+from mesh.transport.base import MILLISECOND, SECOND, Env, Hint, Lane, Link, Storage, Thread, Timer
 from mesh.transport.dialer import Dialer
 from mesh.transport.errors import KeyCopied, PeerFault
 from mesh.transport.frame import KIND_TOPIC, is_signed_frame, kind_of
@@ -81,7 +81,7 @@ class Runtime:
         self._queue: deque[do.Event] = deque()
         self._busy = False
         self._members_version = 0
-        self._is_recounting = False  # members changed, and the state room is about to be told
+        self._recount: Timer | None = None  # members changed, and the state room is about to be told
         self.stack = Stack(
             identity, mesh, config.stack, env.rng("stack"), name=name, incarnation=incarnation, durable=durable
         )
@@ -148,6 +148,8 @@ class Runtime:
         self.topics.close()
         self._closed = True
         self._timers.close()
+        if self._recount is not None:
+            self._recount.cancel()
         self.delivery.close()
         self.serving.close()
         self.dialer.close()
@@ -197,7 +199,7 @@ class Runtime:
                 self._send(effect.peer, effect.message)
             case _ if type(effect) is do.Push:
                 self._push(effect.held, effect.peers)
-            case do.Emit():
+            case _ if type(effect) is do.Emit:
                 if isinstance(effect.fact, MemberDown):
                     self.delivery.gone(effect.fact.member)
                 self.tell(effect.fact)
@@ -231,12 +233,11 @@ class Runtime:
         self._members_version = self.stack.members_version
         if len(self.stack.swim.table) <= MEMBERS_FEW:
             self._tell_members()
-        elif not self._is_recounting:
-            self._is_recounting = True
-            self.env.call_at(self.env.mono() + MEMBERS_NS, self._tell_members)
+        elif self._recount is None:
+            self._recount = self.env.call_at(self.env.mono() + MEMBERS_NS, self._tell_members)
 
     def _tell_members(self) -> None:
-        self._is_recounting = False
+        self._recount = None
         if self._closed:
             return
         self.spaces.members(self.stack.swim.table.standings())

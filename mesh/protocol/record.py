@@ -16,6 +16,7 @@ import msgspec
 from msgspec import Meta
 
 from mesh.messages import KEY, NUMBER
+from mesh.protocol.facts import MemberUp
 from mesh.transport.errors import PeerFault
 from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Suite, verify
 
@@ -54,6 +55,7 @@ class MemberRecord(msgspec.Struct, frozen=True):
     durable: bool  # it has a disk: it counts for quorum and all even while it is down
     raw: bytes
     order: str  # sorts as name and key do, and several times as fast
+    up: MemberUp  # the event that it is alive
 
     @property
     def rank(self) -> tuple[int, bool]:
@@ -114,8 +116,9 @@ def _read(raw: bytes) -> MemberRecord:
         raise ValueError("a printable name and a sane incarnation")
     if not all(address.isascii() and address.isprintable() for address in body.addresses):
         raise ValueError("printable addresses")
+    node = NodeId(body.node)
     return MemberRecord(
-        NodeId(body.node),
+        node,
         body.name,
         body.incarnation,
         body.left,
@@ -124,4 +127,5 @@ def _read(raw: bytes) -> MemberRecord:
         body.durable,
         raw,
         f"{body.name}\0{body.node.hex()}",
+        MemberUp(node, body.name, body.incarnation),
     )

@@ -34,7 +34,7 @@ from mesh.protocol.effects import (
     Started,
     TimerFired,
 )  # fmt: skip
-from mesh.protocol.facts import MemberDown, MemberUp
+from mesh.protocol.facts import MemberDown
 from mesh.protocol.inquiries import Finding, Found, Inquiries, InquiryEffect
 from mesh.protocol.members import ALIVE, DOWN, LEFT, SUSPECT, Member, MemberChanged, MemberForgotten, MemberView
 from mesh.protocol.partition import HEALED, SUSPECTED, PartitionConfig, PartitionWatch
@@ -338,7 +338,7 @@ class Swim:
         if state is not SUSPECT and was is not None:
             out += self._suspicions.end(node)
         if state is ALIVE and was is not ALIVE:
-            out.append(Emit(MemberUp(node, member.record.name, member.record.incarnation)))
+            out.append(Emit(member.record.up))
             if was is None or not was.is_present:
                 out += self._partition.on_back(node)
         elif not state.is_present and was is not None and was.is_present:

@@ -12,7 +12,7 @@ from typing import TypeAlias
 
 from sim.base.occurrence import Occurrence
 
-PAGE_BITS = 24  # of nanoseconds: 17 ms
+PAGE_BITS = 20  # of nanoseconds: 1 ms
 
 Entry: TypeAlias = tuple[int, int, int, Occurrence | asyncio.TimerHandle]  # when, tie, number
 

@@ -7,6 +7,7 @@ to everybody would else make a path to everybody, and a thousand nodes have a mi
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
@@ -27,6 +28,7 @@ LOOPBACK_NS: Final = 50_000
 DROPPED: Final = -1
 HELD: Final = -2
 WAVES: Final = 16  # moments at which a multicast to at least twice as many arrives
+WAVE_NS: Final = 250_000  # these are multiples of it, so that a machine reads many datagrams at a time
 Tally = dict[str, int]
 Listener: TypeAlias = tuple[Machine, Callable[[], None]]  # and what delivers a datagram there
 
@@ -136,6 +138,7 @@ class Network:
         self.responders: dict[SimMdns, None] = {}  # who listens to that of mDNS
         self.blocked: dict[str, Fault] = {}  # kinds of discovery that no switch lets through, by name
         self.overhear: Callable[[str, bytes], None] | None = None  # a report's: what the trace calls so, and its bytes
+        self._waves: dict[int, list[tuple[Machine, Sequence[Listener], str]]] = {}  # by when they arrive
         self._held: list[Callable[[], None]] = []
         self._paths: dict[tuple[Machine, Machine], Path] = {}
         self._airs: dict[Machine, tuple[Random, Source]] = {}  # what the datagrams of each draw from
@@ -189,17 +192,24 @@ class Network:
         self.trace.record(self.loop.now, f"{sender.name}>all", f"datagram {text}")
         rng, source = self._air(sender)
         for first in range(WAVES):
-            wave = partial(self._wave_arrives, sender, listeners[first::WAVES], f"{text} wave {first}")
-            self.loop.at(self.loop.now + self.base.draw(rng), wave, source)
+            when = (self.loop.now + self.base.draw(rng)) // WAVE_NS * WAVE_NS + WAVE_NS
+            if when not in self._waves:
+                self.loop.at(when, partial(self._waves_arrive, source), source)
+            self._waves.setdefault(when, []).append((sender, listeners[first::WAVES], f"{text} wave {first}"))
 
-    def _wave_arrives(self, sender: Machine, listeners: Sequence[Listener], text: str) -> None:
-        self.trace.record(self.loop.now, f"{sender.name}>all", f"heard {text}")
-        for receiver, deliver in listeners:
-            if self.path(sender, receiver).severed() if self.rules else not receiver.powered:
-                self.datagrams["cut"] += 1
-            else:
-                self.datagrams["delivered"] += 1
-                deliver()
+    def _waves_arrive(self, source: Source) -> None:
+        """One machine after the other reads all that came for it: its node is in the processor's cache then."""
+        arrived: defaultdict[Machine, list[Callable[[], None]]] = defaultdict(list)
+        for sender, listeners, text in self._waves.pop(self.loop.now):
+            self.trace.record(self.loop.now, f"{sender.name}>all", f"heard {text}")
+            for receiver, deliver in listeners:
+                if self.path(sender, receiver).severed() if self.rules else not receiver.powered:
+                    self.datagrams["cut"] += 1
+                else:
+                    arrived[receiver].append(deliver)
+        for delay, datagrams in enumerate(arrived.values(), 1):  # not in one instant, which has a limit of steps
+            self.datagrams["delivered"] += len(datagrams)
+            self.loop.at(self.loop.now + delay, partial(_deliver, datagrams), source)
 
     def _air(self, sender: Machine) -> tuple[Random, Source]:
         air = self._airs.get(sender)
@@ -245,3 +255,8 @@ class Network:
         for conduit in list(process.conduits):
             conduit.abandon(power)
         process.conduits.clear()
+
+
+def _deliver(datagrams: list[Callable[[], None]]) -> None:
+    for deliver in datagrams:
+        deliver()
