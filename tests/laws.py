@@ -77,7 +77,8 @@ def require_sound(doc: Document) -> None:
                     assert author.firsts == [each.first for each in mine]
                     total = sum(each.size for each in mine)
                     assert total < author.count if author.has_gaps else total == author.count
-                    if author.tail is not None and author.tail is author.spans[-1]:
+                    if author.tail is not None:
+                        assert author.tail is author.spans[-1] and author.tail.live and not author.has_gaps
                         end = author.tail.first + (author.tail.size - 1 << INDEX_BITS)
                         assert end << 1 | 1 not in store.hooked, "typed on past what hangs there"
                 for index in range(store.spans.live):

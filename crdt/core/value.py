@@ -63,6 +63,8 @@ def check_packed(raw: bytes) -> None:
             return
     elif not 0 < size <= VALUE_BYTES_MAX:
         raise InvalidBytes(f"a value of {size} bytes")
+    elif size == raw[1] + 2 and (first == 0xC4 or (first == 0xD9 and size > 33 and raw[2:].isascii())):
+        return  # bytes or text with one byte for the length
     try:
         if pack(_decode(raw)) == raw:
             return

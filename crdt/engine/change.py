@@ -129,7 +129,8 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         if len(raw) > FRAME_BYTES_MAX:
             raise InvalidBytes(f"a change of {len(raw)} bytes")
         try:
-            change: Change = _reader.change(raw)
+            read = _reader.change  # called as an attribute, Python 3.11 would look for a method each time
+            change: Change = read(raw)
         except (msgspec.MsgspecError, RecursionError, ValueError):
             try:
                 _, actor, seq, hlc, outside = _standalone_decode(raw)

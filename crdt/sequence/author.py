@@ -31,8 +31,8 @@ class Author:
         self.has_gaps = False  # whether some of what its operations put in is forgotten (``purge``)
         self.firsts: list[Element] = []
         self.spans: list[Span] = []
-        # The last span, once it was seen that nothing hangs to the right of its last element; what then hangs itself
-        # there takes it back. So who types on asks nobody.
+        # The last span, once it was seen that it shows, has the last element, and nothing hangs to the right of that.
+        # Whatever may change this resets it. So typing on needs no other check.
         self.tail: Span | None = None
         self.seqs = array("q")  # numbers, not objects: an operation by itself costs 24 B
         self.starts = array("q")
@@ -64,6 +64,7 @@ class Author:
                 begin = max(seq, self.last + 1)
                 self.repeat(begin, width, last - begin + 1)
         self.has_gaps |= other.has_gaps
+        self.tail = None
 
     def before(self, seq: int, offset: int) -> int:
         """How many elements come from before ``offset`` of operation ``seq``: also the number of the last of them."""
@@ -115,7 +116,7 @@ class Author:
         while self.starts and self.starts[-1] > count:
             del self.seqs[-1], self.starts[-1], self.widths[-1]
             self.width = 0
-        self.count = count
+        self.count, self.tail = count, None
         self.last = self.outside(count)[0] if count else 0
 
     def operations(self, low: int, high: int) -> Iterator[tuple[int, int, int]]:
@@ -151,7 +152,7 @@ class Author:
 
     def enter(self, span: Span) -> None:
         """Note a new span."""
-        first = span.first
+        first, self.tail = span.first, None
         if not self.firsts or first > self.firsts[-1]:
             self.firsts.append(first)
             self.spans.append(span)

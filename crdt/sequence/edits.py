@@ -32,25 +32,16 @@ class Insert(Op):
 
     def perform(self, store: Any, dot: Dot, refs: Sequence[int], stamp: int) -> None:
         place, content = self.place, self.content  # type: ignore[attr-defined]
-        actor, seq = dot & INDEX_MASK, dot >> INDEX_BITS
-        if type(place) is int:
-            author = store.authors.get(actor)
-            if author is not None and seq - author.last == place:
-                span, size = author.tail, len(content)
-                if (
-                    place == 1
-                    and span is author.spans[-1]
-                    and span.live
-                    and span.size < SPAN_MAX
-                    and author.width == size
-                    and not author.has_gaps
-                ):  # as ``type_on`` does: the commonest edit of all
-                    author.last = seq
-                    author.count += size
-                    store.spans.grow(span, content, size)
-                    return
-                if store.type_on(author, actor, seq, content):
-                    return
+        author = store.authors.get(dot & INDEX_MASK)
+        if author is not None and (seq := dot >> INDEX_BITS) - author.last == place:  # behind its last element
+            span, size = author.tail, author.width
+            if place == 1 and span is not None and span.size < SPAN_MAX and len(content) == size:
+                author.last = seq  # as ``type_on`` does: the commonest edit of all
+                author.count += size
+                store.spans.grow(span, content, size)
+                return
+            if store.type_on(author, dot & INDEX_MASK, seq, content):
+                return
         store.insert(dot, content[:], store.hook_of(place, dot, refs))
 
     def check_place(self, needs: Needs) -> None:

@@ -102,7 +102,7 @@ class Fugue:
         if author.tail is not span:
             if (author.count << INDEX_BITS | actor) << 1 | 1 in self.hooked:
                 return False
-            author.tail = span
+            author.tail = None if author.has_gaps else span
         size = len(content)
         if seq == author.last + 1 and author.width == size:
             author.last = seq  # as ``begin`` does
@@ -191,7 +191,7 @@ class Fugue:
         author = self.authors.get(actor)
         if author is None or low > high:
             return
-        spans = author.spans
+        spans, author.tail = author.spans, None
         at = author.at(low << INDEX_BITS | actor)
         while at < len(spans):
             span = spans[at]

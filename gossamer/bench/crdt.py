@@ -64,7 +64,7 @@ def rates() -> Iterator[Line]:
     """One operation a transaction, default settings."""
     for work in WORK:
         sides = runs(work)
-        best = in_turns(sides, 3 * ROUNDS)  # each takes some 30 ms, so one alone says little
+        best = in_turns(sides, 5 * ROUNDS)  # each takes some 30 ms, so one alone says little
         mine = best["gossamer"]
         for stage, (way, what, counter, other) in enumerate(RATES):
             others = beside(best, lambda each, way=way: OPERATIONS / getattr(each, way))  # type: ignore[misc]
@@ -284,7 +284,7 @@ def run(arguments: list[str]) -> None:
             print(f"{part}: there is no {absent.filename}: set GOSSAMER_TRACES", file=sys.stderr)
     if "--json" not in arguments:
         python = f"CPython {platform.python_version()}, {os.cpu_count()} cores, load {os.getloadavg()[0]:.1f}"
-        print(f"  {python}; the best of {ROUNDS} ({3 * ROUNDS} for rates), in turns, by CPU time")
+        print(f"  {python}; the best of {ROUNDS} ({5 * ROUNDS} for rates), in turns, by CPU time")
 
 
 if __name__ == "__main__":

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import itertools
 import tracemalloc
 from typing import Any
 
@@ -47,6 +49,18 @@ def sorted_dicts(value: Any) -> Any:
 def test_values_not_in_canonical_form_are_refused(raw: bytes) -> None:
     with pytest.raises(InvalidBytes):
         check_packed(raw)
+
+
+def test_short_ways_of_the_check_agree_with_decoding_and_encoding() -> None:
+    for first, size, filler in itertools.product(range(256), (0, 1, 2, 3, 30, 31, 32, 33, 255), (b"a", b"\0", b"\xff")):
+        for second in (b"", bytes((size,)), bytes((size ^ 1,))):
+            raw = bytes((first,)) + second + filler * size
+            try:
+                is_canonical = pack(unpack(raw)) == raw
+            except (CrdtError, ValueError):
+                is_canonical = False
+            with contextlib.nullcontext() if is_canonical else pytest.raises(InvalidBytes):
+                check_packed(raw)
 
 
 @some
