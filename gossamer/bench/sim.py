@@ -1,7 +1,8 @@
 """How much of the world's time a CPU second simulates: a story under all faults, and quiet meshes of several sizes.
 
 CPU time, not wall time. Beside each: a bare heap that pops and pushes as many timers, and stock asyncio that rings as
-many; what is above those is the mesh itself, every byte of which runs.
+many; what is above those is the mesh itself, every byte of which runs. The clock is the thread's: once a story has set
+a timer on CPU time (``step_timeout``), Linux moves that of the process in steps of several milliseconds.
 """
 
 from __future__ import annotations
@@ -36,9 +37,9 @@ SIZES = {5: (30, None), 12: (20, 15.0), 30: (8, None)}  # nodes: seconds of the 
 
 def cpu(work: Callable[[], object]) -> float:
     """CPU seconds that ``work`` takes."""
-    began = time.process_time()
+    began = time.thread_time()
     work()
-    return time.process_time() - began
+    return time.thread_time() - began
 
 
 def bare_heap(events: int) -> None:
@@ -85,9 +86,9 @@ def told() -> list[Line]:
     rounds, speeds = [], []
     seconds = events = 0.0
     for seed in SEEDS:
-        began = time.process_time()
+        began = time.thread_time()
         outcome = story.tell(seed)
-        took = time.process_time() - began
+        took = time.thread_time() - began
         rounds.append(1 / took)
         speeds.append(outcome.seconds / took)
         seconds += outcome.seconds
@@ -131,11 +132,11 @@ def written(nodes: int, seconds: int, at_least: float | None = None) -> list[Lin
         world.run_for(3.0)
         before, frames, speeds = world.loop.steps, world.network.frames["sent"], []
         for _ in range(seconds):
-            began = time.process_time()
+            began = time.thread_time()
             for each in world.nodes:
                 each.node.counter("n").increment()
             world.run_for(1.0)
-            speeds.append(1 / (time.process_time() - began))
+            speeds.append(1 / (time.thread_time() - began))
         events, frames = world.loop.steps - before, world.network.frames["sent"] - frames
     return [
         Line(f"{nodes} nodes: simulated seconds", speeds, "/s", at_least=at_least, beside=beside(events, seconds)),
