@@ -136,6 +136,7 @@ class SqliteStorage:
             connection.execute("PRAGMA checkpoint_fullfsync = ON")
             connection.execute("PRAGMA journal_size_limit = 8388608")
             connection.execute("PRAGMA cache_size = -4096")
+            connection.execute("PRAGMA wal_autocheckpoint = 256")  # pages. With its own 1,000 a commit may take 30 ms
         except BaseException:
             connection.close()
             raise
