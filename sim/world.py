@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, overload
 
 from mesh.transport.base import Env
 from sim.base.errors import SimError
-from sim.base.faults import Latency
 from sim.base.plan import Plan
 from sim.base.seed import Seed
 from sim.base.trace import Trace
@@ -88,8 +87,7 @@ class World(Course, Trouble, Generic[P]):
         self.loop = SimLoop(self.seed.stream("sched") if order == "random" else None)
         self.trace = Trace(keep_trace)
         self.suite: Suite = StandIn(self.seed) if signatures == "stand-in" else Memory()
-        base = Latency(round(latency[0] * 1e9), round(latency[1] * 1e9), 0, 0.0, None)
-        self.network = Network(self.loop, self.seed, self.trace, base)
+        self.network = Network(self.loop, self.seed, self.trace, round(latency[0] * 1e9), round(latency[1] * 1e9))
         self.source = self.seed.source("world")
         self.nodes: list[SimNode[P]] = []
         self.forgetful: dict[str, int] = {}  # nodes whose disk was lost or lied: the last life whose records are gone

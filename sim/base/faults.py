@@ -219,15 +219,11 @@ class Latency(Rule):
         super().__init__(f"{least / 1e6:g} ms + {mean / 1e6:g} ms, tail {tail / 1e6:g} ms", pairs)
         self._least, self._mean, self._tail, self._tail_chance = least, mean, tail, tail_chance
 
-    def draw(self, rng: Random) -> int:
-        """One delay in ns."""
+    def judge(self, size: int, rng: Random) -> Verdict:
         delay = self._least + (exponential(rng, self._mean) if self._mean else 0)
         if self._tail_chance and chance(rng, self._tail_chance):
             delay += exponential(rng, self._tail)
-        return delay
-
-    def judge(self, size: int, rng: Random) -> Verdict:
-        return Verdict(after=self.draw(rng))
+        return Verdict(after=delay)
 
 
 class Bandwidth(Rule):

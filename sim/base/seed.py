@@ -8,6 +8,9 @@ stream only, so all before it stays as it was; that is what makes a run shrinkab
 from __future__ import annotations
 
 import hashlib
+from array import array
+from collections.abc import Sequence
+from functools import lru_cache
 from itertools import pairwise
 from random import Random
 
@@ -72,6 +75,10 @@ class Source:
         self._last = tie = (self._last * 6364136223846793005 + 1442695040888963407) & 0xFFFF_FFFF_FFFF_FFFF
         return tie
 
+    def pick(self, values: Sequence[int]) -> int:
+        """One of 1,024 values, by the next ``tie``."""
+        return values[self.tie() >> 54]
+
 
 def _exponential_table() -> tuple[tuple[int, int], ...]:
     """-ln(1-u) at u = i/1024, times 2**20; rounded, so that libm's last bit does not matter; and the rises."""
@@ -89,6 +96,12 @@ def exponential(rng: Random, mean: int) -> int:
     bits = rng.getrandbits(20)
     low, rise = _EXPONENTIAL[bits >> 10]
     return (mean * (low + (rise * (bits & 1023) >> 10))) >> 20
+
+
+@lru_cache(16)
+def exponentials(least: int, mean: int) -> Sequence[int]:
+    """1,024 equally likely values of ``least`` plus such a draw. ``Source.pick`` takes one."""
+    return array("q", [least + (mean * (low + rise // 2) >> 20) for low, rise in _EXPONENTIAL])
 
 
 def chance(rng: Random, probability: float) -> bool:

@@ -3,6 +3,9 @@
 A line is ``time source kind details``. Within one instant, lines are sorted by source (each source's own lines keep
 their order): in which order asyncio stepped the tasks of different nodes within one instant is no part of the trace,
 so the hash is the same on every Python version.
+
+Nine events of ten are packets of a stream. Their lines are only made when lines are kept. In the hash they are one
+sum: of the time of each, multiplied by the checksum of its stream up to there.
 """
 
 from __future__ import annotations
@@ -31,67 +34,48 @@ class Trace:
     """Core events as they happen. ``keep`` also holds the lines, for a report or to find the first difference."""
 
     def __init__(self, keep: bool = False) -> None:
-        self.origins: list[str] | None = None  # a list: also where in the source each event came from, in their order
+        self.is_kept = keep
+        self.packets = 0  # their sum
         self._hash = hashlib.blake2b(digest_size=16)
         self._events: list[tuple[int, str, str]] = []  # when, source, text: not yet sorted, nor in the hash
-        self._new_origins: list[tuple[int, str, str]] = []  # where those came from
-        self._kept: deque[str] | None = deque(maxlen=KEPT_MAX) if keep else None
-        self._settled = 0  # events that are in the hash
-
-    @property
-    def count(self) -> int:
-        """Events so far."""
-        return self._settled + len(self._events)
+        self._kept: deque[tuple[int, str, str, str]] = deque(maxlen=KEPT_MAX)  # the same, and where each came from
+        self._has_origins = False
 
     def keep_lines(self, *, origins: bool = False) -> None:
         """Keep what happens, and where in the source it came from. To be asked before the first event."""
-        self._kept = deque(self._kept or (), maxlen=KEPT_MAX)
-        self.origins = [] if origins else None
+        self.is_kept, self._has_origins = True, origins
 
     def record(self, when: int, source: str, text: str) -> None:
         """``source`` did ``text`` (one line) at ``when``; times never go back."""
         events = self._events
         if len(events) >= HASHED_LINES and events[-1][0] != when:
-            self._settle(self._take())
-            events = self._events
+            self._hash.update(_hashed(events))
+            events.clear()
         events.append((when, source, text))
-        if self.origins is not None:
-            self._new_origins.append((when, source, _origin()))
+        if self.is_kept:
+            self.keep(when, source, text)
 
-    def _take(self) -> list[str]:
-        """What happened since this was asked last, as lines in order. Not to be asked within an instant."""
-        events, self._events = self._events, []
-        self._settled += len(events)
-        if self.origins is not None:
-            self._new_origins.sort(key=_PLACE)
-            self.origins += [origin for _, _, origin in self._new_origins]
-            self._new_origins = []
-        return _lines(events)
-
-    def _settle(self, lines: list[str]) -> None:
-        self._hash.update("".join(lines).encode())
-        if self._kept is not None:
-            self._kept.extend([line[:-1] for line in lines])
+    def keep(self, when: int, source: str, text: str) -> None:
+        """Keep the line of an event that is in the hash already."""
+        self._kept.append((when, source, text, _origin() if self._has_origins else ""))
 
     def digest(self) -> str:
         """The hash so far: 32 hex digits. Reading it changes nothing that follows."""
         copy = self._hash.copy()
-        copy.update("".join(_lines(list(self._events))).encode())
+        copy.update(_hashed(self._events) + b"%x" % self.packets)
         return copy.hexdigest()
-
-    def end(self) -> None:
-        """Nothing more happens in this instant."""
-        self._settle(self._take())
 
     def lines(self) -> Sequence[str]:
         """The kept lines, oldest first; empty unless asked to keep them."""
-        return [] if self._kept is None else [*self._kept, *(line[:-1] for line in _lines(list(self._events)))]
+        return [f"{when} {source} {text}" for when, source, text, _ in sorted(self._kept, key=_PLACE)]
+
+    def origins(self) -> list[str]:
+        """Where in the source each of the ``lines`` came from, if that was asked for."""
+        return [origin for *_, origin in sorted(self._kept, key=_PLACE)]
 
 
-def _lines(events: list[tuple[int, str, str]]) -> list[str]:
-    """These as lines, sorted where they stand; each source's own of one instant keep their order."""
-    events.sort(key=_PLACE)
-    return [f"{when} {source} {text}\n" for when, source, text in events]
+def _hashed(events: list[tuple[int, str, str]]) -> bytes:
+    return "".join([f"{when} {source} {text}\n" for when, source, text in sorted(events, key=_PLACE)]).encode()
 
 
 def _origin() -> str:

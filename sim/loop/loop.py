@@ -49,6 +49,8 @@ COMPACT_MIN = 256  # cancelled timers are swept once they are this many, and as 
 class SimLoop(Border):
     """``picks`` chooses among ready tasks; ``None`` steps them first in, first out (for debugging)."""
 
+    __slots__ = ("_instant_began", "_upkeep_at", "calendar", "now", "steps")  # faster than a dict of over 30 entries
+
     _ready: deque[asyncio.Handle]
     _thread_id: int | None
     _check_closed: Callable[[], None]
@@ -62,7 +64,7 @@ class SimLoop(Border):
         self.failures: list[tuple[Owner | None, str, BaseException | None]] = []
         self._picks = picks
         self._steppable: list[asyncio.Handle] = []
-        self._calendar = Calendar()
+        self.calendar = Calendar()
         self._soon: deque[Occurrence] = deque()
         self._until_sweep = COMPACT_MIN  # timers that may still be cancelled
         self._numbers = 0
@@ -90,7 +92,7 @@ class SimLoop(Border):
     ) -> Occurrence:
         """Let ``callback`` happen at ``when`` (never before now), as the next thing ``source`` causes."""
         occurrence = Occurrence(callback, owner, context)
-        self._calendar.add(when if when > self.now else self.now, source.tie(), occurrence)
+        self.calendar.add(when if when > self.now else self.now, source.tie(), occurrence)
         return occurrence
 
     def soon(
@@ -122,14 +124,14 @@ class SimLoop(Border):
         timer._scheduled = True  # type: ignore[attr-defined]  # so that cancelling it is told to us
         # After every occurrence of the same instant: ties of occurrences have 64 bits.
         tie = 1 << 64 if self._picks is None else (1 << 64) + self._picks.getrandbits(32)
-        self._calendar.add(when, tie, timer)
+        self.calendar.add(when, tie, timer)
         return timer
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
         self._until_sweep -= 1
         if not self._until_sweep:
-            self._calendar.sweep()
-            self._until_sweep = max(COMPACT_MIN, len(self._calendar))
+            self.calendar.sweep()
+            self._until_sweep = max(COMPACT_MIN, len(self.calendar))
 
     # -- handles ---------------------------------------------------------------------------------------------------
 
@@ -254,7 +256,7 @@ class SimLoop(Border):
         """Let what a paused owner missed happen now, in the order in which it was due."""
         for each in held:
             if isinstance(each, Occurrence):
-                self._calendar.add(self.now, 0, each)
+                self.calendar.add(self.now, 0, each)
             else:
                 self._enqueue(each)
 
@@ -298,7 +300,7 @@ class SimLoop(Border):
         """
         horizon = FOR_EVER if until is None else until
         failures, ready, steppable, soon = self.failures, self._ready, self._steppable, self._soon
-        heap, turn = self._calendar.near, self._calendar.turn
+        heap, turn = self.calendar.near, self.calendar.turn
         while not failures:
             if done is not None and done():
                 return True
@@ -389,6 +391,6 @@ class SimLoop(Border):
         super().close()
         self._steppable.clear()
         self._soon.clear()
-        self._calendar.clear()
+        self.calendar.clear()
         self.tasks.close()
         self.graveyard.clear()

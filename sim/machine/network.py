@@ -13,8 +13,8 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from sim.base.faults import Bandwidth, Cut, Duplicates, Fault, Latency, Rule
-from sim.base.seed import Seed, Source, chance
+from sim.base.faults import Bandwidth, Cut, Duplicates, Fault, Rule
+from sim.base.seed import Seed, Source, chance, exponentials
 from sim.base.trace import Trace, mark
 from sim.loop.loop import SimLoop
 from sim.machine.machine import Machine, Process
@@ -37,7 +37,7 @@ class Path:
     """The way from one machine to another: its own streams of chance, its own ties."""
 
     __slots__ = (
-        "_cuts", "_judges", "_streams", "_version", "dials", "limit", "name", "network", "receiver", "rng", "sender",
+        "_cuts", "_judges", "_streams", "_version", "delays", "dials", "limit", "name", "network", "receiver", "sender",
         "source",
     )  # fmt: skip
 
@@ -45,7 +45,7 @@ class Path:
         self.network = network
         self.sender, self.receiver = sender, receiver
         self.name = f"{sender.name}>{receiver.name}"
-        self.rng = network.seed.stream(f"net/{self.name}")
+        self.delays = exponentials(LOOPBACK_NS, 0) if sender is receiver else network.delays
         self.source = network.seed.source(f"net/{self.name}")
         self.dials = 0
         self._version = -1
@@ -83,18 +83,14 @@ class Path:
                 return True
         return False
 
-    def delay(self) -> int:
-        """In ns, for a packet that leaves now and meets no rule."""
-        return LOOPBACK_NS if self.sender is self.receiver else self.network.base.draw(self.rng)
-
-    def judge(self, size: int, tally: Tally, rng: Random | None = None) -> int:
-        """Delay in ns for a packet that leaves now, or ``DROPPED``, or ``HELD``. ``rng``: instead of the path's own."""
+    def judge(self, size: int, tally: Tally, source: Source | None = None) -> int:
+        """Delay in ns of a packet that leaves now, or ``DROPPED``, or ``HELD``. ``source``: instead of the path's."""
+        delay = (source or self.source).pick(self.delays)
         if self.sender is self.receiver:
-            return LOOPBACK_NS
+            return delay
         if not self.receiver.powered:
             tally["cut"] += 1
             return DROPPED
-        delay = self.network.base.draw(rng or self.rng)
         if self._version != self.network.version:
             self._look()
         for rule in self._judges:
@@ -126,8 +122,11 @@ class Path:
 class Network:
     """All machines and the rules between them. ``frames`` and ``datagrams`` count what became of each."""
 
-    def __init__(self, loop: SimLoop, seed: Seed, trace: Trace, base: Latency) -> None:
-        self.loop, self.seed, self.trace, self.base = loop, seed, trace, base
+    def __init__(self, loop: SimLoop, seed: Seed, trace: Trace, least_ns: int, mean_ns: int) -> None:
+        if min(least_ns, mean_ns) < 0:
+            raise ValueError("delays are not negative")
+        self.loop, self.seed, self.trace = loop, seed, trace
+        self.delays = exponentials(least_ns, mean_ns)  # of a packet that meets no rule
         self.machines: dict[str, Machine] = {}
         self.rules: list[Rule] = []
         self.version = 0
@@ -141,7 +140,7 @@ class Network:
         self._waves: dict[int, list[tuple[Machine, Sequence[Listener], str]]] = {}  # by when they arrive
         self._held: list[Callable[[], None]] = []
         self._paths: dict[tuple[Machine, Machine], Path] = {}
-        self._airs: dict[Machine, tuple[Random, Source]] = {}  # what the datagrams of each draw from
+        self._airs: dict[Machine, Source] = {}  # what the datagrams of each draw from
 
     def path(self, sender: Machine, receiver: Machine) -> Path:
         found = self._paths.get((sender, receiver))
@@ -190,9 +189,9 @@ class Network:
         self.datagrams["sent"] += len(listeners)
         text = f"{len(raw)} {mark(raw)}"
         self.trace.record(self.loop.now, f"{sender.name}>all", f"datagram {text}")
-        rng, source = self._air(sender)
+        source = self._air(sender)
         for first in range(WAVES):
-            when = (self.loop.now + self.base.draw(rng)) // WAVE_NS * WAVE_NS + WAVE_NS
+            when = (self.loop.now + source.pick(self.delays)) // WAVE_NS * WAVE_NS + WAVE_NS
             if when not in self._waves:
                 self.loop.at(when, partial(self._waves_arrive, source), source)
             self._waves.setdefault(when, []).append((sender, listeners[first::WAVES], f"{text} wave {first}"))
@@ -211,21 +210,20 @@ class Network:
             self.datagrams["delivered"] += len(datagrams)
             self.loop.at(self.loop.now + delay, partial(_deliver, datagrams), source)
 
-    def _air(self, sender: Machine) -> tuple[Random, Source]:
+    def _air(self, sender: Machine) -> Source:
         air = self._airs.get(sender)
         if air is None:
-            name = f"net/{sender.name}"
-            air = self._airs[sender] = self.seed.stream(name), self.seed.source(name)
+            air = self._airs[sender] = self.seed.source(f"net/{sender.name}")
         return air
 
     def _datagram(
         self, sender: Machine, receiver: Machine, size: int, text: str, deliver: Callable[[], None]
     ) -> None:  # fmt: skip
-        rng, source = self._air(sender)
+        source = self._air(sender)
         if self.rules or sender is receiver:
-            delay = self.path(sender, receiver).judge(size, self.datagrams, rng)
+            delay = self.path(sender, receiver).judge(size, self.datagrams, source)
         elif receiver.powered:
-            delay = self.base.draw(rng)
+            delay = source.pick(self.delays)
         else:
             self.datagrams["cut"] += 1
             return

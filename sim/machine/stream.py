@@ -14,10 +14,12 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Final
+from zlib import crc32
 
 import msgspec
 
 from mesh.transport.base import MESSAGE_BYTES_MAX, MILLISECOND, SECOND
+from sim.base.occurrence import Occurrence
 from sim.base.trace import mark
 from sim.machine.machine import Process
 from sim.machine.network import DROPPED, HELD, Path
@@ -28,17 +30,23 @@ RETRANSMIT_NS: Final = 200 * MILLISECOND  # Linux' smallest retransmission timeo
 GIVE_UP_NS: Final = 15 * SECOND  # a stream that got nothing through for so long is closed
 
 
-class Packet(msgspec.Struct, eq=False):
+class Packet(msgspec.Struct, eq=False, gc=False):
     """One message of a stream, or its end (``raw`` is None)."""
 
     raw: bytes | None
     size: int
-    text: str = ""  # as the trace names it
+    checksum: int = 0  # of its stream up to here
     reason: str = ""
 
 
 class Flow:
     """One direction of a conduit: what is queued, what is under way, and when it is tried again."""
+
+    __slots__ = (
+        "_arrival", "_attempts", "_busy_until", "_checksum", "_flight", "_last_arrival", "_loop", "_network",
+        "_stalled", "_stalled_since", "_tie", "_unacked", "_unacked_since", "far", "flying", "halted", "label", "near",
+        "path", "queue", "unarrived",
+    )  # fmt: skip
 
     def __init__(self, path: Path, near: SimConduit, label: str) -> None:
         self.path = path
@@ -46,6 +54,8 @@ class Flow:
         self.near = near
         self.far: SimConduit
         self.label = label
+        self._checksum = crc32(f"{path.name} {label}".encode())
+        self._tie = path.source.tie()  # one for all its packets: no two of them arrive at the same time
         self.queue: deque[Packet] = deque()
         self.flying: deque[Packet] = deque()
         self._arrival = partial(self._arrive, 0)
@@ -60,18 +70,36 @@ class Flow:
         self._unacked = 0
         self._unacked_since: int | None = None
 
+    def send(self, message: bytes) -> None:
+        """Count it, trace it, and send it if it can be sent."""
+        network, path, now, size = self._network, self.path, self._loop.now, len(message)
+        frames, trace = network.frames, network.trace
+        frames["sent"] += 1
+        frames["bytes"] += size
+        self._checksum = checksum = crc32(message, self._checksum)
+        trace.packets += now * checksum
+        if trace.is_kept:
+            text = self._keep("send", message)
+            if network.overhear is not None:
+                network.overhear(text, message)
+        self.unarrived += size
+        if self.unarrived > WINDOW_BYTES:
+            self.near.backlog = self.unarrived - WINDOW_BYTES
+        if network.rules or self._stalled or self._attempts or self.halted or not path.receiver.powered:
+            self.put(Packet(message, size, checksum))
+        else:  # nothing is in its way
+            self._fly(Packet(message, size, checksum), now + path.source.pick(path.delays))
+
+    def _keep(self, verb: str, message: bytes) -> str:
+        """Keep its line of the trace. Returns what it is called there."""
+        text = f"{self.label} {len(message)} {mark(message)}"
+        self._network.trace.keep(self._loop.now, self.path.name, f"{verb} {text}")
+        return text
+
     def put(self, packet: Packet) -> None:
         """Queue it and send what can be sent."""
-        if packet.raw is not None:
-            self.unarrived += packet.size
-            if self.unarrived > WINDOW_BYTES:
-                self.near.backlog = self.unarrived - WINDOW_BYTES
-        if not (self._network.rules or self._stalled or self._attempts or self.halted) and self.path.receiver.powered:
-            self._fly(packet, self._loop.now + self.path.delay())  # nothing is in its way
-            return
         self.queue.append(packet)
-        if not self._stalled:
-            self.pump()
+        self.pump()
 
     def pump(self) -> None:
         """Let everything leave that can."""
@@ -108,7 +136,7 @@ class Flow:
             arrives = self._last_arrival + 1
         self._last_arrival = arrives
         self.flying.append(packet)
-        self._loop.at(arrives, self._arrival, self.path.source)
+        self._loop.calendar.add(arrives, self._tie, Occurrence(self._arrival, None, None))
 
     def _stall(self) -> None:
         """The packet in front was lost: try again later, twice as late each time, then give up."""
@@ -117,7 +145,7 @@ class Flow:
         if self._stalled_since is None:
             self._stalled_since = loop.now
         if self._attempts == 0:  # the first is often noticed sooner, by what arrives behind it
-            wait = 2 * MILLISECOND + self.path.rng.randrange(RETRANSMIT_NS)
+            wait = 2 * MILLISECOND + (self.path.source.tie() * RETRANSMIT_NS >> 64)
         else:
             wait = RETRANSMIT_NS << min(self._attempts, 10)
         self._attempts += 1
@@ -173,19 +201,23 @@ class Flow:
         far = self.far
         if not far.gone:
             assert packet.raw is not None
-            network = self._network
+            network, trace = self._network, self._network.trace
             network.frames["delivered"] += 1
-            network.trace.record(self._loop.now, self.path.name, "recv " + packet.text)
+            trace.packets += self._loop.now * packet.checksum
+            if trace.is_kept:
+                self._keep("recv", packet.raw)
             if far.flow.path.severed() if network.rules else not self.path.sender.powered:
                 self._unacked += packet.size
                 self._await_acknowledgement()
+            elif self.unarrived <= WINDOW_BYTES:
+                self.unarrived -= packet.size  # nothing waits for room
             else:
                 self._acknowledge(packet.size)
             far.on_message(packet.raw)
 
     def _acknowledge(self, size: int) -> None:
         self.unarrived -= size
-        if self.near.backlog:  # else nobody waits for room
+        if self.near.backlog:
             self.near.backlog = max(0, self.unarrived - WINDOW_BYTES)
             if not self.near.backlog:
                 self.near.process.soon(self.near.drained)
@@ -230,6 +262,7 @@ def _ignore(*_: object) -> None:
 class SimConduit:
     """One end of a simulated stream: ``transport.base.Conduit``."""
 
+    __slots__ = ("backlog", "binding", "flow", "gone", "on_close", "on_drained", "on_message", "process", "remote")
     is_far = False  # what a frame compresses to is another size on other machines, and runs are to be alike
 
     def __init__(self, process: Process, remote: str, binding: bytes, path: Path, label: str) -> None:
@@ -254,15 +287,7 @@ class SimConduit:
             return
         if len(message) > MESSAGE_BYTES_MAX:
             raise ValueError(f"a message has at most {MESSAGE_BYTES_MAX} bytes, got {len(message)}")
-        flow, size = self.flow, len(message)
-        network, text = flow.path.network, f"{flow.label} {size} {mark(message)}"
-        frames = network.frames
-        frames["sent"] += 1
-        frames["bytes"] += size
-        network.trace.record(network.loop.now, flow.path.name, "send " + text)
-        if network.overhear is not None:
-            network.overhear(text, message)
-        flow.put(Packet(bytes(message), size, text))
+        self.flow.send(bytes(message))
 
     def close(self, reason: str = "closed") -> None:
         if self.gone or not self.process.alive:

@@ -66,8 +66,8 @@ class _Origins:
         self._trace.keep_lines(origins=True)
 
     def origins(self) -> list[str]:
-        self._trace.end()
-        return self._trace.origins or []
+        origins: list[str] = self._trace.origins()
+        return origins
 
 
 def _leaves_the_world(error: BaseException | None) -> bool:

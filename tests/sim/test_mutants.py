@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from sim.scenario import find
 from tests.sim.mutants import MUTANTS
 
 SLOW = {
@@ -27,6 +28,12 @@ def test_there_are_enough_mutants_and_each_says_what_it_breaks() -> None:
     assert len(MUTANTS) >= 25 and len(FAST) >= 15
     assert sum(each.home in ("messages", "topics") for each in MUTANTS.values()) >= 20
     assert all(each.moral for each in MUTANTS.values())
+
+
+def test_every_mutant_breaks_something_that_exists() -> None:
+    for each in MUTANTS.values():
+        with each.breaks():
+            assert find(each.story).name == each.story
 
 
 @pytest.mark.parametrize("name", FAST)

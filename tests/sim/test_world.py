@@ -287,6 +287,18 @@ def test_a_seed_is_a_trace() -> None:
     assert story(3) != story(4)
 
 
+def test_the_hash_of_a_trace_has_every_packet_whether_lines_are_kept_or_not() -> None:
+    def hash_of(said: bytes, after: float = 0.0, keep: bool = False) -> str:
+        with World(1, keep_trace=keep) as world:
+            a, _ = pair(world, beat_s=1e6)
+            world.run_for(after)
+            a.node.say(said)
+            return world.trace_hash  # nothing else has happened yet
+
+    assert hash_of(b"one") == hash_of(b"one", keep=True)
+    assert len({hash_of(b"one"), hash_of(b"two"), hash_of(b"one", after=1e-9)}) == 3
+
+
 def test_the_trace_is_the_same_in_other_processes_and_on_other_pythons() -> None:
     others = os.environ.get("GOSSAMER_PYTHONS", "").split()  # other interpreters that have the dependencies
     program = "from tests.sim.test_world import story; print(story(3).split()[0])"

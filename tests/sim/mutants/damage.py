@@ -55,7 +55,7 @@ def stuck_writes_never_forgotten() -> Iterator[None]:
         yield
 
 
-@mutant("last-copies-rot", 25, by="handed back as lost, and there")
+@mutant("last-copies-rot", 100, by="handed back as lost, and there", first=24)
 def damaged_disk_taken_for_an_older_copy() -> Iterator[None]:
     """What this disk has beyond a damaged record says nothing about its history (the bug that ``Losses`` found)."""
     is_history = backup._is_history

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from typing import Any
 from unittest.mock import patch
 
-from mesh.delivery import Delivery
 from mesh.messaging.calls.answers import Answers
 from mesh.messaging.calls.handlers import Handlers
 from mesh.messaging.calls.idempotency import Once
@@ -32,7 +31,7 @@ def window_not_kept() -> Iterator[None]:
 @mutant("letters", 5)
 def receipt_before_the_handler() -> Iterator[None]:
     """A letter is acknowledged when it comes, not when it is handled."""
-    on_post = Inbox.on_post
+    on_post = Inbox._on_post
 
     def at_once(self: Any, peer: Any, post: Any) -> None:
         on_post(self, peer, post)
@@ -40,7 +39,7 @@ def receipt_before_the_handler() -> Iterator[None]:
         sender.saved[post.life] = max(post.number, sender.saved.get(post.life, 0))
         self._owe(peer, sender, post.life)
 
-    with patch.object(Inbox, "on_post", at_once):
+    with patch.object(Inbox, "_on_post", at_once):
         yield
 
 
@@ -232,7 +231,7 @@ def remembered_when_it_begins() -> Iterator[None]:
         yield
 
 
-@mutant("narrow", 15)
+@mutant("narrow", 100, first=34)
 def said_once_only() -> Iterator[None]:
     """Credit, acknowledgements and ends of streams that find no room are gone."""
     with patch.object(Outgoing, "send_soon", lambda self, peer, message: self.try_send(peer, message, Lane.DIRECT)):
@@ -242,11 +241,11 @@ def said_once_only() -> Iterator[None]:
 @mutant("calls", 3)
 def a_message_is_sent_both_ways() -> Iterator[None]:
     """What goes to a neighbour goes over others too, to be sure."""
-    send = Delivery.send
+    send = Outgoing.try_send
 
     def twice(self: Any, peer: Any, message: Any, *how: Any) -> bool:
         self.relay.send(peer, message)
         return send(self, peer, message, *how)
 
-    with patch.object(Delivery, "send", twice):
+    with patch.object(Outgoing, "try_send", twice):
         yield
