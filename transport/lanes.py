@@ -24,8 +24,8 @@ from .packing import PACKED_FROM, pack, unpack
 
 COALESCED_BYTES_MAX = 64 << 10  # of a message with several frames: a constant of the protocol
 _CREDIT, _PACKED = 0x10, 0x20
-_LANES = tuple(Lane)
-_FLOW = (Lane.DIRECT, Lane.BROADCAST, Lane.SYNC)  # those under credit
+_UNLIMITED = 1 << 62  # the credit of CONTROL
+_NEVER_PACKED = FRAME_BYTES_MAX + 1
 _QUEUED_EXTRA = 64  # bytes of memory a queued frame costs beside its own: so a bound also bounds tiny frames
 _VARINT_BYTES_MAX = 9
 
@@ -53,6 +53,28 @@ class LanesConfig:
 DEFAULT = LanesConfig()
 
 
+class _Flow:
+    """Queue and credit of one lane, in both directions."""
+
+    __slots__ = ("allowed", "arrived", "consumed", "granted", "lane", "passed", "queue", "queued", "sent", "urgent")
+
+    def __init__(self, lane: Lane) -> None:
+        self.lane = lane
+        self.queue: deque[bytes] = deque()
+        self.urgent = 0  # so many in front of the queue
+        self.queued = 0  # bytes in it, extra included
+        self.sent = 0  # frame bytes taken out of it, in all
+        self.allowed = 0 if lane else _UNLIMITED  # how many the peer lets us send, in all
+        self.passed = 0  # bytes of higher lanes that went before it while it could have gone
+        self.arrived = 0  # frame bytes that came in, in all
+        self.consumed = 0  # of those, how many our owner is done with
+        self.granted = 0 if lane else _UNLIMITED  # how many we let the peer send, in all
+
+    @property
+    def may_send(self) -> bool:
+        return bool(self.queue) and self.sent + len(self.queue[0]) <= self.allowed
+
+
 class Lanes:
     """Queues and credit of one link (the credit scheme of QUIC, RFC 9000 section 4.1: absolute and idempotent).
 
@@ -62,63 +84,52 @@ class Lanes:
     ``passed_over_bytes_max`` gets one frame in. Cost: O(1) a frame.
     """
 
-    __slots__ = ("_allowed", "_alone_from", "_arrived", "_config", "_consumed", "_due", "_granted", "_left_min",
-                 "_passed", "_peer", "_queued", "_queues", "_refused", "_sent", "_urgent", "_waiting")  # fmt: skip
+    __slots__ = ("_alone_from", "_config", "_due", "_flows", "_left_min", "_peer", "_refused", "_waiting")
 
     def __init__(self, peer: NodeId, config: LanesConfig, *, packs: bool = False) -> None:
         """``packs``: frames are compressed where that pays; the peer must know how to read them."""
         self._peer, self._config = peer, config
-        self._alone_from = PACKED_FROM if packs else FRAME_BYTES_MAX + 1  # bytes of a frame that shares no message
-        self._queues: tuple[deque[bytes], ...] = tuple(deque() for _ in _LANES)
-        self._urgent = [0, 0, 0, 0]  # so many in front of each queue
-        self._waiting = 0  # frames in all of them
-        self._queued = [0, 0, 0, 0]  # bytes in each queue, extra included
-        self._sent = [0, 0, 0, 0]  # frame bytes taken out of it, in all
-        self._allowed = [1 << 62, 0, 0, 0]  # how many the peer lets us send, in all
-        self._passed = [0, 0, 0, 0]  # bytes of higher lanes that went before it while it could have gone
+        self._alone_from = PACKED_FROM if packs else _NEVER_PACKED  # bytes of a frame that shares no message
+        self._flows = tuple(map(_Flow, Lane))
+        self._waiting = 0  # frames in all queues
         self._refused: dict[Lane, None] = {}  # lanes that said no and have not said yes since
-        self._arrived = [0, 0, 0, 0]  # frame bytes that came in, in all
-        self._consumed = [0, 0, 0, 0]  # of those, how many our owner is done with
-        self._granted = [1 << 62, 0, 0, 0]  # how many we let the peer send, in all
-        self._due: dict[Lane, None] = {}  # credit to be told with the next message
+        self._due: tuple[_Flow, ...] = ()  # whose credit is to be told with the next message
         # Told in steps of a quarter, but never so late that a largest frame would wait for credit nobody announces.
         window = config.window_bytes
         self._left_min = window - max(1, min(window // 4, window - FRAME_BYTES_MAX))
-        for lane in _FLOW:
-            self._grant(lane)
+        for flow in self._flows[Lane.DIRECT :]:
+            self._grant(flow)
 
     @property
     def is_ready(self) -> bool:
         """Whether ``take`` would give a message."""
-        return bool(self._due) or (self._waiting > 0 and any(self._may_send(lane) for lane in _LANES))
+        return bool(self._due) or (self._waiting > 0 and any(flow.may_send for flow in self._flows))
 
     def offer(self, lane: Lane, frame: bytes, urgent: bool = False) -> bool:
         """Queue ``frame``, an ``urgent`` one before all that are not and with room of its own. False: the lane is full,
         nothing was taken, and ``writable`` will name it once."""
-        size = len(frame)
+        flow, size = self._flows[lane], len(frame)
         if not 0 < size <= FRAME_BYTES_MAX:
             raise Misuse(f"a frame has 1 to {FRAME_BYTES_MAX} bytes, got {size}")
-        if self._queued[lane] and not self.has_room(lane, size, urgent):
+        if flow.queued and not self.has_room(lane, size, urgent):
             return False
         if urgent:
-            self._queues[lane].insert(self._urgent[lane], frame)
-            self._urgent[lane] += 1
+            flow.queue.insert(flow.urgent, frame)
+            flow.urgent += 1
         else:
-            self._queues[lane].append(frame)
+            flow.queue.append(frame)
         self._waiting += 1
-        self._queued[lane] += size + _QUEUED_EXTRA
+        flow.queued += size + _QUEUED_EXTRA
         return True
 
     def alone(self, lane: Lane, frame: bytes) -> bytes | None:
         """The conduit message of ``frame`` when nothing waits before it: what ``offer`` and ``take`` would make of it.
         ``None``: it has to be offered, nothing changed."""
-        size = len(frame)
-        if self._waiting or self._due or not 0 < size <= FRAME_BYTES_MAX:
+        flow, size = self._flows[lane], len(frame)
+        sent = flow.sent + size
+        if self._waiting or self._due or not 0 < size <= FRAME_BYTES_MAX or sent > flow.allowed:
             return None
-        sent = self._sent[lane] + size
-        if sent > self._allowed[lane]:
-            return None
-        self._sent[lane] = sent
+        flow.sent = sent
         return _opening(lane, size) + frame if size < self._alone_from else self._only(lane, frame)
 
     def has_room(self, lane: Lane, size: int, urgent: bool = False) -> bool:
@@ -127,22 +138,22 @@ class Lanes:
         if urgent:
             bound += FRAME_BYTES_MAX
         # An empty lane takes any frame, so that the extra can never shut out a largest one.
-        if self._queued[lane] and self._queued[lane] + size + _QUEUED_EXTRA > bound:
+        if (queued := self._flows[lane].queued) and queued + size + _QUEUED_EXTRA > bound:
             self._refused[lane] = None
             return False
         return True
 
     def withdraw(self, lane: Lane, frame: bytes) -> bool:
         """Take back ``frame``, which ``offer`` took. False: it left. O(what waits in the lane)."""
-        queue = self._queues[lane]
+        flow = self._flows[lane]
         try:
-            at = queue.index(frame)
+            at = flow.queue.index(frame)
         except ValueError:
             return False
-        del queue[at]
-        self._urgent[lane] -= at < self._urgent[lane]
+        del flow.queue[at]
+        flow.urgent -= at < flow.urgent
         self._waiting -= 1
-        self._queued[lane] -= len(frame) + _QUEUED_EXTRA
+        flow.queued -= len(frame) + _QUEUED_EXTRA
         return True
 
     def writable(self) -> list[Lane]:
@@ -150,18 +161,18 @@ class Lanes:
         if not self._refused:
             return []
         control, other = self._config.control_bytes_max, self._config.outbound_bytes_max
-        free = [each for each in self._refused if self._queued[each] * 2 <= (other if each else control)]
+        free = [each for each in self._refused if self.queued(each) * 2 <= (other if each else control)]
         for lane in free:
             del self._refused[lane]
         return sorted(free)
 
     def waiting(self, lane: Lane) -> tuple[bytes, ...]:
         """The frames that wait in ``lane``, in order."""
-        return tuple(self._queues[lane])
+        return tuple(self._flows[lane].queue)
 
     def queued(self, lane: Lane) -> int:
         """Bytes waiting in ``lane``."""
-        return self._queued[lane]
+        return self._flows[lane].queued
 
     def take(self) -> bytes | None:
         """The next conduit message: credit due, then frames up to ``message_bytes``; a bigger frame goes alone."""
@@ -170,34 +181,36 @@ class Lanes:
         parts: list[bytes] = []
         size = 0
         for due in self._due:
-            parts.append(bytes((_CREDIT | due,)) + _varint(self._granted[due]))
+            parts.append(bytes((_CREDIT | due.lane,)) + _varint(due.granted))
             size += len(parts[-1])
-        self._due.clear()
-        for only, queue in enumerate(self._queues):
-            if len(queue) == self._waiting > 0:
+        self._due = ()
+        for only in self._flows:
+            if len(only.queue) == self._waiting > 0:
                 size = self._take_run(only, parts, size)
-        while (lane := self._next()) is not None:
-            frame = self._queues[lane][0]
+        while self._waiting and (flow := self._next()) is not None:
+            frame = flow.queue[0]
             length = len(frame)
             if size and (size + length > self._config.message_bytes or length >= self._alone_from):
                 break
-            self._queues[lane].popleft()
-            if self._urgent[lane]:
-                self._urgent[lane] -= 1
+            flow.queue.popleft()
+            if flow.urgent:
+                flow.urgent -= 1
             self._waiting -= 1
-            self._queued[lane] -= length + _QUEUED_EXTRA
-            self._sent[lane] += length
-            self._pass_over(lane, length)
+            flow.queued -= length + _QUEUED_EXTRA
+            flow.sent += length
+            flow.passed = 0
+            for lower in self._flows[flow.lane + 1 :]:
+                lower.passed = lower.passed + length if lower.may_send else 0
             if length >= self._alone_from:
-                return self._only(lane, frame)
-            parts.append(_opening(lane, length))
+                return self._only(flow.lane, frame)
+            parts.append(_opening(flow.lane, length))
             parts.append(frame)
             size += length + len(parts[-2])
         return b"".join(parts) or None
 
-    def _take_run(self, lane: int, parts: list[bytes], size: int) -> int:
-        """All that waits is in ``lane``: add what fits to the ``parts`` of a message. Its ``size`` then."""
-        queue, sent, allowed = self._queues[lane], self._sent[lane], self._allowed[lane]
+    def _take_run(self, flow: _Flow, parts: list[bytes], size: int) -> int:
+        """All that waits is in ``flow``: add what fits to the ``parts`` of a message. Its ``size`` then."""
+        lane, queue, sent, allowed = flow.lane, flow.queue, flow.sent, flow.allowed
         size_max, alone_from = self._config.message_bytes, self._alone_from
         while (
             queue and (length := len(queue[0])) < alone_from and size + length <= size_max and sent + length <= allowed
@@ -207,25 +220,18 @@ class Lanes:
             size += length + len(opening)
             sent += length
         if taken := self._waiting - len(queue):
-            self._queued[lane] -= sent - self._sent[lane] + taken * _QUEUED_EXTRA
-            self._waiting, self._sent[lane], self._passed[lane] = len(queue), sent, 0
-            self._urgent[lane] = max(0, self._urgent[lane] - taken)
+            flow.queued -= sent - flow.sent + taken * _QUEUED_EXTRA
+            self._waiting, flow.sent, flow.passed = len(queue), sent, 0
+            flow.urgent = max(0, flow.urgent - taken)
         return size
 
     def _take_only(self) -> bytes | None:
         """One frame waits, and no lane is passed over for it: what nearly every message of a quiet link is."""
-        for lane, queue in enumerate(self._queues):
-            if queue:
-                frame = queue[0]
-                length = len(frame)
-                sent = self._sent[lane] + length
-                if sent > self._allowed[lane]:
-                    return None
-                queue.popleft()
-                self._waiting = self._queued[lane] = self._urgent[lane] = 0
-                self._sent[lane] = sent
-                self._passed[lane] = 0  # that of the others is: nothing waits there
-                return self._only(lane, frame)
+        for flow in self._flows:
+            if flow.queued and (sent := flow.sent + len(flow.queue[0])) <= flow.allowed:
+                flow.sent = sent
+                self._waiting = flow.queued = flow.urgent = flow.passed = 0
+                return self._only(flow.lane, flow.queue.popleft())
         return None
 
     def _only(self, lane: int, frame: bytes) -> bytes:
@@ -242,87 +248,73 @@ class Lanes:
         if not 0 < end <= MESSAGE_BYTES_MAX:
             raise PeerFault(self._peer, f"a conduit message has 1 to {MESSAGE_BYTES_MAX} bytes")
         if _PACKED < message[0] < _PACKED + 4:
-            return [self._unpacked(_LANES[message[0] - _PACKED], message)]
+            return [self._unpacked(self._flows[message[0] - _PACKED], message)]
         while at < end:
             kind = message[at]
-            at += 1
-            number = message[at] if at < end else 0x80
-            if number < 0x80:
-                at += 1
-            elif at + 1 < end and 0 < message[at + 1] < 0x80:  # the two usual lengths, without a call
-                number, at = number & 0x7F | message[at + 1] << 7, at + 2
+            if at + 2 >= end:
+                number, at = self._read_varint(message, at + 1)
+            elif (number := message[at + 1]) < 0x80:  # the two usual lengths, without a call
+                at += 2
+            elif 0 < (high := message[at + 2]) < 0x80:
+                number, at = number + (high - 1) * 0x80, at + 3
             else:
-                number, at = self._read_varint(message, at)
+                number, at = self._read_varint(message, at + 1)
             if kind < 4:
-                if not 0 < number <= FRAME_BYTES_MAX or at + number > end:
+                flow, begin = self._flows[kind], at
+                at += number
+                if not 0 < number <= FRAME_BYTES_MAX or at > end:
                     raise PeerFault(self._peer, "a frame lies inside its message and has 1 B to 1 MiB")
                 if frames and end > COALESCED_BYTES_MAX:
                     raise PeerFault(self._peer, f"a message above {COALESCED_BYTES_MAX} bytes holds one frame")
-                lane = _LANES[kind]
-                self._arrive(lane, number)
-                frames.append((lane, message[at : at + number]))
-                at += number
+                flow.arrived += number
+                if flow.arrived > flow.granted:
+                    raise PeerFault(self._peer, f"nothing is sent without credit ({flow.lane.name})")
+                frames.append((flow.lane, message[begin:at]))
             elif _CREDIT < kind < _CREDIT + 4:
-                lane = _LANES[kind - _CREDIT]
-                if number <= self._allowed[lane]:
-                    raise PeerFault(self._peer, f"credit only rises ({lane.name})")
-                self._allowed[lane] = number
+                flow = self._flows[kind - _CREDIT]
+                if number <= flow.allowed:
+                    raise PeerFault(self._peer, f"credit only rises ({flow.lane.name})")
+                flow.allowed = number
             else:
                 raise PeerFault(self._peer, f"there is no entry of kind {kind}")
         return frames
 
-    def _unpacked(self, lane: Lane, message: bytes) -> tuple[Lane, bytes]:
-        frame = unpack(memoryview(message)[1:], min(FRAME_BYTES_MAX, self._granted[lane] - self._arrived[lane]))
+    def _unpacked(self, flow: _Flow, message: bytes) -> tuple[Lane, bytes]:
+        frame = unpack(memoryview(message)[1:], min(FRAME_BYTES_MAX, flow.granted - flow.arrived))
         if frame is None:
-            raise PeerFault(self._peer, f"a packed frame is whole, and within its credit ({lane.name})")
-        self._arrive(lane, len(frame))
-        return lane, frame
-
-    def _arrive(self, lane: Lane, size: int) -> None:
-        self._arrived[lane] += size
-        if self._arrived[lane] > self._granted[lane]:
-            raise PeerFault(self._peer, f"nothing is sent without credit ({lane.name})")
+            raise PeerFault(self._peer, f"a packed frame is whole, and within its credit ({flow.lane.name})")
+        flow.arrived += len(frame)
+        return flow.lane, frame
 
     def consumed(self, lane: Lane, size: int) -> bool:
         """Our owner is done with ``size`` bytes. True: credit is due, so a message should be taken soon."""
         if not lane:
             return False  # CONTROL
-        total = self._consumed[lane] + size
-        if size < 0 or total > self._arrived[lane]:
+        flow = self._flows[lane]
+        total = flow.consumed + size
+        if size < 0 or total > flow.arrived:
             raise Misuse(f"{lane.name}: more bytes consumed than came in")
-        self._consumed[lane] = total
-        if self._granted[lane] - total <= self._left_min:
-            self._grant(lane)
+        flow.consumed = total
+        if flow.granted - total <= self._left_min:
+            self._grant(flow)
             return True
         return False
 
     # -- inside ------------------------------------------------------------------------------------------------------
 
-    def _grant(self, lane: Lane) -> None:
-        self._granted[lane] = self._consumed[lane] + self._config.window_bytes
-        self._due[lane] = None
+    def _grant(self, flow: _Flow) -> None:
+        flow.granted = flow.consumed + self._config.window_bytes
+        if flow not in self._due:
+            self._due += (flow,)
 
-    def _may_send(self, lane: Lane) -> bool:
-        queue = self._queues[lane]
-        return bool(queue) and self._sent[lane] + len(queue[0]) <= self._allowed[lane]
-
-    def _next(self) -> Lane | None:
-        if not self._waiting:
-            return None
-        first: Lane | None = None
-        for lane in _LANES:
-            if not self._queues[lane] or not self._may_send(lane):
-                continue
-            if self._passed[lane] >= self._config.passed_over_bytes_max:
-                return lane
-            if first is None:
-                first = lane
+    def _next(self) -> _Flow | None:
+        first: _Flow | None = None
+        for flow in self._flows:
+            if flow.queued and flow.may_send:
+                if flow.passed >= self._config.passed_over_bytes_max:
+                    return flow
+                first = first or flow
         return first
-
-    def _pass_over(self, chosen: Lane, size: int) -> None:
-        self._passed[chosen] = 0
-        for lane in _LANES[chosen + 1 :]:
-            self._passed[lane] = self._passed[lane] + size if self._waiting and self._may_send(lane) else 0
 
     def _read_varint(self, message: bytes, at: int) -> tuple[int, int]:
         number = 0
