@@ -261,10 +261,11 @@ def verify(suite: Suite, node: bytes, purpose: bytes, mesh_id: bytes, message: b
     return suite.verify(node, signed_bytes(purpose, mesh_id, message), signature)
 
 
-def fingerprint(*parts: bytes) -> bytes:
-    """16 bytes that stand for ``parts``; each part is framed by its length."""
-    digest = hashlib.blake2b(digest_size=16)
-    for part in parts:
-        digest.update(len(part).to_bytes(4, "big"))
-        digest.update(part)
-    return digest.digest()
+def framed(*parts: bytes) -> bytes:
+    """Each part behind its length."""
+    return b"".join([len(part).to_bytes(4, "big") + part for part in parts])
+
+
+def fingerprint(*parts: bytes, is_framed: bool = False) -> bytes:
+    """16 bytes that stand for ``parts``. ``is_framed``: they are what ``framed`` makes of the real ones."""
+    return hashlib.blake2b(b"".join(parts) if is_framed else framed(*parts), digest_size=16).digest()

@@ -6,23 +6,27 @@ advertise the same logs, and each log is asked of one of them at a time.
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
 
 from mesh.messages import Have
 from mesh.protocol.effects import TRANSIENT, Head, Slot, slot_of
 from mesh.protocol.generations import Generations
-from mesh.transport.identity import NodeId, Origin, fingerprint
+from mesh.transport.identity import NodeId, Origin, fingerprint, framed
 
 NOTHING = Head(0, bytes(16))
+_FRAMED_HEAD = struct.Struct(">IQI16s").pack  # as ``framed`` would make it
 
 
-class Ask:
-    """Frames of one log that ``peer`` was asked for."""
+class Ask(NamedTuple):
+    """Frames of one log that ``peer`` was asked for. ``is_graft``: and to push those that follow."""
 
-    __slots__ = ("asked_ns", "peer", "tries", "upto")
-
-    def __init__(self, peer: NodeId, upto: int, now: int, tries: int) -> None:
-        self.peer, self.upto, self.asked_ns, self.tries = peer, upto, now, tries
+    peer: NodeId
+    upto: int
+    asked_ns: int
+    tries: int
+    is_graft: bool
 
 
 class Logs:
@@ -39,12 +43,14 @@ class Logs:
         self.forked: dict[Origin, None] = {}
         self._generations = Generations()
         self.version = 0  # counts changes of ``heads``
-        self._touched: dict[Slot, int] = {}  # version at the last change
+        self._touched: dict[Slot, int] = {}  # of the logs that are compared: version at the last change
+        self._order: dict[Slot, bytes] = {}  # the same logs sorted, with their names; emptied when one of them goes
         self._digest: bytes | None = None
         self.known: dict[NodeId, dict[Slot, int]] = {}  # by neighbour: how far it is known to hold a log
         self.lacking: dict[Slot, dict[NodeId, int]] = {}  # who said to hold more than we do
         self._claims: dict[NodeId, int] = {}  # by neighbour: of how many logs it said so
         self.asked: dict[Slot, Ask] = {}
+        self._repaired: dict[Slot, int] = {}  # of held logs: how far the last ask brought it, unless it was a graft
         self.loads: dict[NodeId, int] = {}  # by neighbour: logs it is asked for
         self.overflowed = 0  # claims that did not fit
 
@@ -86,8 +92,9 @@ class Logs:
     def forget(self, slot: Slot) -> None:
         """A log is no longer kept."""
         self.heads.pop(slot, None)
+        self._repaired.pop(slot, None)
         if self._touched.pop(slot, None) is not None:
-            self._digest = None
+            self._digest, self._order = None, {}
         self._settled(slot)
         self.forked.pop(slot.origin, None)
         self.unask(slot)
@@ -97,6 +104,7 @@ class Logs:
     def _settle(self, slot: Slot, seq: int) -> None:
         if self.asked and (ask := self.asked.get(slot)) and seq >= ask.upto:
             self.unask(slot)
+            self._repaired[slot] = 0 if ask.is_graft else seq
         if slot not in self.lacking:
             return
         for peer in [peer for peer, upto in self.lacking.get(slot, {}).items() if upto <= seq]:
@@ -113,11 +121,11 @@ class Logs:
         never have heard of them. (Found by ``last-copies-rot``, seed 72: its author took a log back that it had told
         of, and was asked for it for ever.)"""
         if self._digest is None:
-            parts = []
-            for slot, head in sorted(self.heads.items()):
-                if head.seq and slot.origin not in self.forked and not slot.stream.startswith(TRANSIENT):
-                    parts += [slot.stream.encode(), slot.origin, head.seq.to_bytes(8, "big"), head.hash]
-            self._digest = fingerprint(*parts)
+            if len(self._order) != len(self._touched):
+                self._order = {slot: framed(slot.stream.encode(), slot.origin) for slot in sorted(self._touched)}
+            heads = zip(self._order.values(), map(self.heads.__getitem__, self._order), strict=True)
+            parts = [name + _FRAMED_HEAD(8, seq, len(hash), hash) for name, (seq, hash) in heads if seq]
+            self._digest = fingerprint(*parts, is_framed=True)
         return self._digest
 
     def changed_since(self, version: int) -> list[Slot]:
@@ -220,16 +228,21 @@ class Logs:
         if not self.lacking[slot]:
             del self.lacking[slot]
 
-    def ask(self, peer: NodeId, slot: Slot, upto: int, now: int, tries: int = 0) -> None:
+    def ask(self, peer: NodeId, slot: Slot, upto: int, now: int, tries: int = 0, *, is_graft: bool = False) -> None:
         """``peer`` is asked for ``slot`` up to ``upto``, after ``tries`` vain attempts."""
         self.unask(slot)
-        self.asked[slot] = Ask(peer, upto, now, tries)
+        self.asked[slot] = Ask(peer, upto, now, tries, is_graft)
         self.loads[peer] = self.loads.get(peer, 0) + 1
 
     def unask(self, slot: Slot) -> None:
         """It came, or will not."""
         if ask := self.asked.pop(slot, None):
             self.loads[ask.peer] -= 1
+
+    def is_repaired(self, slot: Slot, seq: int) -> bool:
+        """Whether repair asks for ``slot`` up to ``seq``, or did so last."""
+        ask = self.asked.get(slot)
+        return seq <= (self._repaired.get(slot, 0) if ask is None or ask.is_graft else ask.upto)
 
     def holders(self, slot: Slot) -> Iterator[tuple[NodeId, int]]:
         """Neighbours that said to hold more of ``slot`` than we do, and how much."""
@@ -239,7 +252,7 @@ class Logs:
     def fork(self, origin: Origin) -> None:
         """``origin`` equivocates: nothing more of it is asked for or compared."""
         self.forked[origin] = None
-        self._digest = None
+        self._digest, self._order = None, {}
         for slot in [slot for slot in self.asked if slot.origin == origin]:
             self.unask(slot)
         for slot in [slot for slot in self.heads if slot.origin == origin]:

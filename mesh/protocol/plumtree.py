@@ -14,6 +14,9 @@ Nor does every lazy link carry *ihave*, but only those that the other end listen
 A relay gathers: the first frame after a quiet moment goes on at once, and what follows within ``relay_ms`` leaves
 together, to who did not bring it meanwhile. In a large mesh frames of spaces were gathered as they came in, and go on.
 
+A second copy is answered by *prune*, unless it crossed ours on the link: then both ends stop by themselves. Nor is a
+peer pruned whose frame repair fetched first, since repair makes no new parent.
+
 Who brought a frame first stays the parent in that origin's tree, so a fresh tree is one of shortest paths. It is kept
 so (the paper's section 3.8, by time instead of hops): a peer whose *ihave* comes clearly before the payload, twice
 running, takes the parent's place.
@@ -276,10 +279,15 @@ class Plumtree:
         """Two peers push the same: the later one shall stop. In a full mesh the origin itself is never the one."""
         if peer not in self._links:
             return []
-        self._logs.given(peer, slot, seq)
+        logs = self._logs
+        was_lacking = logs.knows(peer, slot) < seq <= logs.head(slot).seq  # as far as was known when it was pushed
+        logs.given(peer, slot, seq)
         if not self._overlay.is_full_mesh:
+            if logs.is_repaired(slot, seq):
+                return []  # the other copy was asked for once: who pushed this one is still needed
+            has_crossed = was_lacking and not self._relays and self.routes.is_eager(slot.origin, peer)
             self.routes.set(slot.origin, peer, False)  # it had this from somebody else, too
-            return self._soon(Send(peer, Prune(slot.origin)), now)
+            return [] if has_crossed else self._soon(Send(peer, Prune(slot.origin)), now)  # our copy says the same
         source = self._sources.get(slot)
         unwanted = peer
         if peer == slot.origin.node:
@@ -337,7 +345,7 @@ class Plumtree:
         return self._graft(*holder, slot, now)
 
     def _graft(self, peer: NodeId, upto: int, slot: Slot, now: int) -> list[Effect]:
-        self._logs.ask(peer, slot, upto, now)
+        self._logs.ask(peer, slot, upto, now, is_graft=True)
         return [Send(peer, Graft(slot.stream, slot.origin, self._logs.head(slot).seq))]
 
     def _on_gap(self, peer: NodeId, slot: Slot, first: int, now: int) -> list[Effect]:

@@ -110,6 +110,10 @@ class Routes:
         tree[peer] = eager
         self._keep(origin, tree)
 
+    def is_eager(self, origin: Origin, peer: NodeId) -> bool:
+        """Above a full mesh: whether ``peer`` gets frames of ``origin`` at once."""
+        return self._trees.get(origin, {}).get(peer, True)
+
     def _keep(self, origin: Origin, tree: dict[NodeId, bool]) -> None:
         self._trees[origin] = tree
         self._changed(origin)

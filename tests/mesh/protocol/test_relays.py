@@ -1,10 +1,13 @@
-"""What a relay above a full mesh does with frames that come close together."""
+"""What a relay above a full mesh does with frames that come close together, or twice."""
 
 from __future__ import annotations
 
 from random import Random
 
-from mesh.protocol.effects import Effect, Head, Held, LinkUp, Push, Repeated, Slot, TimerFired
+import pytest
+
+from mesh.messages import Prune
+from mesh.protocol.effects import Effect, Head, Held, LinkUp, Push, Repeated, Send, Slot, TimerFired
 from mesh.protocol.hyparview import HyParView, HyParViewConfig
 from mesh.protocol.logs import Logs
 from mesh.protocol.members import MemberChanged, State
@@ -58,3 +61,25 @@ def test_a_peer_that_brought_a_frame_meanwhile_is_not_sent_it() -> None:
     relay.get(11, SECOND + 1)
     relay.tree.handle(Repeated(ONE, slot_of(11), 1), SECOND + 2)
     assert pushed(relay.tree.handle(TimerFired(RELAY), SECOND + MILLISECOND)) == [(slot_of(11), {OTHER})]
+
+
+def test_copies_that_cross_on_a_link_need_no_prune_and_a_later_copy_does() -> None:
+    relay, slot = Relay(), slot_of(10)
+    assert pushed(relay.get(10, SECOND)) == [(slot, {ONE, OTHER})]
+    assert relay.tree.handle(Repeated(ONE, slot, 1), 2 * SECOND) == []
+    assert relay.tree.routes.to(slot)[0] == (SOURCE, OTHER), "and the other end does the same"
+    assert relay.tree.handle(Repeated(ONE, slot, 2), 3 * SECOND) == [Send(ONE, Prune(slot.origin))]
+
+
+@pytest.mark.parametrize("is_graft", [False, True])
+@pytest.mark.parametrize("is_applied", [False, True])
+def test_a_parent_that_is_overtaken_is_pruned_for_a_graft_and_not_for_repair(is_graft: bool, is_applied: bool) -> None:
+    """Repair asked for a frame that was on its way. The parent's copy came second, so the next frame had no way."""
+    relay, slot = Relay(), slot_of(10)
+    relay.tree.routes.set(slot.origin, ONE, False)
+    relay.logs.ask(SOURCE, slot, 1, 0, is_graft=is_graft)
+    if is_applied:
+        relay.get(10, SECOND)
+    prune = [Send(ONE, Prune(slot.origin))]
+    assert relay.tree.handle(Repeated(ONE, slot, 1), 2 * SECOND) == (prune if is_graft else [])
+    assert relay.tree.handle(Repeated(ONE, slot, 2), 3 * SECOND) == prune

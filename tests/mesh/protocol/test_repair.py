@@ -133,6 +133,27 @@ def test_a_digest_depends_on_what_is_held_not_on_how_it_came(mine: dict[Slot, in
         assert one.digest() != other.digest(), "equal sequences of another history are not equal"
 
 
+@given(st.lists(st.tuples(st.sampled_from(("held", "held", "forget", "fork")), st.integers(0, 5), st.integers(0, 3))))
+def test_a_digest_is_the_fingerprint_of_the_sorted_vector_whenever_it_is_asked(steps: list[tuple]) -> None:
+    logs = Logs(100)
+    for step, number, seq in steps:
+        at = slot(number, ("main", "other", fx.TRANSIENT)[number % 3])
+        if step == "held":
+            logs.held(at, head(seq), None)
+        else:
+            logs.forget(at) if step == "forget" else logs.fork(at.origin)
+        if seq == 3:
+            continue  # not asked in between
+        parts = [
+            part
+            for (stream, origin), (seq, digest) in sorted(logs.heads.items())
+            if seq and origin not in logs.forked and stream != fx.TRANSIENT
+            for part in (stream.encode(), origin, seq.to_bytes(8, "big"), digest)
+        ]
+        framed = b"".join(len(part).to_bytes(4, "big") + part for part in parts)
+        assert logs.digest() == hashlib.blake2b(framed, digest_size=16).digest()
+
+
 def test_equal_vectors_cost_one_digest_each_way() -> None:
     wire = Wire("ab")
     wire.meet_all()
