@@ -45,7 +45,7 @@ from mesh.transport.offload import offloaded
 from mesh.transport.opening import Refusal
 from mesh.wire import KindUnknown, decode, encode
 
-HEARD_NS = 100 * MILLISECOND  # once in so long is enough to know that a peer lives
+HEARD_NS = 200 * MILLISECOND  # once in so long is enough to know that a peer lives: half the silence before a probe
 HELD_NS = SECOND  # a loop that stood still for longer is told of: others begin to doubt the node (a probe's time)
 COPIES_MAX = 8  # of those that have a copy of this node's key, the latest are named
 MEMBERS_NS = 50 * MILLISECOND  # changes of many members are gathered for so long: spaces look at all each time

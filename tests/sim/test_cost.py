@@ -108,3 +108,18 @@ def test_many_that_write_at_once_send_small_frames_and_several_in_a_message() ->
         nodes[0].node.counter("lone").increment()
         world.run_for(0.015)
         assert all(each.node.counter("lone").value for each in nodes), "a write that comes alone is not gathered"
+
+
+def test_many_that_write_one_after_another_share_commits_and_confirm_at_once() -> None:
+    """A question of ``confirm`` that came before its frame hastened the commit before that frame's."""
+    count = 40
+    with World(seed=7) as world:
+        nodes = world.spawn(count)
+        world.run_for(3.0)
+        before = nodes[0].machine.disk.commits
+        for each in nodes[1:]:
+            each.node.counter("n").increment()
+            world.run_for(1 / count)
+        assert nodes[0].machine.disk.commits - before <= 6
+        nodes[1].node.counter("n").increment()
+        world.run_in(nodes[1], nodes[1].node.space("main").confirm("all"), within=0.1)

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 
 from mesh.messages import LinkMessage
-from mesh.protocol.effects import Event
+from mesh.protocol.effects import Event, Slot
 from mesh.protocol.facts import Dropped, Fact
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.early_frames import Allowance
@@ -44,6 +44,7 @@ class Services:
     on_durable: Callable[[str, list[Origin]], None] = field(init=False)  # more of these logs of a stream is on disk
     before_seal: Callable[[], None] = field(init=False)  # a frame is about to be signed
     spread: Callable[[LinkMessage], None] = field(init=False)  # to every linked peer
+    awaited: Container[Slot] = field(default=(), init=False)  # logs that a member wants confirmed
     members: int = field(default=1, init=False)  # known now, this node among them
     _dropped_told: int = field(default=0, init=False)  # monotonic ns before which it is not said again
 

@@ -18,6 +18,7 @@ from mesh.state.config import StateConfig
 from mesh.transport.base import MILLISECOND, SECOND, Cut, Env, Put, Storage, StorageFault, Thread, Timer
 
 COMPANY_NS = 50 * MILLISECOND  # guess: at a hundred writes a second five share a commit
+COMPANY_MANY_NS = 200 * MILLISECOND  # in a large mesh: writes come all the time, and many others hold them
 COMPANY_BYTES_MAX = 64 << 10  # of records that wait for more to come
 UNASKED_BYTES_MAX = 2 << 20  # of such records: a flush waits for all of them
 ENTRY_OVERHEAD_BYTES = 128  # what an entry weighs in the backlog besides its values
@@ -87,7 +88,8 @@ class Journal:
         self._pause_ns = int(config.retry_min_s * SECOND)
         self._company: Timer | None = None  # when what can wait is written
         self._has_haste = False  # whether something in the queue cannot
-        self._committed = -COMPANY_NS  # monotonic ns of the last commit
+        self.company_ns = COMPANY_NS
+        self._committed = -COMPANY_MANY_NS  # monotonic ns of the last commit
         self.is_closed = self._together = False
         self.backlog = 0
         self._unasked = 0  # of it, what can wait
@@ -139,7 +141,7 @@ class Journal:
 
     def add(self, put: Put, saved: Callable[[list[T]], None], label: T) -> None:
         """Make a record durable that no caller waits for yet. Under steady writing it shares a commit with what comes
-        within 50 ms. Records that follow each other with the same ``saved`` are one entry: it gets their labels."""
+        within ``company_ns``. Records in a row with the same ``saved`` are one entry: it gets their labels."""
         if self.is_closed:
             return
         run, size = self._run, ENTRY_OVERHEAD_BYTES + len(put[2])
@@ -196,7 +198,7 @@ class Journal:
 
     def _commit_in_time(self) -> None:
         """Now, if somebody waits for it or the last commit is a while ago; else with what comes until then."""
-        due = self._committed + COMPANY_NS
+        due = self._committed + self.company_ns
         if self._has_haste or self._unasked >= COMPANY_BYTES_MAX or due <= self._env.mono():
             self._commit()
         elif self._company is None:

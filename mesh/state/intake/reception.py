@@ -12,6 +12,7 @@ from mesh.protocol.facts import ClockAhead, Dropped
 from mesh.protocol.members import MEMBERS_FEW
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.services import Services
+from mesh.state.disk.journal import COMPANY_MANY_NS, COMPANY_NS
 from mesh.state.intake.verifier import Done, Pending, Verifier
 from mesh.state.replica import forks, own_log
 from mesh.state.replica.backup import doubt
@@ -23,6 +24,7 @@ from mesh.transport.frame import KIND_CHANGES, SignedFrame, parse
 from mesh.transport.identity import NodeId, Origin
 
 TOLD_EVERY_NS = 60 * SECOND
+LOOK_EVERY_MS = 1000  # of stamps: how often they are compared with the wall clock
 AHEAD_TOLD_MAX = 1024  # origins remembered for that
 
 
@@ -38,11 +40,13 @@ class Reception:
             services.env, services.mesh, services.config, accept=self._accept, is_ready=self._is_ready
         )
         self._ahead_told: dict[Origin, int] = {}
-        self._in_time_ms = 0  # a stamp that was not too far ahead: nor is any before it
+        self._in_time_ms = 0  # a stamp that is not too far ahead: nor is any before it
 
     def members(self, present: int) -> None:
-        """So many members are present now. Frames of many are gathered."""
-        self.verifier.gather_ns = int(self._services.config.gather_ms * MILLISECOND) if present > MEMBERS_FEW else 0
+        """So many members are present now. Frames of many are gathered, and share fewer commits."""
+        is_large = present > MEMBERS_FEW
+        self.verifier.gather_ns = int(self._services.config.gather_ms * MILLISECOND) if is_large else 0
+        self._services.journal.company_ns = COMPANY_MANY_NS if is_large else COMPANY_NS
 
     # -- frames ------------------------------------------------------------------------------------------------------
 
@@ -98,8 +102,8 @@ class Reception:
     def _look_at_clock(self, frame: SignedFrame) -> None:
         now = self._services.env.now() // MILLISECOND
         ahead = (frame.hlc >> LOGICAL_BITS) - now
-        if ahead <= self._services.config.clock_ahead_max_s * 1000:
-            self._in_time_ms = now + ahead
+        if ahead <= (ahead_max := int(self._services.config.clock_ahead_max_s * 1000)):
+            self._in_time_ms = now + min(ahead + LOOK_EVERY_MS, ahead_max)
             return
         mono = self._services.env.mono()
         told = self._ahead_told.get(frame.origin)

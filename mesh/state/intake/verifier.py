@@ -81,7 +81,7 @@ class Verifier:
         if now and not self._waiting and self.is_quiet(frame) and self._is_ready(frame):
             self._is_armed = True  # one within the other would overtake it
             try:
-                _check([pending], self._mesh, self._env.suite)
+                pending.is_genuine = frame.is_authentic(self._mesh, self._env.suite)
                 self._accept(pending)
             finally:
                 self._is_armed = False

@@ -49,6 +49,7 @@ class Confirmations:
         self._rng = services.env.rng("confirm")
         self._links: dict[NodeId, None] = {}
         self._asks: dict[Slot, dict[tuple[NodeId, int], int]] = {}  # log -> (asker, its number) -> sequence
+        services.awaited = self._asks
         self._asks_count = 0
         self._confirms: dict[int, _Confirm] = {}
         self._numbers = 0

@@ -253,6 +253,8 @@ class Replica:
             self.perform(own_log.settle(state, log))  # what a peer has of it follows what is here
         state.seqs[log.actor] = head.seq
         services.journal.add((records.FRAMES, frame.place[1], frame.raw), self._on_saved, (log, frame))
+        if services.awaited and log.slot in services.awaited:  # the question overtook it
+            services.journal.hasten()
         services.feed(Held(log.slot, frame.first, head, peer, len(frame.raw)))
         if state.lost:
             self.perform(rejected_writes.returned(state, log.slot, frame))

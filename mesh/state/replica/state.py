@@ -63,6 +63,13 @@ class SpaceState:
     any peer agreed with them.
     """
 
+    __slots__ = (
+        "ahead", "all_apart", "apart", "asked", "base", "bytes", "compute", "config", "disk", "doc", "doubted", "early",
+        "entropy", "fault", "forks", "frames", "identity", "is_bridging", "is_readable", "is_rebuilding", "is_stale",
+        "is_unheard", "joining", "journal", "key", "load", "logs", "lost", "mesh", "name", "next_snapshot", "node",
+        "own", "proofs", "rebuilds", "refused", "seqs", "spool", "title", "watches",
+    )  # fmt: skip
+
     doc: Document
     own: Log  # what this node writes goes there
 
