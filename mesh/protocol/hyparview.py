@@ -325,7 +325,8 @@ class HyParView:
                 out.append(Forget(node))
             else:
                 out += self._dial(node)
-        return out + self._fill(now)
+        newest = next(reversed(self.links), self.me)  # too many may have come while the mesh seemed small
+        return out + self._evict(newest) + self._fill(now)
 
     # -- shuffles ----------------------------------------------------------------------------------------------------
 

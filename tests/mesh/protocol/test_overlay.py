@@ -9,7 +9,7 @@ from random import Random
 from mesh.messages import Contact, Disconnect, Records, Shuffle
 from mesh.protocol import effects as fx
 from mesh.protocol.facts import LinkLost
-from mesh.protocol.hyparview import HyParView, HyParViewConfig
+from mesh.protocol.hyparview import DUTY, HyParView, HyParViewConfig
 from mesh.protocol.members import MemberChanged, State
 from mesh.transport.base import SECOND
 from mesh.transport.identity import NodeId
@@ -169,3 +169,17 @@ def test_contacts_of_a_shuffle_are_bounded_and_met_while_there_is_room() -> None
     assert forgotten == len(strangers) - passive, "no wish outlives its place in the passive view"
     answer = overlay.handle(fx.Received(members[0], Shuffle([], answer=False)), 0)
     assert [type(each.message) for each in answer if isinstance(each, fx.Send)] == [Shuffle]
+
+
+def test_links_that_came_while_the_mesh_seemed_small_are_cut_down_too() -> None:
+    """Only a new link made a node look at their number. (Found by ``partial-views``, seed 93.)"""
+    me, *others = [NodeId(bytes([number]) * 32) for number in range(1, 21)]
+    config = HyParViewConfig()
+    overlay = HyParView(me, config, Random(1))
+    overlay.handle(fx.Started(()), 0)
+    for node in others:
+        overlay.handle(fx.LinkUp(node, 1), 0)
+    for node in others:
+        overlay.handle(MemberChanged(node, None, State.ALIVE, ()), 0)
+    closed = [each.peer for each in overlay.handle(fx.TimerFired(DUTY), SECOND) if isinstance(each, fx.CloseLink)]
+    assert len(others) - len(set(closed)) == config.active_max
