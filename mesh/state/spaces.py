@@ -67,7 +67,7 @@ class Spaces:
         self._batch = Batch(services.env, self.journal, self._seal_all)
         services.before_seal = self._batch.commit
         self.commit: Commit = self._batch.add  # another room's records, in one commit with all that spaces wrote so far
-        self.journal.on_recovered, self.journal.on_room = self._on_recovered, self._verifier.wake
+        self.journal.on_recovered, self.journal.on_room = self._on_recovered, self._on_room
         self.handles: Handled = {
             SnapshotPart: self._transfers.take, Durable: self._on_report, DurableAsk: self._on_report_wanted,
             ConfirmAsk: self._on_confirm,
@@ -390,6 +390,11 @@ class Spaces:
         self._upkeep.maybe_fold(replica)
         if stream == DECISIONS:
             self._decisions.look()
+
+    def _on_room(self) -> None:
+        for replica in self._replicas.values():
+            replica.go_on_soon()
+        self._verifier.wake()
 
     def _on_recovered(self) -> None:
         for replica in self._replicas.values():

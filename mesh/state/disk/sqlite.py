@@ -11,6 +11,7 @@ import hashlib
 import os
 import sqlite3
 from collections.abc import Iterator, Sequence
+from itertools import chain
 from pathlib import Path
 from typing import IO
 
@@ -21,6 +22,7 @@ FILE = "state.db"
 LOCK = "lock"
 CHECK_BYTES = 8
 DAMAGED_MAX = 65_536  # records named by ``damaged``; more are counted out of it, and still never served
+ROWS = (256, 64, 16, 4, 2, 1)  # of one statement: few sizes, so that each is prepared once
 FREE_BYTES = 16 << 20  # of deleted records; a file with more, and more than it has in use, is made smaller at a start
 _REMEDY = "move it aside and start again: the node fetches its state from its peers, and writes a new log"
 
@@ -206,10 +208,7 @@ class SqliteStorage:
                 for table, first, after in cuts:
                     writer.execute(f'DELETE FROM "{table}" WHERE key >= ? AND key < ?', (first, after))
                 for table in dict.fromkeys(put[0] for put in puts):
-                    writer.executemany(
-                        f'INSERT OR REPLACE INTO "{table}" (key, value) VALUES (?, ?)',
-                        ((key, checksum(t, key, value) + value) for t, key, value in puts if t == table),
-                    )
+                    self._insert(table, [(key, value) for each, key, value in puts if each == table])
                 self._check_place()
                 writer.execute("COMMIT")
             except BaseException:
@@ -218,6 +217,16 @@ class SqliteStorage:
                 raise
         except (sqlite3.Error, OSError) as refused:
             raise self.fault("write", refused) from refused
+
+    def _insert(self, table: str, records: list[tuple[bytes, bytes]]) -> None:
+        """Many in one statement: after each, this thread waits for the interpreter until a busy loop lets go of it."""
+        at = 0
+        for count in ROWS:
+            insert = f'INSERT OR REPLACE INTO "{table}" (key, value) VALUES (?, ?)' + ", (?, ?)" * (count - 1)
+            while at + count <= len(records):
+                rows = [(key, checksum(table, key, value) + value) for key, value in records[at : at + count]]
+                self._writer.execute(insert, [*chain.from_iterable(rows)])
+                at += count
 
     def _create(self, table: str) -> None:
         if table in self.tables:

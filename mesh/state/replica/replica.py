@@ -165,19 +165,24 @@ class Replica:
 
     def retry(self, origins: Iterable[Origin]) -> None:
         """Take from aside what has become possible for these, and what that makes possible: much of it in several
-        turns of the loop."""
+        turns of the loop, and no faster than the disk takes it."""
         self._free.extend(origins)
         operations = 0
-        while self._free and not self._is_due:
+        while self._free and not self._is_due and self.services.journal.has_spare_room:
             if operations >= self.services.config.apply_ops_per_turn:
-                self._is_due = True
-                self.services.later(self._go_on)
+                self.go_on_soon()
                 return
             origin = self._free.popleft()
             found = self.early.take(origin, self.logs[origin].head.seq + 1)
             if found is not None:
                 operations += FRAME_OPERATIONS + found[0].count + len(found[0].raw) // OPERATION_BYTES
                 self._take(*found)
+
+    def go_on_soon(self) -> None:
+        """With ``retry``, in the next turn of the loop."""
+        if self._free and not self._is_due:
+            self._is_due = True
+            self.services.later(self._go_on)
 
     def _go_on(self) -> None:
         self._is_due = False

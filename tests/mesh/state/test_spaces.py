@@ -15,6 +15,7 @@ from mesh.protocol.facts import (
     SpaceStalled,
 )
 from mesh.state.config import FRAME_OPERATIONS, StateConfig
+from mesh.state.disk.journal import UNASKED_BYTES_MAX
 from mesh.transport.base import SECOND
 from mesh.transport.frame import GENESIS, parse
 from tests import inside
@@ -140,6 +141,25 @@ def test_a_turn_of_the_loop_takes_in_a_few_small_frames(first: int) -> None:
         value = b.space().counter("n").value
         most, seen = max(most, value - seen), value
     assert most * FRAME_OPERATIONS <= 2 * StateConfig().apply_ops_per_turn
+
+
+def test_frames_that_waited_go_to_the_disk_no_faster_than_others() -> None:
+    """16 MB that had waited for a snapshot went into the journal at once, and a flush waited for all of them."""
+    table = Table()
+    table.pushes = False
+    a, b = (Peer(table, name, fold_bytes=1 << 30) for name in "ab")
+    count, size = 30, 100_000
+    for number in range(count):
+        a.space().register(str(number)).set(bytes(size))
+        table.env.run_for(0.01)
+    first, *others = a.spaces.frames_after(slot_of(a), 0, 1 << 30)
+    for raw in others:
+        b.receive(a.id, raw)
+    table.env.run_for(0.1)
+    b.receive(a.id, first)
+    while len(b.space().value) < count:
+        assert b.spaces.journal.backlog < UNASKED_BYTES_MAX + 2 * size
+        table.env.turn()
 
 
 def test_what_was_set_aside_and_came_again_is_let_go_of() -> None:

@@ -59,6 +59,16 @@ def test_a_storage_is_a_sorted_dict(
         storage.close()
 
 
+@pytest.mark.parametrize("count", [3, 255, 256, 599])
+def test_a_commit_of_many_has_all_and_of_each_key_the_last(directory: str, count: int) -> None:
+    puts = [("frames", (number * 7 % 400).to_bytes(2), b"%d" % number) for number in range(count)]
+    puts.insert(1, ("frames", puts[0][1], b"right behind"))
+    storage = SqliteStorage(directory)
+    storage.commit(puts)
+    assert rows(storage, "frames") == sorted({key: value for _, key, value in puts}.items())
+    storage.close()
+
+
 def test_what_was_committed_is_there_after_a_restart(directory: str) -> None:
     storage = SqliteStorage(directory)
     storage.commit([("frames", b"k", b"v")])
