@@ -11,6 +11,7 @@ from crdt.core.actors import ActorTable
 from crdt.core.array_parts import is_long, portions
 from crdt.core.causal import Names, Needs, Op, Seen, Store, Thaw, enter_operation, register, resolve
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
+from crdt.core.dict_growth import before_growth
 from crdt.core.errors import InvalidBytes, InvalidValue
 from crdt.core.hlc import HLC_MAX
 from crdt.core.owner import Owner
@@ -165,7 +166,9 @@ class MapStore(Slots, Store):
         for part in portions(plain) if len(plain) > LARGE_BYTES and is_long(plain) else (plain,):
             if len(part) <= LARGE_BYTES and self._enter_registers(part, names, here):
                 continue
-            for key, kind, payload in _entries_decode(part):
+            entries = _entries_decode(part)
+            before_growth(len(self.children), len(entries))
+            for key, kind, payload in entries:
                 self.enter_checked(key, kind, payload, names, depth)
 
     def enter_checked(self, key: str, kind: str, payload: bytes, names: Thaw, depth: int) -> None:
@@ -195,6 +198,7 @@ class MapStore(Slots, Store):
                     _require_key(key)
             check_every_packed([each[2] for each in found.values()])
         made = dict(zip(found, map(RegisterStore, found.values()), strict=True))
+        before_growth(len(self.children), len(written))
         self.children.update(made if found is written else {key: made.get(key) or here[key] for key in written})
         return True
 
