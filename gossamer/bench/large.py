@@ -11,6 +11,8 @@ import asyncio
 import gc
 import tempfile
 import time
+from dataclasses import replace
+from operator import attrgetter
 
 from gossamer.bench.nodes import SECRET, Peer, peer
 from gossamer.bench.stalls import Flushes, Steps
@@ -19,6 +21,7 @@ from mesh import Node
 from mesh.state.replica.rebuilding import rebuild
 
 KEYS, VALUE_BYTES, TOGETHER = 440_000, 200, 500
+ROUNDS = 3
 FOLDED_S = 20.0  # after the last write of all, small ones go on for so long, and much is folded
 
 
@@ -109,14 +112,21 @@ async def measure(keys: int) -> tuple[list[Line], list[Line]]:
     return lines, [*sizes, Line("memory of a process with all of it", [memory], "MB")]
 
 
+def medians(runs: list[list[Line]]) -> list[Line]:
+    """Each line with the figures of all runs."""
+    return [replace(same[0], rounds=[each.seen for each in same]) for same in zip(*runs, strict=True)]
+
+
 async def main() -> None:
-    _, tenth = await measure(KEYS // 10)
-    lines, whole = await measure(KEYS)
+    runs = [(await measure(KEYS // 10), await measure(KEYS)) for _ in range(ROUNDS)]
+    bounded = [max(same, key=attrgetter("seen")) for same in zip(*(whole[0] for _, whole in runs), strict=True)]
+    tenth, whole = (medians([run[size][1] for run in runs]) for size in (0, 1))
     growth = [
         Line(f"beside a tenth: {large.what}", [large.seen / small.seen], "x", at_most=10)
         for small, large in zip(tenth, whole, strict=True)
     ]
-    show("large", [*lines, *whole, *growth], [f"{KEYS:,} registers of {VALUE_BYTES} bytes"])
+    notes = [f"{KEYS:,} registers of {VALUE_BYTES} bytes; steps and flushes: the worst of {ROUNDS} runs, else medians"]
+    show("large", [*bounded, *whole, *growth], notes)
 
 
 if __name__ == "__main__":
