@@ -144,6 +144,14 @@ class Gap(Struct, frozen=True):
     first: int
 
 
+class Implied(Struct, frozen=True):
+    """``peer`` sent a frame that rests on ``slot`` up to ``seq``, which is not here: so it holds that."""
+
+    peer: NodeId
+    slot: Slot
+    seq: int
+
+
 class Spent(Struct, frozen=True):
     """``peers`` no longer have what follows in ``slot``; another may."""
 
@@ -183,7 +191,7 @@ class Leave(Struct, frozen=True):
 
 Event: TypeAlias = (
     Started | LinkUp | LinkClosed | Wanted | DialRefused | Received | Heard | Arriving | Held | PushRefused | Served
-    | Repeated | Gap | Spent | Forked | Ended | TimerFired | LoopLate | Leave
+    | Repeated | Gap | Implied | Spent | Forked | Ended | TimerFired | LoopLate | Leave
 )  # fmt: skip
 
 # -- effects: what is to be done -------------------------------------------------------------------------------------

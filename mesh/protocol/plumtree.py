@@ -28,7 +28,7 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from typing import TypeAlias, assert_never, cast, get_args
 
-from mesh.messages import ENTRIES_MAX, Graft, Have, IHave, Listen, Prune, Want
+from mesh.messages import ENTRIES_MAX, Graft, IHave, Listen, Prune, Want
 from mesh.protocol.effects import (
     TRANSIENT,
     CancelTimer,
@@ -36,6 +36,7 @@ from mesh.protocol.effects import (
     Forked,
     Gap,
     Held,
+    Implied,
     Leave,
     LinkClosed,
     LinkUp,
@@ -61,11 +62,13 @@ from mesh.transport.base import MILLISECOND
 from mesh.transport.identity import NodeId, Origin, origin_of
 
 Event: TypeAlias = (
-    LinkUp | LinkClosed | Received | Held | PushRefused | Served | Repeated | Gap | Spent | Forked | TimerFired | Leave
+    LinkUp | LinkClosed | Received | Held | PushRefused | Served | Repeated | Gap | Implied | Spent | Forked
+    | TimerFired | Leave
 )  # fmt: skip
 
 IHAVE = ("tree", "ihave")
 RELAY = ("tree", "relay")
+CROWD_LOGS = 10  # in one ihave: then a change that rests on a missing one comes sooner than the next ihave would
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,6 +77,7 @@ class PlumtreeConfig:
     relay_frames_max: int = 256  # gathered at most; then they leave at once
     ihave_ms: int = 5  # iroh-gossip's dispatch interval: gathers a burst into one entry a log
     ihave_every_ms: int = 50  # … and under steady writing a node hears one that rarely, whichever teller's it is
+    ihave_crowd_ms: int = 200  # … and where many write to spaces, since their changes imply each other
     swap_ms: int = 10  # guess: an ihave so much before the payload shows a faster way; it had waited itself, too
     first_links: int = 5  # who gets an unknown origin's first frame: one node in 150 is passed over, and grafts
     graft_rtts: int = 3  # guess: the eager copy gets that long to arrive by itself
@@ -108,6 +112,7 @@ class Plumtree:
         self._relays: list[Push | Send] = []  # gathered: what leaves with the next relay
         self._relayed_at = -config.relay_ms * MILLISECOND  # when one left last
         self._told_at = 0  # when ihaves last left
+        self._is_crowd = False  # they were of many writers of spaces
 
     def explain(self) -> dict[str, object]:
         """Sizes of the tables, as plain values."""
@@ -141,6 +146,9 @@ class Plumtree:
                 return self.on_held(event, now)
             case Gap(peer, slot, first):
                 return self._on_gap(peer, slot, first, now)
+            case Implied(peer, slot, seq):
+                is_news = not self._overlay.is_full_mesh and self._logs.claim(peer, slot, seq)
+                return self._await(peer, [slot], now) if is_news else []
             case Spent(slot, peers):
                 return self._on_spent(slot, peers, now)
             case Forked(origin):
@@ -264,11 +272,14 @@ class Plumtree:
         if logs > 2 or (logs == 2 and self._overlay.size <= MEMBERS_FEW):
             return []
         after_ms = config.ihave_ms if logs == 1 else config.ihave_every_ms
-        every_ms = config.ihave_every_ms * (1 if self._overlay.is_full_mesh else config.tellers.apart)
+        every_ms = config.ihave_crowd_ms if self._is_crowd else config.ihave_every_ms
+        every_ms *= 1 if self._overlay.is_full_mesh else config.tellers.apart
         return [SetTimer(IHAVE, max(after_ms * MILLISECOND, self._told_at + every_ms * MILLISECOND - now))]
 
     def _tell(self, now: int) -> list[Effect]:
         pending, self._pending, self._told_at = self._pending, {}, now
+        is_many = self._overlay.size > MEMBERS_FEW and len(pending) >= CROWD_LOGS
+        self._is_crowd = is_many and not any(stream.startswith(TRANSIENT) for stream, _ in pending)
         return [
             Send(peer, IHave(entries[at : at + ENTRIES_MAX]))
             for peer, entries in self._logs.news(pending).items()
@@ -301,7 +312,7 @@ class Plumtree:
     def _on_message(self, peer: NodeId, message: Message, now: int) -> list[Effect]:
         match message:
             case IHave():
-                return self._on_ihave(peer, message.entries, now)
+                return self._await(peer, self._logs.claims(peer, message.entries), now)
             case Prune():
                 self.routes.set(origin_of(message.origin), peer, False)
                 return []
@@ -324,9 +335,10 @@ class Plumtree:
         self.routes.missed(peer, slot)
         return [Serve(peer, slot, after)]
 
-    def _on_ihave(self, peer: NodeId, entries: list[Have], now: int) -> list[Effect]:
+    def _await(self, peer: NodeId, slots: list[Slot], now: int) -> list[Effect]:
+        """``peer`` holds more of these: graft what does not come by itself."""
         out: list[Effect] = []
-        for slot in self._logs.claims(peer, entries):
+        for slot in slots:
             if slot not in self._waits:
                 self._waits[slot] = peer, now
                 out.append(SetTimer(_graft_timer(slot), self._patience(peer)))

@@ -24,6 +24,7 @@ from mesh.protocol.effects import (
     Gap,
     Heard,
     Held,
+    Implied,
     Leave,
     LinkClosed,
     LinkUp,
@@ -148,7 +149,7 @@ class Stack:
         match event:
             case Heard():
                 return self._swim(event, now)
-            case Repeated() | PushRefused() | Served() | Gap():
+            case Repeated() | PushRefused() | Served() | Gap() | Implied():
                 if event.peer not in self.overlay.links:
                     return []  # of a link that ended meanwhile
                 return [*self.tree.handle(event, now), *self.repair.watch()]

@@ -11,12 +11,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 
 from crdt import Change, CrdtError, Document, UnknownOperation
 from crdt.engine.events import Event as Changed
 from mesh.errors import SpaceDropped
-from mesh.protocol.effects import Gap, Head, Held, Repeated, Slot
+from mesh.protocol.effects import Gap, Head, Held, Implied, Repeated, Slot, slot_of
 from mesh.protocol.facts import Dropped, SpaceStalled
 from mesh.protocol.reasons import DropReason
 from mesh.reader import Readers
@@ -250,7 +251,7 @@ class Replica:
         is_ready = len(changes) == 1 and self.doc.is_ready(changes[0])  # nearly always, and asked once for both
         cause = None if is_ready else missing_cause(changes, state.seqs)
         if cause is not None:
-            self.early.block(frame, peer, *cause)  # no room: not held, so repair brings it again
+            self._block(frame, peer, *cause)
             return
         events = self.doc.apply(changes, events=bool(self.watches), admitted=True)
         head = self.grow(log, frame)
@@ -273,6 +274,12 @@ class Replica:
             self.emit(events)
         if self.doc.end_of(state.own.actor) is not None:
             self.perform(retirement.look(state))
+
+    def _block(self, frame: SignedFrame, peer: NodeId | None, actor: str, seq: int) -> None:
+        self.early.block(frame, peer, actor, seq)  # no room: not held, so repair brings it again
+        with suppress(ValueError):  # the name of no log
+            if peer is not None and (origin := Origin.parse(actor)) not in self.early.frames:
+                self.services.feed(Implied(peer, slot_of(self.name, origin), seq))
 
     def _on_saved(self, frames: list[tuple[Log, SignedFrame]]) -> None:
         grown = []
