@@ -19,6 +19,8 @@ from crdt.engine.events import Conflict, Event, conflicts_under, event_at
 from crdt.engine.intake import Intake
 from crdt.engine.join_events import Marks
 from crdt.engine.last_snapshot import Kept
+from crdt.sequence.nested import ListStore
+from crdt.types.add_wins_set import SetStore
 from crdt.types.map import MapStore
 from crdt.types.objects import Objects
 from gossamer.moved import Renamed
@@ -260,7 +262,7 @@ class Document(Intake, Objects):
         """Let go of all objects, one after the other: a large document that is not used any more would hold up the
         whole interpreter for as long as that takes. For a thread of its own."""
         self._kept = None
-        below = [self._root.children]
+        below: list[dict[Any, Any]] = [self._root.children]
         while below:
             children = below[-1]
             if not children:
@@ -270,6 +272,10 @@ class Document(Intake, Objects):
             for store in slot.values() if type(slot) is dict else (slot,):
                 if isinstance(store, MapStore):
                     below.append(store.children)
+                elif isinstance(store, SetStore):
+                    below.append(store.added)
+                elif isinstance(store, ListStore) and store.objects is not None:
+                    below.append(store.objects.children)
 
     def _changed_since(self, marks: Mapping[str, Any]) -> list[str]:
         now = {key: self._root.shown(key) for key in self.live_keys()}

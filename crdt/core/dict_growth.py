@@ -1,19 +1,37 @@
 """Shortens the pause in which a large dict grows.
 
 Python makes the new table in one step, and no other thread runs meanwhile. In a virtual machine most of that step can
-be the host's work of supplying fresh memory: 70 ms instead of 20 at 350,000 keys. Memory that was used a moment ago is
-supplied already.
+be the host's work of supplying fresh memory: 55 ms instead of 20 at 350,000 keys. Memory that was used a moment ago is
+supplied already. So as much is taken in small pieces while the last keys are added, and freed right before it grows.
+
+Only speed changes. If a dict stops within these last keys, the pieces stay until another large one grows.
 """
 
 from __future__ import annotations
 
+from mmap import mmap
+
 KEYS_MIN = 1 << 16  # a smaller dict grows in a few milliseconds anyway
 KEY_BYTES = 64  # of the new table, for each key of the old one; and some more
-PIECE_BYTES = 64 << 10
+PIECE_BYTES = 256 << 10
+STEP_KEYS = 1024  # who adds single keys calls once for so many
+LAST_KEYS = 8 * STEP_KEYS
+
+_pieces: list[mmap] = []  # mapped, since ``malloc`` may keep what is freed, and map the table anew
 
 
-def before_growth(size: int, more: int) -> None:
-    """If a dict of ``size`` keys has to grow for ``more``, use as much memory, in pieces between which other threads
-    can run. Only speed changes. CPython's dicts grow when two thirds of a power of two are used."""
-    if size >= KEYS_MIN and (size * 3 // 2).bit_length() < ((size + more) * 3 // 2).bit_length():
-        _ = [bytearray(PIECE_BYTES) for _ in range(size * KEY_BYTES // PIECE_BYTES)]
+def before_growth(size: int, more: int = STEP_KEYS) -> None:
+    """A dict of ``size`` keys is about to get ``more``. CPython's grow when two thirds of a power of two are used."""
+    left = (2 << (size * 3 // 2).bit_length()) // 3 - size  # keys that fit
+    if size < KEYS_MIN or left >= LAST_KEYS + more:
+        return
+    share = min(1.0, 1 - (left - more) / LAST_KEYS)
+    for _ in range(int(share * size * KEY_BYTES) // PIECE_BYTES - len(_pieces)):
+        try:
+            piece = mmap(-1, PIECE_BYTES)
+        except OSError:  # it grows without
+            break
+        piece.write(bytes(PIECE_BYTES))
+        _pieces.append(piece)
+    if left < more:
+        _pieces.clear()

@@ -5,30 +5,28 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, TypeAlias
 
+import msgspec
+
 from crdt.core.actors import ActorTable
 from crdt.core.causal import STORES, Clock, Store, Thaw
 from crdt.core.clock import Dot
+from crdt.core.dict_growth import STEP_KEYS, before_growth
 from crdt.core.errors import InvalidBytes, UnknownOperation
 
 Slot: TypeAlias = "Store | dict[str, Store]"  # mostly one object; by kind after a clash of types
 
 
-class Slots:
+class Slots(msgspec.Struct, gc=False, eq=False):
     """Objects at places of any kind, each there while anything of it is left.
 
     Join   place by place and type by type. Two that make the same object at one place make one.
     Clash  objects of different types at one place are all kept; the one whose type name sorts first is shown.
-    Cost   O(1) a place.
+    Cost   O(1) a place. No object refers to what holds it, so the garbage collector passes this by.
     """
 
-    __slots__ = ("children", "names", "only")
-    names: ActorTable
-
-    def __init__(self, names: ActorTable | None = None) -> None:
-        self.children: dict[Any, Slot] = {}
-        self.only: set[Any] | None = None  # read to be joined: where it may differ, and nowhere else is anything in it
-        if names is not None:
-            self.names = names
+    names: ActorTable = None  # type: ignore[assignment]  # until it is put in its place
+    children: dict[Any, Slot] = msgspec.field(default_factory=dict)
+    only: set[Any] | None = None  # read to be joined: where it may differ, and nowhere else is anything in it
 
     def at(self, key: Any) -> list[Store]:
         """All objects at ``key``, by name of type."""
@@ -52,6 +50,8 @@ class Slots:
         if slot.__class__ is store:
             return slot
         if slot is None:
+            if len(self.children) % STEP_KEYS == STEP_KEYS - 1:
+                before_growth(len(self.children))
             made = self.children[key] = self.made(store)
             return made
         if type(slot) is not dict:

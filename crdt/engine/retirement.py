@@ -15,7 +15,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import ClassVar
 
-from crdt.core.actors import ActorTable
+import msgspec
+
 from crdt.core.causal import Clock, Needs, Op, enter_operation
 from crdt.core.clock import Dot
 from crdt.core.errors import InvalidBytes
@@ -28,14 +29,10 @@ PATIENCE = 2  # attempts to lead: enough where all answer at once, and two that 
 class Root(MapStore):
     """The map at the top of a document, and what is known of its logs."""
 
-    __slots__ = ("closed", "forgets", "is_asked", "patience")
-
-    def __init__(self, names: ActorTable) -> None:
-        super().__init__(names)
-        self.closed: dict[int, int] = {}  # sequence at which a retired actor's log ends
-        self.forgets = False  # whether a ``Mark`` was seen: what is removed may have to be forgotten
-        self.is_asked = False  # whether somebody waits for a change that saw its ``Mark``
-        self.patience = 0  # how often to wait for that one before asking oneself
+    closed: dict[int, int] = msgspec.field(default_factory=dict)  # sequence at which a retired actor's log ends
+    forgets: bool = False  # whether a ``Mark`` was seen: what is removed may have to be forgotten
+    is_asked: bool = False  # whether somebody waits for a change that saw its ``Mark``
+    patience: int = 0  # how often to wait for that one before asking oneself
 
     def close(self, index: int, seq: int) -> None:
         """Close a log at ``seq``, or further up than it was."""

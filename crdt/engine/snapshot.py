@@ -18,7 +18,7 @@ from msgspec import Meta
 
 from crdt.core.actors import ActorTable, check_actor
 from crdt.core.array_diff import Beside, Unlike, end_of
-from crdt.core.array_parts import array_header, is_long
+from crdt.core.array_parts import array_header, is_large, is_long
 from crdt.core.causal import Names, Thaw
 from crdt.core.clock import SEQ_MAX, VectorClock
 from crdt.core.errors import InvalidBytes
@@ -100,7 +100,7 @@ def read(raw: bytes | memoryview) -> Snapshot:
     """The outside of a snapshot. Raises ``InvalidBytes``."""
     try:
         tree = _tree_at(raw)
-        if is_long(bytes(raw[tree : tree + 5])):  # not gone through here: one call for 100 MB stops all threads
+        if is_large(raw) or is_long(bytes(raw[tree : tree + 5])):  # then it is not gone through here
             parts = _decode(bytes(raw[:tree]) + _NOTHING)
             parts.tree = msgspec.Raw(memoryview(raw)[tree:])
         else:

@@ -21,11 +21,6 @@ class Tree:
         self.actors: Final = ActorTable()
         self._root = Root(self.actors)
 
-    @property
-    def key_count(self) -> int:
-        """How many top-level keys hold something, shown or not."""
-        return len(self._root.children)
-
     def shown_path(self, path: tuple[Step, ...]) -> tuple[str | int, ...]:
         """``path`` with indices, as they are now, for elements."""
         shown: list[str | int] = []

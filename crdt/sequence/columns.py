@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from crdt.core.array_parts import read_columns
 from crdt.core.causal import Names, Thaw
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE
 from crdt.core.errors import InvalidBytes
@@ -80,7 +81,7 @@ def freeze(store: SequenceStore, names: Names) -> list[Any]:
 
 def decode(plain: bytes, kind: str) -> Any:
     """The columns of a text or a list."""
-    return _DECODERS[kind](plain)
+    return _text_decode(plain) if kind == "text" else read_columns(plain, 7, _list_decode)
 
 
 def thaw(store: SequenceStore, plain: Any, names: Thaw) -> list[int]:
@@ -340,9 +341,7 @@ def in_order(hooked: Mapping[int, Any]) -> list[Span]:
 _Authors = list[tuple[int, list[int]]]
 _Moves = list[tuple[int, int, int]]
 _Objects = list[tuple[int, str, msgspec.Raw]]
-_DECODERS: dict[str, Any] = {
-    "text": msgspec.msgpack.Decoder(tuple[_Authors, list[int], list[int], list[int], str]).decode,
-    "list": msgspec.msgpack.Decoder(
-        tuple[_Authors, list[int], list[int], list[int], list[bytes], _Moves, _Objects]
-    ).decode,
-}
+_text_decode = msgspec.msgpack.Decoder(tuple[_Authors, list[int], list[int], list[int], str]).decode
+_list_decode = msgspec.msgpack.Decoder(
+    tuple[_Authors, list[int], list[int], list[int], list[bytes], _Moves, _Objects]
+).decode

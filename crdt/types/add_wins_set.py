@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar
 
-import msgspec
-
 from crdt.core.actors import ActorTable
 from crdt.core.causal import (
     Clock,
@@ -24,12 +22,13 @@ from crdt.core.causal import (
     with_dot,
 )
 from crdt.core.clock import Dot
+from crdt.core.dict_growth import STEP_KEYS, before_growth
 from crdt.core.path import SHORT_KEY, check_path
 from crdt.core.value import Value, check_packed, pack, unpack
 from crdt.types import set_elements
 from crdt.types.map import empty
 from crdt.types.set_algebra import Algebra
-from crdt.types.set_elements import Cells, Columns, put_back
+from crdt.types.set_elements import Cells, put_back
 from crdt.types.snapshot_diff import enter_unlike_cells
 
 
@@ -47,6 +46,8 @@ class Put(Op, tag=6):
         if cell is None:
             if self.present:
                 added[raw] = dot
+                if not len(added) % STEP_KEYS:
+                    before_growth(len(added))
             return not added
         left = survivors(cell, dot, resolve(self.seen, refs))
         put_back(added, raw, with_dot(left, dot) if self.present else left)
@@ -131,7 +132,7 @@ class SetStore(Store):
         if names.beside is not None and enter_unlike_cells(self, plain, names):
             return
         here = names.here
-        self.added = set_elements.thaw(_cells_decode(plain), names, None if here is None else here.added)
+        self.added = set_elements.thaw(plain, names, None if here is None else here.added)
 
     def copy(self) -> SetStore:
         twin = type(self)()
@@ -201,6 +202,3 @@ class Set(Algebra):
         """Its elements in canonical order; empty while absent."""
         store = self._doc.find(self._path, self._store)
         return [] if store is None else store.value(self._doc.actors)
-
-
-_cells_decode = msgspec.msgpack.Decoder(Columns).decode

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Literal, TypeAlias
 import msgspec
 
 from crdt.core.actors import ActorTable
-from crdt.core.array_parts import is_long, portions
+from crdt.core.array_parts import PORTION, array_header, fields, runs
 from crdt.core.causal import Names, Needs, Op, Seen, Store, Thaw, enter_operation, register, resolve
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.dict_growth import before_growth
@@ -18,12 +18,13 @@ from crdt.core.owner import Owner
 from crdt.core.path import SHORT_KEY, Step, as_wire, check_path
 from crdt.core.removal import Totals, TotalsPlain, check_totals, latest, read_totals, write_totals
 from crdt.core.slots import Slot, Slots
-from crdt.core.value import Value, check_every_packed, check_key, sorted_keys
+from crdt.core.value import Value, check_every_packed, check_key, check_packed, sorted_keys
 from crdt.types.register import RegisterStore, Written
 from crdt.types.snapshot_diff import enter_unlike
 
 Entries: TypeAlias = list[tuple[str, str, msgspec.Raw]]  # key, type, encoded content
 LARGE_BYTES = 1 << 20  # of an encoded map; it is read in portions, since one call keeps all other threads waiting
+COLUMNS_MIN = 16  # registers from which on it pays to check them together
 
 
 class Delete(Op, tag=10):
@@ -81,7 +82,6 @@ class MapStore(Slots, Store):
     Source Almeida, Shoker, Baquero 2018 (ORMap); riak_dt_map for keys of (name, type).
     """
 
-    __slots__ = ()
     kind = "map"
     is_ordered = True
 
@@ -163,12 +163,19 @@ class MapStore(Slots, Store):
         if names.beside is not None and enter_unlike(self, plain, names, depth):
             return
         here = {} if names.here is None else names.here.children
-        for part in portions(plain) if len(plain) > LARGE_BYTES and is_long(plain) else (plain,):
-            if len(part) <= LARGE_BYTES and self._enter_registers(part, names, here):
-                continue
-            entries = _entries_decode(part)
-            before_growth(len(self.children), len(entries))
-            for key, kind, payload in entries:
+        if len(plain) <= LARGE_BYTES:
+            self._enter_part(plain, names, here, depth)
+            return
+        for count, run in runs(plain, PORTION):
+            if count > 1 or len(run) <= LARGE_BYTES:
+                self._enter_part(array_header(count) + run, names, here, depth)
+            else:  # one large object, which is not copied
+                key, kind, payload = fields(run, 3)
+                self.enter_checked(_text_decode(key), _text_decode(kind), payload, names, depth)
+
+    def _enter_part(self, part: bytes, names: Thaw, here: dict[Any, Slot], depth: int) -> None:
+        if not self._enter_registers(part, names, here):
+            for key, kind, payload in _entries_decode(part):
                 self.enter_checked(key, kind, payload, names, depth)
 
     def enter_checked(self, key: str, kind: str, payload: bytes, names: Thaw, depth: int) -> None:
@@ -183,6 +190,8 @@ class MapStore(Slots, Store):
             entries = _registers_decode(part)
         except msgspec.MsgspecError:
             return False
+        if len(entries) < COLUMNS_MIN and not here and not self.children:
+            return self._enter_few(entries, names)
         keys, writes = [entry.key for entry in entries], [entry.writes[0] for entry in entries]
         dots = names.each([each.rank for each in writes], [each.seq for each in writes])
         found = written = dict(
@@ -201,6 +210,19 @@ class MapStore(Slots, Store):
         before_growth(len(self.children), len(written))
         self.children.update(made if found is written else {key: made.get(key) or here[key] for key in written})
         return True
+
+    def _enter_few(self, entries: list[_Entry], names: Thaw) -> bool:
+        """The same one by one, into an empty map."""
+        made: dict[Any, Slot] = {}
+        for entry in entries:
+            (write,) = entry.writes
+            if len(entry.key) > SHORT_KEY:
+                _require_key(entry.key)
+            check_packed(write.value)
+            made[entry.key] = RegisterStore((names.dot(write.rank, write.seq), write.stamp, write.value))
+        if len(made) == len(entries):  # else two objects at one place
+            self.children = made
+        return self.children is made
 
 
 def _require_key(key: str) -> None:
@@ -231,5 +253,6 @@ class _Entry(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=Tr
     writes: tuple[_Write]
 
 
+_text_decode = msgspec.msgpack.Decoder(str).decode
 _entries_decode = msgspec.msgpack.Decoder(Entries).decode
 _registers_decode = msgspec.msgpack.Decoder(list[_Entry]).decode

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, ClassVar
 
-import msgspec
-
+from crdt.core.array_parts import fields
 from crdt.core.causal import (
     Clock,
     Names,
@@ -32,7 +31,7 @@ from crdt.core.path import Path
 from crdt.core.value import Value, check_packed, pack
 from crdt.types import set_elements
 from crdt.types.add_wins_set import Put, Set, SetStore
-from crdt.types.set_elements import Cells, Columns, put_back
+from crdt.types.set_elements import Cells, put_back
 
 
 class PutStrict(Put, tag=7):
@@ -173,7 +172,7 @@ class StrictSetStore(SetStore):
         return set_elements.freeze(self.added, names), set_elements.freeze(removed, names)
 
     def thaw(self, plain: bytes, names: Thaw, depth: int) -> None:
-        added, removed = _pairs_decode(plain)
+        added, removed = fields(plain, 2)
         here = names.here
         self.added = set_elements.thaw(added, names, None if here is None else here.added)
         self.removed = set_elements.thaw(removed, names, None if here is None else here.removed)
@@ -213,6 +212,3 @@ class StrictSet(Set):
         store = self._doc.find(self._path, self._store)
         seen = () if store is None else self._doc.seen(store.at(raw))
         self._doc.write(self._put(self._wire, raw, present, seen))
-
-
-_pairs_decode = msgspec.msgpack.Decoder(tuple[Columns, Columns]).decode

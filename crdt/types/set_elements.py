@@ -7,14 +7,20 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
+
+from crdt.core.array_parts import PORTION, read_columns
 from crdt.core.causal import Cell, Clock, Names, Seen, Thaw, as_cell, dots_of, join_cells, survivors
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.common_runs import alike
+from crdt.core.dict_growth import before_growth
 from crdt.core.errors import InvalidBytes
 from crdt.core.value import check_every_packed, check_packed
 
 Cells = dict[bytes, Cell]  # by canonical bytes
 Columns = tuple[list[bytes], list[int | list[int]]]  # as they are written
+
+_columns_decode = msgspec.msgpack.Decoder(Columns).decode
 
 
 def without(cells: Cells, by: Dot, seen: Seen) -> Cells:
@@ -75,26 +81,25 @@ def freeze(cells: Cells, names: Names) -> list[Any]:
     return [elements, dots]
 
 
-def thaw(columns: Columns, names: Thaw, here: Cells | None = None) -> Cells:
+def thaw(plain: bytes, names: Thaw, here: Cells | None = None) -> Cells:
     """Back from ``freeze``. Raises ``InvalidBytes``. What is ``here`` already need not be checked again."""
-    elements, dots = columns
+    elements, dots = read_columns(plain, 2, _columns_decode)
+    cells: Cells = {}
     if len(dots) == 2 * len(elements):  # no element has several
-        try:
-            plain = names.each(dots[::2], dots[1::2])  # type: ignore[arg-type]
-        except TypeError:  # a list is not compared with a number
-            raise InvalidBytes("an element without a dot") from None
         if here:
-            cells = _nearly(here, elements, plain)
+            cells = _nearly(here, elements, _single(dots, names))
         else:
             check_every_packed(elements)
-            cells = dict(zip(elements, plain, strict=True))
+            for at in range(0, len(elements), PORTION):
+                before_growth(at, PORTION)
+                single = _single(dots[2 * at : 2 * (at + PORTION)], names)
+                cells.update(zip(elements[at : at + PORTION], single, strict=True))
         if len(cells) < len(elements):
             raise InvalidBytes("an element twice")
         return cells
     for raw in elements:
         if not here or raw not in here:
             check_packed(raw)
-    cells = {}
     at = 0
     for raw in elements:
         if at >= len(dots):
@@ -104,7 +109,7 @@ def thaw(columns: Columns, names: Thaw, here: Cells | None = None) -> Cells:
         if type(first) is int:
             if at >= len(dots) or type(dots[at]) is not int:
                 raise InvalidBytes("half a dot")
-            cells[raw] = names.dot(first, dots[at])  # type: ignore[arg-type]
+            cells[raw] = names.dot(first, dots[at])
             at += 1
         else:
             cell = as_cell(names.dots(first))
@@ -114,6 +119,14 @@ def thaw(columns: Columns, names: Thaw, here: Cells | None = None) -> Cells:
     if at < len(dots) or len(cells) < len(elements):
         raise InvalidBytes("dots without an element")
     return cells
+
+
+def _single(dots: list[Any], names: Thaw) -> list[Dot]:
+    """The dots of elements that have one each."""
+    try:
+        return names.each(dots[::2], dots[1::2])
+    except TypeError:  # a list is not compared with a number
+        raise InvalidBytes("an element without a dot") from None
 
 
 def _nearly(here: Cells, elements: list[bytes], dots: list[Dot]) -> Cells:

@@ -1,20 +1,21 @@
 """When a dict grows is CPython's own matter: this says so if another version does it at other sizes."""
 
 import sys
-import tracemalloc
 
-from crdt.core.dict_growth import KEYS_MIN, before_growth
+import pytest
 
-
-def used(size: int) -> int:
-    tracemalloc.start()
-    before_growth(size, 1)
-    most = tracemalloc.get_traced_memory()[1]
-    tracemalloc.stop()
-    return most
+from crdt import Document
+from crdt.core import dict_growth
+from crdt.core.dict_growth import KEYS_MIN, LAST_KEYS, PIECE_BYTES, STEP_KEYS, before_growth
 
 
-def test_memory_is_used_right_before_a_large_dict_grows_and_at_least_as_much() -> None:
+@pytest.fixture(autouse=True)
+def pieces(monkeypatch):
+    monkeypatch.setattr(dict_growth, "_pieces", held := [])
+    return held
+
+
+def test_memory_is_taken_in_steps_and_freed_right_before_a_large_dict_grows(pieces) -> None:
     table, grown = {}, {}
     for size in range(3 * KEYS_MIN):
         before = sys.getsizeof(table)
@@ -23,4 +24,24 @@ def test_memory_is_used_right_before_a_large_dict_grows_and_at_least_as_much() -
             grown[size] = sys.getsizeof(table)
     assert len(grown) == 2
     for size, weight in grown.items():
-        assert used(size) >= weight and max(used(size - 1), used(size + 1)) < 1000
+        held = []
+        for keys in range(size - LAST_KEYS - 2 * STEP_KEYS, size + 2 * STEP_KEYS, STEP_KEYS):
+            before_growth(keys)
+            held.append(len(pieces))
+        assert max(held) * PIECE_BYTES >= weight
+        assert held[0] == held[-2] == held[-1] == 0 < held[2] < held[-3] / 3
+
+
+@pytest.mark.parametrize(
+    "write", [lambda doc, at: doc.map("a").map("b").register(str(at)).set(0), lambda doc, at: doc.set("a").add(at)]
+)
+def test_maps_at_any_depth_and_sets_do_so_as_they_are_written_and_loaded(write, pieces, monkeypatch) -> None:
+    monkeypatch.setattr(dict_growth, "KEYS_MIN", 1 << 12)
+    monkeypatch.setattr("crdt.types.map.LARGE_BYTES", 1 << 12)
+    doc = Document("a", keep_history=False)
+    for at in range(9000):
+        write(doc, at)
+    assert pieces
+    pieces.clear()
+    Document.load(doc.snapshot(), "b")
+    assert pieces

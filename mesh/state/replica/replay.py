@@ -7,7 +7,6 @@ from itertools import chain
 from operator import le
 
 from crdt import Change, CrdtError, Document
-from crdt.core.dict_growth import before_growth
 from mesh.state.replica.snapshot import Snapshot, load
 from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.transport.frame import SignedFrame, parse_stub
@@ -61,9 +60,7 @@ class Replay:
             return False  # of a newer version, or written by a bug: it must not keep a node from starting
         if missing_cause(changes, self.seqs) is not None:
             return False
-        keys = self.document.key_count
         self.document.apply(changes, events=False, admitted=True)
-        before_growth(self.document.key_count, self.document.key_count - keys)  # the next frame may add as many
         self.seqs[actor] = frame.last
         return True
 
