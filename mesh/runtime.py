@@ -43,12 +43,14 @@ from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
 from mesh.transport.offload import offloaded
 from mesh.transport.opening import Refusal
+from mesh.transport.switch_interval import SHARING
 from mesh.wire import KindUnknown, decode, encode
 
 HEARD_NS = 200 * MILLISECOND  # once in so long is enough to know that a peer lives: half the silence before a probe
 HELD_NS = SECOND  # a loop that stood still for longer is told of: others begin to doubt the node (a probe's time)
 COPIES_MAX = 8  # of those that have a copy of this node's key, the latest are named
 MEMBERS_NS = 50 * MILLISECOND  # changes of many members are gathered for so long: spaces look at all each time
+BULK_BYTES = 8 << 10  # of a frame that was asked for: this node is catching up with much
 DRAIN_LOOK_S = 0.005  # how often a node that stops looks whether its lanes are empty
 
 
@@ -173,6 +175,8 @@ class Runtime:
             return
         if event.__class__ is do.Held and event.source is not None:
             self.delivery.relay.heard(event.slot.origin.node, event.source)
+            if event.size >= BULK_BYTES and event.slot in self.stack.logs.asked:
+                SHARING.go_on()
         if self._busy:
             self._queue.append(event)
             return
