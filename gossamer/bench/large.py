@@ -1,76 +1,97 @@
 """A space of 100 MB: how long the event loop of a node stands still while the space is folded, while a node joins and
 starts again, and while the space is read again, as after a fork. Small writes go on meanwhile.
 
+    python -m gossamer.bench.large [SHAPE …]
+
 Reference: 50 ms, which people do not notice, and what the other member says: whether it ever suspected the node. A step
-counts as far as this process computed meanwhile, in any thread: the rest of it waits for a core that others have.
+counts as far as this process computed meanwhile, in any thread: the rest of it waits for a core that others have. Each
+life of a node is a new process, with the garbage collector as Python sets it.
 """
 
 from __future__ import annotations
 
 import asyncio
-import gc
+import sys
 import tempfile
 import time
-from dataclasses import replace
-from operator import attrgetter
+from collections.abc import Callable, Coroutine, Mapping
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
+from typing import Any, NamedTuple, TypeVar
 
-from gossamer.bench.nodes import SECRET, Peer, peer
+from crdt import VectorClock
+from gossamer.bench.nodes import SECRET, peer
+from gossamer.bench.shapes import SHAPES
 from gossamer.bench.stalls import Flushes, Steps
 from gossamer.bench.table import Line, show
 from mesh import Node
 from mesh.state.replica.rebuilding import rebuild
 
-KEYS, VALUE_BYTES, TOGETHER = 440_000, 200, 500
-ROUNDS = 3
+T = TypeVar("T")
+
+GROWN, ROUNDS = "registers", 3  # this shape is measured so often, and at a tenth of its size too
 FOLDED_S = 20.0  # after the last write of all, small ones go on for so long, and much is folded
+TARGET_MS = 50
 
 
-def renew() -> None:
-    """Free what the last life left, as the end of its process would, and have the garbage collector pass by what was
-    imported, as ``gossamer up`` does."""
-    gc.collect()
-    gc.freeze()
+class Life(NamedTuple):
+    """What was seen in one life of a node."""
+
+    step_ms: float  # the longest
+    waiting_ms: float  # the same, with all waiting for a core
+    flush_ms: float | None = None  # p99
+    took_s: float | None = None  # until it had all
+
+
+class Run(NamedTuple):
+    """What was seen of one space."""
+
+    lives: dict[str, Life]
+    doubts: int
+    memory_mb: float
 
 
 def node(name: str, data: str, bootstrap: tuple[str, ...] = ()) -> Node:
     return Node(name, secret=SECRET, listen="127.0.0.1:0", discovery=False, data=data, bootstrap=bootstrap)
 
 
-async def fill(data: str, keys: int) -> tuple[Steps, float]:
-    """Write all of it, and let it be folded. The steps of the loop while it was folded, and the p99 of flushes."""
+async def fill(data: str, name: str, share: float) -> tuple[Life, dict[str, int]]:
+    """Write such a share of a shape, and let it be folded. Also returns the clock after the last of these writes."""
+    shape = SHAPES[name]
     async with node("first", data) as first:
         space = first.space("main")
-        for begin in range(0, keys, TOGETHER):
+        for begin in range(0, int(shape.items * share), shape.together):
             with space.transaction():
-                for number in range(begin, begin + TOGETHER):
-                    space.register(f"key-{number}").set(bytes(VALUE_BYTES))
+                for number in range(begin, begin + shape.together):
+                    shape.write(space, number)
             await space.flush()
+        clock = dict(space.clock)
         async with Steps() as steps, Flushes(space) as flushes:
-            await asyncio.sleep(FOLDED_S * keys / KEYS)
-    return steps, flushes.p99
+            await asyncio.sleep(FOLDED_S * share)
+    return Life(steps.longest, steps.whole, flushes.p99), clock
 
 
-async def live(data: str, other: Peer, keys: int) -> tuple[Steps, float, float]:
-    """A life of a node beside ``other``: its longest steps, the p99 of flushes, and seconds until it has all."""
-    address, began = await other.ask(do="address"), time.perf_counter()
+async def live(data: str, address: str, clock: Mapping[str, int]) -> Life:
+    """Start beside the member at ``address``, and go on until all of ``clock`` is here."""
+    began = time.perf_counter()
     async with Steps() as steps, node("second", data, (address,)) as second, Flushes(second.space("main")) as flushes:
-        while second.register(f"key-{keys - 1}").value is None:  # noqa: ASYNC110 - watching would cost
+        while not VectorClock(clock) <= second.space("main").clock:  # noqa: ASYNC110 - watching would cost
             await asyncio.sleep(0.02)
         took = time.perf_counter() - began
         await asyncio.sleep(3.0)  # long enough to be suspected, if it was silent
-    return steps, flushes.p99, took
+    return Life(steps.longest, steps.whole, flushes.p99, took)
 
 
-async def serve(data: str, other: str, keys: int) -> tuple[Steps, float, int]:
-    """A node sends all of it to a new member: its longest steps, the p99 of flushes, and how often it was doubted."""
+async def serve(data: str, other: str, clock: Mapping[str, int]) -> tuple[Life, int]:
+    """Send all of it to a new member. Also returns how often that one doubted this node."""
     async with node("first", data) as first, peer(other, first.addresses) as new:
         async with Steps() as steps, Flushes(first.space("main")) as flushes:
-            await new.ask(do="until", count=keys)
-        return steps, flushes.p99, await new.ask(do="doubts")
+            await new.ask(do="until", count=sum(clock.values()))
+        return Life(steps.longest, steps.whole, flushes.p99), await new.ask(do="doubts")
 
 
-async def read_again(data: str) -> tuple[Steps, float]:
-    """Let a node that holds all of it make its document anew: the longest steps, and how many seconds it took."""
+async def read_again(data: str) -> Life:
+    """Let a node that holds all of it make its document anew."""
     async with node("second", data) as second:
         assert second._runtime is not None
         replica = second._runtime.spaces._replicas["main"]
@@ -79,55 +100,76 @@ async def read_again(data: str) -> tuple[Steps, float]:
         async with Steps() as steps:
             replica.perform(rebuild(replica.state))
             while replica.state.is_stale:  # noqa: ASYNC110 - watching would cost
-                await asyncio.sleep(0.05)
+                await asyncio.sleep(0.005)
             took = time.perf_counter() - began
             await asyncio.sleep(3.0)  # the old document is let go of
         assert second.space("main").clock == clock
-    return steps, took
+    return Life(steps.longest, steps.whole, took_s=took)
 
 
-async def measure(keys: int) -> tuple[list[Line], list[Line]]:
-    """What has a target, and what grows with the space."""
-    steps, flush, took = dict[str, Steps](), dict[str, float](), dict[str, float]()
+def _run(life: Callable[..., Coroutine[Any, Any, T]], *arguments: object) -> T:
+    return asyncio.run(life(*arguments))
+
+
+async def apart(life: Callable[..., Coroutine[Any, Any, T]], *arguments: object) -> T:
+    """Run it in a new process."""
+    with ProcessPoolExecutor(1, get_context("spawn")) as pool:
+        return await asyncio.wrap_future(pool.submit(_run, life, *arguments))
+
+
+async def measure(name: str, share: float = 1.0) -> Run:
+    """All lives with such a share of a shape."""
+    lives = {}
     with tempfile.TemporaryDirectory() as here:
-        renew()
-        steps["folding"], flush["folding"] = await fill(f"{here}/first", keys)
+        lives["folding"], clock = await apart(fill, f"{here}/first", name, share)
         async with peer(f"{here}/first") as other:
-            memory = await other.ask(do="memory")
+            memory, address = await other.ask(do="memory"), await other.ask(do="address")
             for what in ("joining", "starting again"):
-                renew()
-                steps[what], flush[what], took[what] = await live(f"{here}/second", other, keys)
+                lives[what] = await apart(live, f"{here}/second", address, clock)
             doubts = await other.ask(do="doubts")
-        renew()
-        steps["sending it"], flush["sending it"], more = await serve(f"{here}/first", f"{here}/third", keys)
-        renew()
-        steps["reading it again"], took["reading it again"] = await read_again(f"{here}/second")
+        lives["sending it"], more = await apart(serve, f"{here}/first", f"{here}/third", clock)
+        lives["reading it again"] = await apart(read_again, f"{here}/second")
+    return Run(lives, doubts + more, memory)
+
+
+def stalls(name: str, runs: list[Run]) -> list[Line]:
+    """The worst of these runs."""
+    steps, flushes = [], []
+    for what in runs[0].lives:
+        lives = [run.lives[what] for run in runs]
+        worst = max(lives, key=lambda life: life.step_ms)
+        note = f"{worst.waiting_ms:.0f} ms with all waiting for a core"
+        steps.append(Line(f"{name}: longest step, {what}", [worst.step_ms], "ms", at_most=TARGET_MS, note=note))
+        if p99s := [life.flush_ms for life in lives if life.flush_ms is not None]:
+            flushes.append(Line(f"{name}: flush, p99, {what}", [max(p99s)], "ms", at_most=TARGET_MS))
+    doubts = Line(f"{name}: suspected by the other member", [sum(run.doubts for run in runs)], "times", at_most=0)
+    return [*steps, *flushes, doubts]
+
+
+def sizes(name: str, runs: list[Run]) -> list[Line]:
+    """What grows with the space."""
     lines = []
-    for what, each in steps.items():
-        note = f"{each.whole:.0f} ms with all waiting for a core"
-        lines.append(Line(f"longest step of the loop, {what}", [each.longest], "ms", at_most=50, note=note))
-    lines += [Line(f"flush of a small write, p99, {what}", [ms], "ms", at_most=50) for what, ms in flush.items()]
-    lines.append(Line("suspected by the other member", [doubts + more], "times", at_most=0))
-    sizes = [Line(f"until it has all, {what}", [seconds], "s") for what, seconds in took.items()]
-    return lines, [*sizes, Line("memory of a process with all of it", [memory], "MB")]
+    for what in runs[0].lives:
+        if seconds := [took for run in runs if (took := run.lives[what].took_s) is not None]:
+            lines.append(Line(f"{name}: until it has all, {what}", seconds, "s"))
+    return [*lines, Line(f"{name}: memory of a process", [run.memory_mb for run in runs], "MB")]
 
 
-def medians(runs: list[list[Line]]) -> list[Line]:
-    """Each line with the figures of all runs."""
-    return [replace(same[0], rounds=[each.seen for each in same]) for same in zip(*runs, strict=True)]
-
-
-async def main() -> None:
-    runs = [(await measure(KEYS // 10), await measure(KEYS)) for _ in range(ROUNDS)]
-    bounded = [max(same, key=attrgetter("seen")) for same in zip(*(whole[0] for _, whole in runs), strict=True)]
-    tenth, whole = (medians([run[size][1] for run in runs]) for size in (0, 1))
-    growth = [
-        Line(f"beside a tenth: {large.what}", [large.seen / small.seen], "x", at_most=10)
-        for small, large in zip(tenth, whole, strict=True)
-    ]
-    notes = [f"{KEYS:,} registers of {VALUE_BYTES} bytes; steps and flushes: the worst of {ROUNDS} runs, else medians"]
-    show("large", [*bounded, *whole, *growth], notes)
+async def main(names: list[str]) -> None:
+    for name in names:
+        runs, tenths = [], []
+        for _ in range(ROUNDS if name == GROWN else 1):
+            runs.append(await measure(name))
+            tenths += [await measure(name, 0.1)] if name == GROWN else []
+        lines = [*stalls(name, runs), *sizes(name, runs)]
+        for large, small in zip(sizes(name, runs), sizes(name, tenths), strict=True) if tenths else ():
+            lines.append(Line(f"{large.what}, beside a tenth", [large.seen / small.seen], "x", at_most=10))
+        rounds = f"; steps and flushes: the worst of {len(runs)} runs, else medians" * (len(runs) > 1)
+        show("large", lines, [f"{SHAPES[name].items:,} {SHAPES[name].what}{rounds}"])
 
 
 if __name__ == "__main__":
-    asyncio.run(main())
+    asked = [each for each in sys.argv[1:] if each != "--json"]
+    if unknown := [each for each in asked if each not in SHAPES]:
+        sys.exit(f"no shape {', '.join(unknown)}; there are {', '.join(SHAPES)}")
+    asyncio.run(main(asked or list(SHAPES)))

@@ -1,0 +1,53 @@
+"""The forms that a large space can take. Each has its own costs: one long object is not like many small ones."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from crdt import Map
+from mesh import Space
+
+
+class Shape(NamedTuple):
+    """``write`` adds item number so-and-so; ``items`` of them are about 100 MB, and ``together`` fit a transaction."""
+
+    what: str
+    items: int
+    together: int
+    write: Callable[[Space, int], object]
+
+
+def _text(number: int, size: int) -> str:
+    return f"{number:0{size}}"
+
+
+SHAPES = {
+    "registers": Shape(
+        "registers of 200 bytes", 440_000, 500, lambda space, at: space.register(f"key-{at}").set(_text(at, 200))
+    ),
+    "values": Shape(
+        "registers of 100 KB", 1_000, 2, lambda space, at: space.register(f"key-{at}").set(_text(at, 100_000))
+    ),
+    "map": Shape(
+        "entries of 200 bytes in one map", 440_000, 500,
+        lambda space, at: space.map("all").update({f"key-{at}": _text(at, 200)}),
+    ),
+    "records": Shape(
+        "maps with two entries in one map", 300_000, 200,
+        lambda space, at: space.map("all").map(f"key-{at}").update({"number": at, "body": _text(at, 270)}),
+    ),
+    "set": Shape(
+        "elements of 220 bytes in one set", 440_000, 500, lambda space, at: space.set("all").add(_text(at, 220))
+    ),
+    "list": Shape(
+        "elements of 220 bytes in one list", 440_000, 500, lambda space, at: space.list("all").append(_text(at, 220))
+    ),
+    "rows": Shape(
+        "maps with two entries in one list", 300_000, 100,
+        lambda space, at: space.list("all").append(Map).update({"number": at, "body": _text(at, 270)}),
+    ),
+    "texts": Shape(
+        "texts of 10,000 letters", 10_000, 10, lambda space, at: space.text(f"key-{at}").insert(0, _text(at, 10_000))
+    ),
+}  # fmt: skip
