@@ -46,7 +46,6 @@ from mesh.transport.opening import Refusal
 from mesh.transport.switch_interval import SHARING
 from mesh.wire import KindUnknown, decode, encode
 
-HEARD_NS = 200 * MILLISECOND  # once in so long is enough to know that a peer lives: half the silence before a probe
 HELD_NS = SECOND  # a loop that stood still for longer is told of: others begin to doubt the node (a probe's time)
 COPIES_MAX = 8  # of those that have a copy of this node's key, the latest are named
 MEMBERS_NS = 50 * MILLISECOND  # changes of many members are gathered for so long: spaces look at all each time
@@ -56,6 +55,12 @@ DRAIN_LOOK_S = 0.005  # how often a node that stops looks whether its lanes are 
 
 class Runtime:
     """One node's cores, links and timers. ``Node`` is the face; this is what runs behind it."""
+
+    __slots__ = (  # and a dict, where injected faults take the place of methods
+        "__dict__", "_busy", "_closed", "_drain_ns", "_drop", "_handlers", "_heard", "_heard_ns", "_members_version",
+        "_queue", "_quiet_ns", "_recount", "_tell_node", "_timers", "compared", "copies", "delivery", "dialer", "env",
+        "groups", "identity", "mesh", "serving", "spaces", "stack", "topics",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -77,6 +82,8 @@ class Runtime:
         self._drop = drop = Drops(env, dropped, self.tell)
         self._timers = Timers(env, on_due=self._on_due, on_late=self._on_late)
         self._heard: dict[NodeId, int] = {}  # linked peers: when the stack was last told that something came
+        self._quiet_ns = config.stack.swim.prober.quiet_ns
+        self._heard_ns = self._quiet_ns(1) // 2  # once in so long is enough: half the silence before a probe
         self.compared = asyncio.Event()  # a peer has said what it holds, so also how much of our own log
         self.copies: tuple[str, ...] = ()  # where others with a copy of this node's key were met
         self._closed = False
@@ -202,7 +209,7 @@ class Runtime:
             case _ if type(effect) is do.Send:
                 self._send(effect.peer, effect.message)
             case _ if type(effect) is do.Push:
-                self._push(effect.held, effect.peers)
+                self.serving.push(effect.held, effect.peers)
             case _ if type(effect) is do.Emit:
                 if isinstance(effect.fact, MemberDown):
                     self.delivery.gone(effect.fact.member)
@@ -244,6 +251,7 @@ class Runtime:
         self._recount = None
         if self._closed:
             return
+        self._heard_ns = self._quiet_ns(len(self.stack.swim.table)) // 2
         self.spaces.members(self.stack.swim.table.standings())
 
     def _recounted(self) -> None:
@@ -260,7 +268,7 @@ class Runtime:
 
     def _on_link(self, link: Link) -> None:
         peer = link.peer
-        link.on_frame = partial(self._on_frame, link)
+        link.on_frame = lambda lane, raw: self._on_frame(link, lane, raw)  # a ``partial`` would go through C
         link.on_writable = partial(self._on_writable, peer)
         self._heard[peer] = self.env.mono()
         self.feed(do.LinkUp(peer, link.rtt_ns))
@@ -331,7 +339,7 @@ class Runtime:
     def _lives(self, peer: NodeId) -> None:
         """Something came from ``peer``: tell the stack, unless it saw that itself or was told just now."""
         now, told = self.env.mono(), self._heard.get(peer)
-        if told is not None and now - told >= HEARD_NS:
+        if told is not None and now - told >= self._heard_ns:
             self._heard[peer] = now
             self.feed(do.Heard(peer))
 
@@ -380,17 +388,6 @@ class Runtime:
     def _is_asked(self, peer: NodeId | None, slot: do.Slot) -> bool:
         ask = self.stack.logs.asked.get(slot)
         return ask is not None and peer in (None, ask.peer)
-
-    def _push(self, held: do.Held, peers: tuple[NodeId, ...]) -> None:
-        room = self.topics if self.topics.holds(held.slot) else self.spaces
-        raw = room.frame_at(held.slot, held.first)
-        for peer in peers:
-            if (link := self.dialer.links.get(peer)) is None:
-                continue
-            if self.spaces.reception.verifier.is_handing_on:
-                link.gather()
-            if raw is None or not link.try_send(Lane.BROADCAST, raw):
-                self.feed(do.PushRefused(peer, held.slot, held.head))
 
     def _on_writable(self, peer: NodeId, lane: Lane) -> None:
         if lane is Lane.CONTROL:

@@ -1,4 +1,4 @@
-"""Sends frames and snapshots to peers that request them, as fast as their links allow.
+"""Sends frames to peers: new ones at once, and requested ones and snapshots as fast as the links allow.
 
 A snapshot may be as large as the space. So it is never queued whole: a first window of parts goes out, the rest as the
 receiver pulls, who thereby decides how much of its memory half a snapshot may hold. What follows waits behind it, since
@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from mesh.dispatch import Handled
 from mesh.messages import PARTS_AHEAD, SnapshotPart, SnapshotPull
 from mesh.messaging.topics.topic import Topics
-from mesh.protocol.effects import Event, Served, Slot
+from mesh.protocol.effects import Event, Held, PushRefused, Served, Slot
 from mesh.state.disk.pieces import Whole
 from mesh.state.spaces import Spaces
 from mesh.transport.base import SECOND, Env, Lane, Link, StorageFault, Timer
@@ -34,13 +34,25 @@ class Serving:
     ) -> None:
         self._env, self._links, self._spaces, self._topics, self._feed = env, links, spaces, topics, feed
         self._queues: dict[NodeId, _Queue] = {}
-        self._transfers = 0
+        self._transfers, self._verifier = 0, spaces.reception.verifier
         self.handles: Handled = {SnapshotPull: self._on_pull}
 
     @property
     def waiting(self) -> int:
         """Frames to send and logs to read, for all peers."""
         return sum(len(each.ready) + len(each.wanted) for each in self._queues.values())
+
+    def push(self, held: Held, peers: tuple[NodeId, ...]) -> None:
+        """Send a new frame to these. One whose lane is full is reported, and gets it when it asks."""
+        room = self._topics if self._topics.holds(held.slot) else self._spaces
+        raw = room.frame_at(held.slot, held.first)
+        for peer in peers:
+            if (link := self._links.get(peer)) is None:
+                continue
+            if self._verifier.is_handing_on:
+                link.gather()
+            if raw is None or not link.try_send(Lane.BROADCAST, raw):
+                self._feed(PushRefused(peer, held.slot, held.head))
 
     def serve(self, peer: NodeId, slot: Slot, after: int) -> None:
         """``peer`` pulls ``slot`` from after ``after``. Asked again: from there; at most one entry a log."""

@@ -45,7 +45,7 @@ STUB_BYTES_MAX = MARK_BYTES + _HEADER.size + STREAM_BYTES_MAX + BODY_HASH_BYTES 
 
 def is_signed_frame(raw: bytes) -> bool:
     """Whether link bytes claim to be a signed frame; link messages are MessagePack arrays and start otherwise."""
-    return raw.startswith(_BEGINS)
+    return raw[:1] == _BEGINS
 
 
 def kind_of(raw: bytes) -> int:

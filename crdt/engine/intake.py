@@ -118,7 +118,7 @@ class Intake(Writer):
             if change.seq != upcoming or change.actor != author:
                 return self._apply_each(batch, events, admitted)
             if change.needs is not NOBODY:
-                if change.needs is not self._sure and self._missing(change) is not None:
+                if self._missing(change) is not None:
                     return self._apply_each(batch, events, admitted)
                 causes.append(change.needs)
             upcoming += len(change.what.ops)
@@ -328,6 +328,8 @@ class Intake(Writer):
 
     def _missing(self, change: Change) -> tuple[int, int] | None:
         """Actor number and count that ``change`` waits for, or ``None``."""
+        if change.needs is self._sure:
+            return None
         indices, clock = self.actors.indices, self._clock
         for actor, count in change.needs.items():
             index = indices[actor] if actor in indices else self._intern(actor)

@@ -91,6 +91,11 @@ Message: TypeAlias = Disconnect | Shuffle
 class HyParView:
     """The active view and the wishes for it. State: one ``_Peer`` a member, the links, a bounded passive view."""
 
+    __slots__ = (
+        "_absent", "_config", "_goodbyes", "_has_outgrown", "_passive", "_peers", "_rng", "_started", "_wished",
+        "is_full_mesh", "links", "me", "size",
+    )  # fmt: skip
+
     handles = get_args(Message)
 
     def __init__(self, me: NodeId, config: HyParViewConfig, rng: Random) -> None:

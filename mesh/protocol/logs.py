@@ -37,6 +37,11 @@ class Logs:
     remembered as lacking here, and as many as known; what does not fit is learnt at a later round.
     """
 
+    __slots__ = (
+        "_claims", "_claims_max", "_digest", "_generations", "_order", "_repaired", "_touched", "asked", "forked",
+        "heads", "known", "lacking", "loads", "overflowed", "version",
+    )  # fmt: skip
+
     def __init__(self, claims_max: int) -> None:
         self._claims_max = claims_max
         self.heads: dict[Slot, Head] = {}
@@ -71,7 +76,7 @@ class Logs:
             known[slot] = seq
         if self.forked and slot.origin in self.forked:
             return
-        if not slot.stream.startswith(TRANSIENT):
+        if slot.stream[:1] != TRANSIENT:
             self.version += 1
             self._touched[slot] = self.version
             self._digest = None

@@ -96,6 +96,11 @@ Message: TypeAlias = Graft | IHave | Listen | Prune | Want
 class Plumtree:
     """Who gets which origin's frames at once, and who is only told. State bounded by links, origins and held logs."""
 
+    __slots__ = (
+        "_config", "_faster", "_is_crowd", "_links", "_logs", "_overlay", "_pending", "_relayed_at", "_relays",
+        "_rtt_ns", "_sources", "_told_at", "_waits", "me", "routes", "tellers",
+    )  # fmt: skip
+
     handles = get_args(Message)
 
     def __init__(
@@ -215,7 +220,7 @@ class Plumtree:
             return out + self._note(logs.without(others, slot, seq), slot, now)
         eager, lazy = self.routes.to(slot)
         if eager and eager != (source,) and (eager := logs.without(eager, slot, seq)):  # else it is a leaf of the tree
-            was_gathered = self._overlay.size > MEMBERS_FEW and not slot.stream.startswith(TRANSIENT)  # as it came in
+            was_gathered = self._overlay.size > MEMBERS_FEW and slot.stream[:1] != TRANSIENT  # as it came in
             out += self._soon(Push(held, eager), now) if is_relay and not was_gathered else [Push(held, eager)]
         if lazy:
             out += self._note(lazy if self._pending else logs.without(lazy, slot, seq), slot, now)
@@ -279,7 +284,7 @@ class Plumtree:
     def _tell(self, now: int) -> list[Effect]:
         pending, self._pending, self._told_at = self._pending, {}, now
         is_many = self._overlay.size > MEMBERS_FEW and len(pending) >= CROWD_LOGS
-        self._is_crowd = is_many and not any(stream.startswith(TRANSIENT) for stream, _ in pending)
+        self._is_crowd = is_many and TRANSIENT not in [stream[:1] for stream, _ in pending]
         return [
             Send(peer, IHave(entries[at : at + ENTRIES_MAX]))
             for peer, entries in self._logs.news(pending).items()

@@ -40,6 +40,10 @@ class ProberConfig:
         if self.quiet_ms <= 0:
             raise ValueError(f"need quiet_ms > 0, got {self}")
 
+    def quiet_ns(self, members: int) -> int:
+        """How long a peer may be silent before it is probed, in a mesh of so many."""
+        return MILLISECOND * (max(self.quiet_ms, self.quiet_many_ms) if members > self.many_members else self.quiet_ms)
+
 
 @dataclass(frozen=True, slots=True)
 class Silent:
@@ -108,10 +112,7 @@ class Prober:
 
     def _quiet_ns(self, watch: Watch) -> int:
         config = self._config
-        quiet_ms = config.quiet_ms
-        if len(self._table) > config.many_members:
-            quiet_ms = max(quiet_ms, config.quiet_many_ms)
-        return (quiet_ms + (0 if watch.asks_first else config.second_ms)) * MILLISECOND
+        return config.quiet_ns(len(self._table)) + (0 if watch.asks_first else config.second_ms * MILLISECOND)
 
     def _timeout(self, watch: Watch) -> int:
         low, high = self._config.probe_floor_ms * MILLISECOND, self._config.probe_cap_ms * MILLISECOND

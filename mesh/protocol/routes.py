@@ -23,6 +23,11 @@ class Routes:
     ``to`` is asked for every frame, so its answers are kept until anything they rest on changes.
     """
 
+    __slots__ = (
+        "_behind", "_first_links", "_fresh", "_known", "_links", "_listeners", "_me", "_origins_max", "_overlay",
+        "_trees", "_was_full_mesh",
+    )  # fmt: skip
+
     def __init__(self, me: NodeId, overlay: HyParView, *, first_links: int, origins_max: int) -> None:
         self._me, self._overlay, self._links = me, overlay, overlay.links
         self._first_links, self._origins_max = first_links, origins_max

@@ -63,6 +63,10 @@ class Stack:
     not remember starts at 1 and learns from its peers whether that is too low.
     """
 
+    __slots__ = (  # and a dict, where injected faults take the place of methods
+        "__dict__", "_left", "handles", "logs", "me", "members_version", "overlay", "repair", "swim", "tree",
+    )  # fmt: skip
+
     def __init__(
         self, identity: Identity, mesh: Mesh, config: StackConfig, rng: Random, *, name: str, incarnation: int = 1,
         durable: bool = False,

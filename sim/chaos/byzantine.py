@@ -153,7 +153,7 @@ def _equivocate(world: World, node: SimNode, fault: Fault) -> Callable[[], None]
         return twins[frame.first]
 
     links = runtime.dialer.links
-    push = runtime._push
+    push = runtime.serving.push
 
     def two_faced(held: Any, peers: Iterable[Any]) -> None:
         if held.slot.origin != log.slot.origin:
@@ -165,7 +165,7 @@ def _equivocate(world: World, node: SimNode, fault: Fault) -> Callable[[], None]
             if raw is not None and peer in links:
                 links[peer].try_send(Lane.BROADCAST, twin(raw) if peer in deceived else raw)
 
-    return swap(runtime, "_push", two_faced)
+    return swap(runtime.serving, "push", two_faced)
 
 
 def _replay(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
@@ -269,7 +269,7 @@ def _future(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
 def _contradict(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
     """The other history has as many messages. What is proven of its own log the liar does not hear of, ever."""
     runtime = node.inside
-    topics, links, push = runtime.topics, runtime.dialer.links, runtime._push
+    topics, links, push = runtime.topics, runtime.dialer.links, runtime.serving.push
     heads: dict[Origin, bytes] = {}
     twins: dict[int, bytes] = {}
 
@@ -299,7 +299,7 @@ def _contradict(world: World, node: SimNode, fault: Fault) -> Callable[[], None]
 
     swap(topics, "on_proof", lambda peer, proof: None)
     swap(topics, "on_ihave", lambda peer, message: None)
-    return swap(runtime, "_push", two_tongued)
+    return swap(runtime.serving, "push", two_tongued)
 
 
 _MANNERS: dict[str, Callable[[Any, Any, Fault], Callable[[], None]]] = {

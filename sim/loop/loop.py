@@ -71,7 +71,7 @@ class SimLoop(Border):
         self._instant_began = 0  # ``steps`` when time last moved on
         self.tasks = TaskList()
         self.machines = 0
-        self._collected = 0  # ``steps`` when garbage went last
+        self._collected = self._paged = 0  # ``steps`` when garbage went last, and when huge pages were asked for
         self._upkeep_at = STEPS_PER_UPKEEP
         self.graveyard: list[object] = []  # what belonged to the dead: kept, so that no ``finally`` runs
         self._handlers: dict[Owner | None, Callable[[Any, dict[str, Any]], object] | None] = {}
@@ -356,8 +356,9 @@ class SimLoop(Border):
         if self.steps - self._collected >= max(STEPS_PER_COLLECTION, STEPS_PER_MACHINE * self.machines):
             gc.collect()
             self._collected = self.steps
-        if self.machines >= MACHINES_MANY:
+        if self.machines >= MACHINES_MANY and self.steps >= self._paged * 3 // 2:  # less often as memory settles
             use_huge_pages()
+            self._paged = self.steps
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """What nobody else dealt with: it fails the run, unless its node is dead or has a handler for it."""

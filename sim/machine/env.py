@@ -48,6 +48,11 @@ def _nowhere_else() -> Elsewhere:
 class SimEnv:
     """``transport.base.Env`` for one process. After its end every method still answers and nothing happens."""
 
+    __slots__ = (
+        "_clock", "_delays", "_entropy", "_loop", "_network", "_released", "_streams", "elsewhere", "process", "suite",
+        "transport",
+    )  # fmt: skip
+
     def __init__(self, process: Process, network: Network, suite: Suite) -> None:
         self.process = process
         self.suite = suite

@@ -25,6 +25,11 @@ FIRST_FREE_PORT = 49_152
 class Machine:
     """What stays when its process dies. ``address`` is its only interface beside loopback."""
 
+    __slots__ = (
+        "_next_port", "address", "clock", "disk", "doors", "epoch", "loop", "name", "powered", "process", "seed",
+        "slowness", "step",
+    )  # fmt: skip
+
     def __init__(self, name: str, address: str, loop: SimLoop, seed: Seed) -> None:
         self.name = name
         self.address = address
@@ -79,6 +84,11 @@ class Waiting(list[Any]):
 
 class Process:
     """One life of a program. When it ends nothing of it is ever stepped again, and nothing of it is finalized."""
+
+    __slots__ = (
+        "_takes", "_turn", "_turns", "alive", "ambient", "conduits", "context", "held", "loop", "machine", "missed",
+        "name", "offloaded", "running", "source", "stops",
+    )  # fmt: skip
 
     def __init__(self, machine: Machine) -> None:
         self.machine = machine

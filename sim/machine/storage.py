@@ -128,7 +128,7 @@ class Disk:
             table = tables.get(name) or storage.table(name)
             if is_lie:
                 undo.append((name, key, table.records.get(key), key in table.records))
-            table.records[key] = None if index == broken else bytes(value)
+            table.records[key] = None if index == broken else value if type(value) is bytes else bytes(value)
         self.commits += 1
         if not storage.keeps:
             return

@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Final
-from zlib import crc32
+from zlib import adler32
 
 import msgspec
 
@@ -37,15 +37,15 @@ class Packet(msgspec.Struct, eq=False, gc=False):
     size: int
     checksum: int = 0  # of its stream up to here
     reason: str = ""
+    arrival: Occurrence | None = None  # while it is on the wire
 
 
 class Flow:
     """One direction of a conduit: what is queued, what is under way, and when it is tried again."""
 
     __slots__ = (
-        "_arrival", "_attempts", "_busy_until", "_checksum", "_flight", "_last_arrival", "_loop", "_network",
-        "_stalled", "_stalled_since", "_tie", "_unacked", "_unacked_since", "far", "flying", "halted", "label", "near",
-        "path", "queue", "unarrived",
+        "_attempts", "_busy_until", "_checksum", "_last_arrival", "_loop", "_network", "_stalled", "_stalled_since",
+        "_tie", "_unacked", "_unacked_since", "far", "flying", "halted", "label", "near", "path", "queue", "unarrived",
     )  # fmt: skip
 
     def __init__(self, path: Path, near: SimConduit, label: str) -> None:
@@ -54,17 +54,15 @@ class Flow:
         self.near = near
         self.far: SimConduit
         self.label = label
-        self._checksum = crc32(f"{path.name} {label}".encode())
+        self._checksum = adler32(f"{path.name} {label}".encode())
         self._tie = path.source.tie()  # one for all its packets: no two of them arrive at the same time
         self.queue: deque[Packet] = deque()
         self.flying: deque[Packet] = deque()
-        self._arrival = partial(self._arrive, 0)
         self.unarrived = 0  # bytes taken and not yet acknowledged
         self.halted = False  # the sending kernel is gone, or gave up
         self._stalled = False
         self._stalled_since: int | None = None
         self._attempts = 0
-        self._flight = 0  # a number of this flight; arrivals of an abandoned one are stale
         self._last_arrival = 0
         self._busy_until = 0
         self._unacked = 0
@@ -76,7 +74,7 @@ class Flow:
         frames, trace = network.frames, network.trace
         frames["sent"] += 1
         frames["bytes"] += size
-        self._checksum = checksum = crc32(message, self._checksum)
+        self._checksum = checksum = adler32(message, self._checksum)
         trace.packets += now * checksum
         if trace.is_kept:
             text = self._keep("send", message)
@@ -136,7 +134,8 @@ class Flow:
             arrives = self._last_arrival + 1
         self._last_arrival = arrives
         self.flying.append(packet)
-        self._loop.calendar.add(arrives, self._tie, Occurrence(self._arrival, None, None))
+        packet.arrival = arrival = Occurrence(self._arrive, None, None)
+        self._loop.calendar.add(arrives, self._tie, arrival)
 
     def _stall(self) -> None:
         """The packet in front was lost: try again later, twice as late each time, then give up."""
@@ -170,13 +169,12 @@ class Flow:
         self.queue.clear()
         self.path.network.holding.pop(self, None)
 
-    def _arrive(self, flight: int) -> None:
-        if flight != self._flight:
-            return
+    def _arrive(self) -> None:
         if self.path.severed() if self._network.rules else not self.path.receiver.powered:
             self._network.frames["cut"] += len(self.flying)
-            self._flight += 1
-            self._arrival = partial(self._arrive, self._flight)
+            for packet in self.flying:
+                assert packet.arrival is not None
+                packet.arrival.cancel()
             if not self.halted:
                 self.queue.extendleft(reversed(self.flying))
                 if not self._stalled:
@@ -287,7 +285,7 @@ class SimConduit:
             return
         if len(message) > MESSAGE_BYTES_MAX:
             raise ValueError(f"a message has at most {MESSAGE_BYTES_MAX} bytes, got {len(message)}")
-        self.flow.send(bytes(message))
+        self.flow.send(message if type(message) is bytes else bytes(message))
 
     def close(self, reason: str = "closed") -> None:
         if self.gone or not self.process.alive:

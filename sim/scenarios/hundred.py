@@ -24,14 +24,16 @@ def _links(world: World) -> int:
     return sum(len(each.inside.dialer.links) for each in world.nodes) // 2
 
 
+def _fields(core: object) -> dict[str, object]:
+    return {name: getattr(core, name) for name in (*getattr(core, "__slots__", ()), *getattr(core, "__dict__", ()))}
+
+
 def _held(node: SimNode) -> dict[str, int]:
     """Entries in each table of a node's protocol cores, two levels deep."""
-    stack = node.inside.stack
-    cores = {name: core for name, core in vars(stack).items() if hasattr(core, "__dict__")}
     return {
         f"{name}.{field}": len(value)
-        for name, core in cores.items()
-        for field, value in vars(core).items()
+        for name, core in _fields(node.inside.stack).items()
+        for field, value in _fields(core).items()
         if isinstance(value, dict | set | list)
     }
 

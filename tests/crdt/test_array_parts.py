@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from crdt import CrdtError, Document, InvalidBytes, Map
 from crdt.core import array_parts as module
 from crdt.core.array_parts import portions
+from tests import inside
 from tests.laws import state
 from tests.strategies import histories
 
@@ -116,7 +117,7 @@ def test_a_document_is_let_go_of_element_by_element():
     doc = Document("a")
     doc.map("a").set("b").add(1)
     doc.list("rows").append(Map).update({"number": 1})
-    top = doc._root.children
+    top = inside.root(doc).children
     tables = [top, top["a"].children, top["a"].children["b"].added, top["rows"].objects.children]
     assert all(tables)
     doc.release()

@@ -22,6 +22,8 @@ class EarlyFrames:
     be *blocked*: it waits until another actor's operations up to a sequence are here.
     """
 
+    __slots__ = ("_allowance", "_blocked", "frames")
+
     def __init__(self, allowance: Allowance) -> None:
         self._allowance = allowance
         self.frames: dict[Origin, dict[int, tuple[SignedFrame, NodeId | None]]] = {}  # to be read by others

@@ -79,6 +79,12 @@ class Journal:
     what must be refused.
     """
 
+    __slots__ = (  # and a dict, where injected faults take the place of methods
+        "__dict__", "_batch", "_committed", "_company", "_config", "_env", "_has_haste", "_pause_ns", "_queue",
+        "_retry", "_run", "_storage", "_together", "_unasked", "_unasked_max", "backlog", "company_ns", "fault",
+        "is_closed", "on_recovered", "on_room",
+    )  # fmt: skip
+
     def __init__(self, env: Env, storage: Storage, config: StateConfig) -> None:
         self._env, self._storage, self._config = env, storage, config
         self._queue: deque[Entry] = deque()

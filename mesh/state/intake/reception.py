@@ -31,6 +31,8 @@ AHEAD_TOLD_MAX = 1024  # origins remembered for that
 class Reception:
     """``claim`` finds or makes a replica; of a stream that ``is_over`` there is none."""
 
+    __slots__ = ("_ahead_told", "_claim", "_in_time_ms", "_is_over", "_replicas", "_services", "verifier")
+
     def __init__(
         self, services: Services, replicas: Mapping[str, Replica], claim: Callable[[str], Replica | None],
         is_over: Callable[[str], bool],
@@ -58,13 +60,13 @@ class Reception:
         except FrameInvalid as fault:
             self._refuse(peer, fault.rule, done)
             return
-        known = frame.kind == KIND_CHANGES and not frame.stream.startswith(TRANSIENT)
+        known = frame.kind == KIND_CHANGES and frame.stream[0] != TRANSIENT
         if frame.mesh_tag != self._services.mesh.tag or not known:
             self._refuse(peer, "a frame is of this mesh and of a known kind", done)
             return
         replica = self._replicas.get(frame.stream)
         try:
-            is_repeat = frame in self.verifier or (replica is not None and replica.holds(frame))
+            is_repeat = frame.digest in self.verifier.waiting or (replica is not None and replica.holds(frame))
         except StorageFault:
             is_repeat = False  # it will be looked at again once it is verified
         if is_repeat:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
 from functools import partial
 
 from crdt import Change, CrdtError, Document, UnknownOperation
@@ -49,6 +48,11 @@ class Replica:
     ``state`` is what is known of the space. The functions of this folder decide about it and return actions, which
     ``perform`` does. ``writer`` takes the local writes.
     """
+
+    __slots__ = (  # and a dict, where injected faults take the place of methods
+        "__dict__", "_free", "_is_due", "_is_new", "_loose", "_passed", "_stalled", "doc", "early", "fold_after",
+        "logs", "name", "perform", "performer", "services", "state", "title", "watches", "writer",
+    )  # fmt: skip
 
     def __init__(self, services: Services, name: str) -> None:
         self.services, self.name = services, name  # of its stream
@@ -276,10 +280,14 @@ class Replica:
             self.perform(retirement.look(state))
 
     def _block(self, frame: SignedFrame, peer: NodeId | None, actor: str, seq: int) -> None:
+        """``frame`` waits for ``actor``'s operations up to ``seq``. ``peer`` has these, so it can be asked."""
         self.early.block(frame, peer, actor, seq)  # no room: not held, so repair brings it again
-        with suppress(ValueError):  # the name of no log
-            if peer is not None and (origin := Origin.parse(actor)) not in self.early.frames:
-                self.services.feed(Implied(peer, slot_of(self.name, origin), seq))
+        try:
+            origin = Origin.parse(actor)
+        except ValueError:  # the name of no log
+            return
+        if peer is not None and origin not in self.early.frames:
+            self.services.feed(Implied(peer, slot_of(self.name, origin), seq))
 
     def _on_saved(self, frames: list[tuple[Log, SignedFrame]]) -> None:
         grown = []

@@ -36,6 +36,11 @@ class Writer:
     begins (``own_log.py``).
     """
 
+    __slots__ = (  # and a dict, where injected faults take the place of methods
+        "__dict__", "_bundling", "_deferred", "_flushes", "_kept", "_key", "_over", "_replica", "_sealer", "_services",
+        "_state", "is_closed", "on_transaction_end", "open_transaction",
+    )  # fmt: skip
+
     def __init__(self, replica: Replica) -> None:
         services = replica.services
         self._replica, self._services, self._state = replica, services, replica.state

@@ -123,7 +123,7 @@ def refutation_at_the_old_incarnation() -> Iterator[None]:
 @mutant("calm", 1, by="until all had it")
 def nothing_is_pushed() -> Iterator[None]:
     """A write waits until the next comparison finds it: nobody pushes."""
-    with patch.object(Runtime, "_push", lambda self, held, peers: None):
+    with patch.object(Serving, "push", lambda self, held, peers: None):
         yield
 
 
