@@ -6,26 +6,39 @@ from random import Random
 
 import pytest
 
-from mesh.messages import Prune
-from mesh.protocol.effects import Effect, Head, Held, LinkUp, Push, Repeated, Send, Slot, TimerFired
+from mesh.messages import Graft, IHave, Listen, Prune
+from mesh.protocol.effects import (
+    Effect,
+    Head,
+    Held,
+    Implied,
+    LinkUp,
+    Push,
+    Received,
+    Repeated,
+    Send,
+    SetTimer,
+    Slot,
+    TimerFired,
+)
 from mesh.protocol.hyparview import HyParView, HyParViewConfig
 from mesh.protocol.logs import Logs
 from mesh.protocol.members import MemberChanged, State
-from mesh.protocol.plumtree import RELAY, Plumtree, PlumtreeConfig
+from mesh.protocol.plumtree import CROWD_LOGS, IHAVE, RELAY, Plumtree, PlumtreeConfig
 from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.identity import NodeId, Origin
 
-NODES = [NodeId(bytes([number]) * 32) for number in range(1, 21)]
+NODES = [NodeId(bytes([number]) * 32) for number in range(1, 41)]
 ME, SOURCE, ONE, OTHER = NODES[:4]
 
 
 class Relay:
     """The broadcast of one node of twenty, linked to three."""
 
-    def __init__(self) -> None:
+    def __init__(self, members: int = 20) -> None:
         self.logs, overlay = Logs(100), HyParView(ME, HyParViewConfig(), Random(1))
         self.tree = Plumtree(ME, PlumtreeConfig(), self.logs, overlay, rtt_ns=lambda peer: MILLISECOND)
-        for node in NODES[1:]:
+        for node in NODES[1:members]:
             overlay.handle(MemberChanged(node, None, State.ALIVE, ()), 0)
         for peer in (SOURCE, ONE, OTHER):
             self.logs.met(peer)
@@ -83,3 +96,32 @@ def test_a_parent_that_is_overtaken_is_pruned_for_a_graft_and_not_for_repair(is_
     prune = [Send(ONE, Prune(slot.origin))]
     assert relay.tree.handle(Repeated(ONE, slot, 1), 2 * SECOND) == (prune if is_graft else [])
     assert relay.tree.handle(Repeated(ONE, slot, 2), 3 * SECOND) == prune
+
+
+@pytest.mark.parametrize("comes", [False, True])
+def test_a_cause_that_is_missing_is_asked_of_who_sent_its_effect_unless_it_comes_by_itself(comes: bool) -> None:
+    relay, slot = Relay(), slot_of(10)
+    (timer,) = relay.tree.handle(Implied(ONE, slot, 1), SECOND)
+    if comes:
+        relay.get(10, SECOND + 1)
+    asked = relay.tree.handle(TimerFired(timer.key), SECOND + timer.after_ns)
+    assert asked == ([] if comes else [Send(ONE, Graft("space", slot.origin, 0))])
+
+
+def test_in_a_full_mesh_a_missing_cause_comes_from_its_author() -> None:
+    assert Relay(members=12).tree.handle(Implied(ONE, slot_of(10), 1), SECOND) == []
+
+
+@pytest.mark.parametrize(
+    ("members", "writers", "pause_ms"), [(40, CROWD_LOGS, 600), (40, CROWD_LOGS - 1, 150), (32, CROWD_LOGS, 150)]
+)
+def test_where_many_of_many_write_announcements_are_rarer(members: int, writers: int, pause_ms: int) -> None:
+    relay = Relay(members)
+    relay.tree.handle(Received(ONE, Listen(True, b"")), 0)
+    for author in range(10, 10 + writers + 1):
+        relay.tree.routes.set(slot_of(author).origin, ONE, False)
+    for author in range(10, 10 + writers):
+        relay.get(author, SECOND)
+    (told,) = relay.tree.handle(TimerFired(IHAVE), 2 * SECOND)
+    assert isinstance(told.message, IHave) and len(told.message.entries) == writers
+    assert SetTimer(IHAVE, pause_ms * MILLISECOND) in relay.get(10 + writers, 2 * SECOND)

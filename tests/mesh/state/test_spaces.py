@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mesh.errors import TooManySpaces
-from mesh.protocol.effects import Gap, Held, Repeated
+from mesh.protocol.effects import Gap, Held, Implied, Repeated
 from mesh.protocol.facts import (
     ClockAhead,
     Dropped,
@@ -194,6 +194,7 @@ def test_a_change_waits_for_its_causes() -> None:
     c.receive(b.id, from_b[0])
     table.env.run_for(0.1)
     assert not c.fed(Held)
+    assert c.fed(Implied) == [Implied(b.id, slot_of(a), 1)]
     c.receive(b.id, from_a[0])
     table.env.run_for(0.1)
     assert c.space().value == b.space().value == {}
