@@ -14,6 +14,7 @@ from crdt.core.value import Value
 from crdt.engine import garbage, json_values
 from crdt.engine import snapshot as snapshots
 from crdt.engine.change import Change
+from crdt.engine.differences import differences
 from crdt.engine.digest import Digest
 from crdt.engine.events import Conflict, Event, conflicts_under, event_at
 from crdt.engine.intake import Intake
@@ -245,18 +246,9 @@ class Document(Intake, Objects):
         return self._events_at(self._changed_since(marks))
 
     def differences(self, old: Document) -> Iterator[Event | None]:
-        """Key by key: an event if it shows something else than in ``old``. What happens to this document between two
-        steps may be seen or not."""
-        known = list(old._root.children)
-        for key in (*known, *[key for key in self._root.children if key not in old._root.children]):
-            before, now = old._root.shown(key), self._root.shown(key)
-            if before is now is None or (
-                before is not None and now is not None and before.kind == now.kind
-                and before.mark(old.actors) == now.mark(self.actors)
-            ):  # fmt: skip
-                yield None
-            else:
-                yield event_at(self._root, (key,), self.actors, "", False)
+        """An event for each key that shows something else than in ``old``, with ``None`` between the steps of the work.
+        What happens to this document between two steps may be seen or not."""
+        return differences(old._root, self._root)
 
     def release(self) -> None:
         """Let go of all objects, one after the other: a large document that is not used any more would hold up the

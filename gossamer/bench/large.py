@@ -1,5 +1,5 @@
 """A space of 100 MB: how long the event loop of a node stands still while the space is folded, while a node joins and
-starts again, and while the space is read again, as after a fork. Small writes go on meanwhile.
+starts again, and while the space is read again, as after a fork. Small writes go on, and are watched.
 
     python -m gossamer.bench.large [SHAPE …]
 
@@ -75,10 +75,12 @@ async def live(data: str, address: str, clock: Mapping[str, int]) -> Life:
     """Start beside the member at ``address``, and go on until all of ``clock`` is here."""
     began = time.perf_counter()
     async with Steps() as steps, node("second", data, (address,)) as second, Flushes(second.space("main")) as flushes:
+        watch = second.space("main").watch("small")
         while not VectorClock(clock) <= second.space("main").clock:  # noqa: ASYNC110 - watching would cost
             await asyncio.sleep(0.02)
         took = time.perf_counter() - began
         await asyncio.sleep(3.0)  # long enough to be suspected, if it was silent
+        await watch.aclose()
     return Life(steps.longest, steps.whole, flushes.p99, took)
 
 
@@ -97,12 +99,14 @@ async def read_again(data: str) -> Life:
         replica = second._runtime.spaces._replicas["main"]
         await asyncio.sleep(3.0)  # what a start leaves to be done
         clock, began = second.space("main").clock, time.perf_counter()
+        watch = second.space("main").watch("small")
         async with Steps() as steps:
             replica.perform(rebuild(replica.state))
             while replica.state.is_stale:  # noqa: ASYNC110 - watching would cost
                 await asyncio.sleep(0.005)
             took = time.perf_counter() - began
             await asyncio.sleep(3.0)  # the old document is let go of
+        await watch.aclose()
         assert second.space("main").clock == clock
     return Life(steps.longest, steps.whole, took_s=took)
 

@@ -1,0 +1,63 @@
+"""Compares what two documents show, in steps that are all short, however large the documents are."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from functools import partial
+from itertools import repeat
+
+from crdt.core.causal import Store
+from crdt.engine.events import Event, event_at
+from crdt.types.map import MapStore
+from crdt.types.register import RegisterStore
+
+COMPARED_MAX = 10_000  # elements of a set or list; a longer one counts as changed, since comparing it would take long
+STEP_ELEMENTS = 2  # take as long as one key
+ELEMENT_BYTES = 256  # of a register or a text
+
+
+def differences(old: MapStore, new: MapStore) -> Iterator[Event | None]:
+    """An event for each key that shows something else in ``new``, and ``None`` after every few microseconds of work.
+    What happens to ``new`` between two steps may be seen or not."""
+    for key in _keys(old, new):
+        if (yield from _is_same(old.shown(key), new.shown(key), old, new)):
+            yield None
+            continue
+        weight = 0 if (now := new.shown(key)) is None else _weight(now)
+        if now is not None and weight > COMPARED_MAX:  # its value is taken when it is looked at
+            yield Event(key, (), now.kind, None, "", False, later=partial(now.value, new.names))
+        else:
+            yield event_at(new, (key,), new.names, "", False)
+        yield from repeat(None, weight // STEP_ELEMENTS)
+
+
+def _keys(old: MapStore, new: MapStore) -> Iterator[str]:
+    yield from [*old.children]
+    yield from (key for key in [*new.children] if key not in old.children)
+
+
+def _is_same(before: Store | None, now: Store | None, old: MapStore, new: MapStore) -> Generator[None, None, bool]:
+    if before is None or now is None or before.kind != now.kind:
+        return before is now
+    if isinstance(before, MapStore) and isinstance(now, MapStore):
+        for key in _keys(before, now):
+            if not (yield from _is_same(before.shown(key), now.shown(key), old, new)):
+                return False
+            yield None
+        return True
+    if (weight := max(_weight(before), _weight(now))) > COMPARED_MAX:
+        return False
+    yield from repeat(None, weight // STEP_ELEMENTS)
+    return bool(before.mark(old.names) == now.mark(new.names))
+
+
+def _weight(store: Store, most: int = COMPARED_MAX) -> int:
+    """About how many elements are in it, at any depth. Counting ends above ``most``."""
+    if isinstance(store, RegisterStore):
+        return 1 + (len(store.last[2]) // ELEMENT_BYTES if store.last else 0)
+    weight = store.size() // (ELEMENT_BYTES if store.kind == "text" else 1)
+    for _, below in store.inside() if weight <= most else ():
+        weight += _weight(below, most - weight)
+        if weight > most:
+            break
+    return weight
