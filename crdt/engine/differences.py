@@ -20,7 +20,7 @@ def differences(old: MapStore, new: MapStore) -> Iterator[Event | None]:
     """An event for each key that shows something else in ``new``, and ``None`` after every few microseconds of work.
     What happens to ``new`` between two steps may be seen or not."""
     for key in _keys(old, new):
-        if (yield from _is_same(old.shown(key), new.shown(key), old, new)):
+        if key is None or (yield from _is_same(old.shown(key), new.shown(key), old, new)):
             yield None
             continue
         weight = 0 if (now := new.shown(key)) is None else _weight(now)
@@ -31,9 +31,10 @@ def differences(old: MapStore, new: MapStore) -> Iterator[Event | None]:
         yield from repeat(None, weight // STEP_ELEMENTS)
 
 
-def _keys(old: MapStore, new: MapStore) -> Iterator[str]:
+def _keys(old: MapStore, new: MapStore) -> Iterator[str | None]:
+    """Each key of either once; ``None`` where one comes again, since to pass over many takes long too."""
     yield from [*old.children]
-    yield from (key for key in [*new.children] if key not in old.children)
+    yield from (None if key in old.children else key for key in [*new.children])
 
 
 def _is_same(before: Store | None, now: Store | None, old: MapStore, new: MapStore) -> Generator[None, None, bool]:
@@ -41,7 +42,7 @@ def _is_same(before: Store | None, now: Store | None, old: MapStore, new: MapSto
         return before is now
     if isinstance(before, MapStore) and isinstance(now, MapStore):
         for key in _keys(before, now):
-            if not (yield from _is_same(before.shown(key), now.shown(key), old, new)):
+            if key is not None and not (yield from _is_same(before.shown(key), now.shown(key), old, new)):
                 return False
             yield None
         return True

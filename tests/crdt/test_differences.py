@@ -33,7 +33,7 @@ def test_a_large_map_takes_a_step_for_each_entry_and_its_value_is_taken_later(is
         new.map("app").map("users").register(str(COMPARED_MAX)).set("other")
     steps = [*new.differences(old)]
     events = [each for each in steps if each is not None]
-    assert len(steps) > COMPARED_MAX and len(events) == is_changed
+    assert len(steps) > (2 - is_changed) * COMPARED_MAX and len(events) == is_changed
     new.map("app").register("later").set(1)
     assert all("later" in each.value for each in events)
 
