@@ -10,6 +10,7 @@ Only speed changes. If a dict stops within these last keys, the pieces stay unti
 from __future__ import annotations
 
 from mmap import mmap
+from typing import Any
 
 KEYS_MIN = 1 << 16  # a smaller dict grows in a few milliseconds anyway
 KEY_BYTES = 64  # of the new table, for each key of the old one; and some more
@@ -20,8 +21,11 @@ LAST_KEYS = 8 * STEP_KEYS
 _pieces: list[mmap] = []  # mapped, since ``malloc`` may keep what is freed, and map the table anew
 
 
-def before_growth(size: int, more: int = STEP_KEYS) -> None:
-    """A dict of ``size`` keys is about to get ``more``. CPython's grow when two thirds of a power of two are used."""
+def before_growth(table: dict[Any, Any], more: int = STEP_KEYS) -> None:
+    """``table`` is about to get ``more`` keys. CPython's dicts grow when two thirds of a power of two are used."""
+    size = len(table)
+    if size < KEYS_MIN // 2 <= size + more:
+        del table[table.setdefault(0, 0)]  # from now on it keeps hashes; one of texts alone reads each key to grow
     left = (2 << (size * 3 // 2).bit_length()) // 3 - size  # keys that fit
     if size < KEYS_MIN or left >= LAST_KEYS + more:
         return

@@ -51,7 +51,7 @@ class Slots(msgspec.Struct, gc=False, eq=False):
             return slot
         if slot is None:
             if len(self.children) % STEP_KEYS == STEP_KEYS - 1:
-                before_growth(len(self.children))
+                before_growth(self.children)
             made = self.children[key] = self.made(store)
             return made
         if type(slot) is not dict:

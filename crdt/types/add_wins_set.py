@@ -47,7 +47,7 @@ class Put(Op, tag=6):
             if self.present:
                 added[raw] = dot
                 if not len(added) % STEP_KEYS:
-                    before_growth(len(added))
+                    before_growth(added)
             return not added
         left = survivors(cell, dot, resolve(self.seen, refs))
         put_back(added, raw, with_dot(left, dot) if self.present else left)

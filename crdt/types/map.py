@@ -207,7 +207,7 @@ class MapStore(Slots, Store):
                     _require_key(key)
             check_every_packed([each[2] for each in found.values()])
         made = dict(zip(found, map(RegisterStore, found.values()), strict=True))
-        before_growth(len(self.children), len(written))
+        before_growth(self.children, len(written))
         self.children.update(made if found is written else {key: made.get(key) or here[key] for key in written})
         return True
 

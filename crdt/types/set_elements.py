@@ -91,7 +91,7 @@ def thaw(plain: bytes, names: Thaw, here: Cells | None = None) -> Cells:
         else:
             check_every_packed(elements)
             for at in range(0, len(elements), PORTION):
-                before_growth(at, PORTION)
+                before_growth(cells, PORTION)
                 single = _single(dots[2 * at : 2 * (at + PORTION)], names)
                 cells.update(zip(elements[at : at + PORTION], single, strict=True))
         if len(cells) < len(elements):

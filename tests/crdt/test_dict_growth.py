@@ -16,20 +16,19 @@ def pieces(monkeypatch):
 
 
 def test_memory_is_taken_in_steps_and_freed_right_before_a_large_dict_grows(pieces) -> None:
-    table, grown = {}, {}
+    table, held, growths = {}, [], 0
     for size in range(3 * KEYS_MIN):
+        if size % STEP_KEYS == STEP_KEYS - 1:
+            before_growth(table)
+            held.append(len(pieces) * PIECE_BYTES)
         before = sys.getsizeof(table)
         table[str(size)] = None
         if size >= KEYS_MIN and sys.getsizeof(table) > before:
-            grown[size] = sys.getsizeof(table)
-    assert len(grown) == 2
-    for size, weight in grown.items():
-        held = []
-        for keys in range(size - LAST_KEYS - 2 * STEP_KEYS, size + 2 * STEP_KEYS, STEP_KEYS):
-            before_growth(keys)
-            held.append(len(pieces))
-        assert max(held) * PIECE_BYTES >= weight
-        assert held[0] == held[-2] == held[-1] == 0 < held[2] < held[-3] / 3
+            growths += 1
+            assert held[-LAST_KEYS // STEP_KEYS - 2] == held[-1] == 0 < held[-7] < held[-2] / 2
+            assert held[-2] >= 0.9 * sys.getsizeof(table)
+    assert growths == 2 and len(table) == 3 * KEYS_MIN
+    assert sys.getsizeof(table) > sys.getsizeof(dict.fromkeys([*table])), "it keeps the hashes of its keys"
 
 
 @pytest.mark.parametrize(
