@@ -21,6 +21,7 @@ COMPANY_NS = 50 * MILLISECOND  # guess: at a hundred writes a second five share 
 COMPANY_MANY_NS = 200 * MILLISECOND  # in a large mesh: writes come all the time, and many others hold them
 COMPANY_BYTES_MAX = 64 << 10  # of records that wait for more to come
 UNASKED_BYTES_MAX = 512 << 10  # of such records: a flush waits for all of them, some 20 ms beside a busy loop
+GIVE_WAY_NS_MAX = 20 * MILLISECOND  # enough for two commits
 ENTRY_OVERHEAD_BYTES = 128  # what an entry weighs in the backlog besides its values
 
 T = TypeVar("T")
@@ -122,6 +123,12 @@ class Journal:
     @property
     def is_idle(self) -> bool:
         return not self._batch and not self._queue
+
+    def give_way_ns(self, began_ns: int) -> int:
+        """How long received frames should wait, after they have kept the loop busy since then. While a caller waits for
+        a commit it is as long again: the disk's thread needs the interpreter after each system call."""
+        is_awaited = self._has_haste or not all(entry.can_wait for entry in self._batch)
+        return min(self._env.mono() - began_ns, GIVE_WAY_NS_MAX) if is_awaited else 0
 
     def append(
         self,

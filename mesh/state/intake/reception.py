@@ -39,8 +39,9 @@ class Reception:
     ) -> None:  # fmt: skip
         self._services, self._replicas, self._claim, self._is_over = services, replicas, claim, is_over
         self.verifier = Verifier(
-            services.env, services.mesh, services.config, accept=self._accept, is_ready=self._is_ready
-        )
+            services.env, services.mesh, services.config, accept=self._accept, is_ready=self._is_ready,
+            give_way_ns=services.journal.give_way_ns,
+        )  # fmt: skip
         self._ahead_told: dict[Origin, int] = {}
         self._in_time_ms = 0  # a stamp that is not too far ahead: nor is any before it
 

@@ -32,14 +32,14 @@ class Verifier:
 
     Verifying costs about 40 us a frame: one or two are checked on the loop at once, more go off it as one piece of
     work (the signature check leaves the interpreter, so the loop really runs meanwhile). ``accept`` then gets them one
-    by one, as many operations a loop turn as ``config`` says; while ``is_ready`` says no, they wait. A small frame that
-    comes after a quiet moment goes all the way within ``put``; what comes right behind it is gathered until the turn
-    ends, or with ``gather_ns`` until so long after the last frame was accepted.
+    by one, as many operations a loop turn as ``config`` says; while ``is_ready`` says no, they wait, and after a full
+    turn for ``give_way_ns``. A small frame that comes after a quiet moment goes all the way within ``put``; what comes
+    right behind it is gathered until the turn ends, or with ``gather_ns`` until so long after the last was accepted.
     """
 
     __slots__ = (
-        "_accept", "_accepted_ns", "_checked", "_config", "_env", "_is_armed", "_is_closed", "_is_ready",
-        "_is_verifying", "_mesh", "_queue", "gather_ns", "senders", "waiting",
+        "_accept", "_accepted_ns", "_checked", "_config", "_env", "_give_way_ns", "_is_armed", "_is_closed",
+        "_is_ready", "_is_verifying", "_mesh", "_queue", "gather_ns", "senders", "waiting",
     )  # fmt: skip
 
     def __init__(
@@ -50,9 +50,10 @@ class Verifier:
         *,
         accept: Callable[[Pending], None],
         is_ready: Callable[[SignedFrame], bool],
+        give_way_ns: Callable[[int], int] = lambda began_ns: 0,
     ) -> None:
         self._env, self._mesh, self._config = env, mesh, config
-        self._accept, self._is_ready = accept, is_ready
+        self._accept, self._is_ready, self._give_way_ns = accept, is_ready, give_way_ns
         self._queue: deque[Pending] = deque()
         self._checked: deque[Pending] = deque()
         self.senders: dict[NodeId, int] = {}  # whose frames wait, and how many
@@ -100,11 +101,11 @@ class Verifier:
         if not self._is_armed and not (self._is_verifying and self.gather_ns):
             self.wake()
 
-    def wake(self) -> None:
-        """Go on at the next turn of the loop, with all that came in this one."""
+    def wake(self, pause_ns: int = 0) -> None:
+        """Go on at the next turn of the loop or after a pause, with all that came until then."""
         if not self._is_armed:
             self._is_armed = True
-            self._env.call_at(self._due_ns(), self._turn)
+            self._env.call_at(self._due_ns() + pause_ns, self._turn)
 
     def _due_ns(self) -> int:
         """When to go on: now, unless a group is still being gathered."""
@@ -141,8 +142,9 @@ class Verifier:
 
     def _hand_on(self) -> None:
         checked, senders, left = self._checked, self.senders, self._config.apply_ops_per_turn
+        began = self._env.mono()
         if checked and self.gather_ns:
-            self._accepted_ns = self._env.mono()
+            self._accepted_ns = began
         while checked and left > 0:
             pending = checked[0]
             frame, peer = pending.frame, pending.peer
@@ -157,7 +159,7 @@ class Verifier:
             left -= FRAME_OPERATIONS + frame.count + len(frame.raw) // OPERATION_BYTES
             self._accept(pending)
         if checked or (self._queue and not self._is_verifying):
-            self.wake()
+            self.wake(self._give_way_ns(began) if left <= 0 else 0)
 
     def close(self) -> None:
         """Take and hand on nothing more."""

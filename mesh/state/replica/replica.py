@@ -172,10 +172,10 @@ class Replica:
         """Take from aside what has become possible for these, and what that makes possible: much of it in several
         turns of the loop, and no faster than the disk takes it."""
         self._free.extend(origins)
-        operations = 0
+        operations, began = 0, self.services.env.mono()
         while self._free and not self._is_due and self.services.journal.has_spare_room:
             if operations >= self.services.config.apply_ops_per_turn:
-                self.go_on_soon()
+                self.go_on_soon(self.services.journal.give_way_ns(began))
                 return
             origin = self._free.popleft()
             found = self.early.take(origin, self.logs[origin].head.seq + 1)
@@ -183,11 +183,11 @@ class Replica:
                 operations += FRAME_OPERATIONS + found[0].count + len(found[0].raw) // OPERATION_BYTES
                 self._take(*found)
 
-    def go_on_soon(self) -> None:
-        """With ``retry``, in the next turn of the loop."""
+    def go_on_soon(self, pause_ns: int = 0) -> None:
+        """With ``retry``, in the next turn of the loop or after a pause."""
         if self._free and not self._is_due:
             self._is_due = True
-            self.services.later(self._go_on)
+            self.services.env.call_at(self.services.env.mono() + pause_ns, self._go_on)
 
     def _go_on(self) -> None:
         self._is_due = False

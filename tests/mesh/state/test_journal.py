@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh.state.config import StateConfig
-from mesh.state.disk.journal import Journal
+from mesh.state.disk.journal import GIVE_WAY_NS_MAX, Journal
 from mesh.state.disk.memory import MemoryStorage
 from mesh.transport.base import Cut, Put, StorageFault
 from tests.fake_env import FakeEnv
@@ -283,3 +283,17 @@ def test_all_are_told_though_each_of_them_raises() -> None:
         bench.env.run_for(1.0)
     assert told == [*range(2000)]
     assert raised.value.__context__ is not None
+
+
+def test_received_frames_give_way_only_while_a_caller_waits_for_the_disk() -> None:
+    bench = Bench()
+    bench.env.run_for(1.0)
+    now, journal = bench.env.mono(), bench.journal
+    bench.take_in(b"a")
+    assert journal.give_way_ns(now - 1000) == 0
+    bench.put(b"own")
+    while b"own" not in bench.saved:
+        now = bench.env.mono()
+        assert (journal.give_way_ns(now - 1000), journal.give_way_ns(0)) == (1000, GIVE_WAY_NS_MAX)
+        bench.env.run_for(0.0001)
+    assert journal.give_way_ns(0) == 0

@@ -15,7 +15,7 @@ from mesh.protocol.facts import (
     SpaceStalled,
 )
 from mesh.state.config import FRAME_OPERATIONS, StateConfig
-from mesh.state.disk.journal import UNASKED_BYTES_MAX
+from mesh.state.disk.journal import UNASKED_BYTES_MAX, Journal
 from mesh.transport.base import SECOND
 from mesh.transport.frame import GENESIS, parse
 from tests import inside
@@ -160,6 +160,24 @@ def test_frames_that_waited_go_to_the_disk_no_faster_than_others() -> None:
     while len(b.space().value) < count:
         assert b.spaces.journal.backlog < UNASKED_BYTES_MAX + 2 * size
         table.env.turn()
+
+
+@pytest.mark.parametrize("first", [0, 1], ids=["in order", "after a gap"])
+def test_many_frames_pause_after_a_full_turn_as_long_as_the_journal_asks(first: int, monkeypatch) -> None:
+    monkeypatch.setattr(Journal, "give_way_ns", lambda journal, began_ns: SECOND)
+    table = Table()
+    table.pushes = False
+    a, b = Peer(table, "a"), Peer(table, "b")
+    frames = frames_of(a, 100)
+    for raw in frames[first:]:
+        b.receive(a.id, raw)
+    if first:
+        table.env.run_for(10.0)
+        b.receive(a.id, frames[0])
+    table.env.run_for(0.5)
+    assert 0 < b.space().value["n"] < 50
+    table.env.run_for(10.0)
+    assert b.space().value == {"n": 100}
 
 
 def test_what_was_set_aside_and_came_again_is_let_go_of() -> None:
