@@ -24,7 +24,7 @@ from mesh.transport.frame import SignedFrame, parse
 from mesh.transport.identity import Origin
 
 TAIL_OPERATIONS = 1024  # applied meanwhile: so many are added on the loop, which takes 10 ms, more away from it
-SHOWN_KEYS = 2048  # compared in one turn of the loop, when a document was replaced; or as much other work
+SHOWN_KEYS = 256  # steps of comparing in one turn of the loop, when a document was replaced: 2 ms
 
 
 class NewDocument:
