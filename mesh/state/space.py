@@ -130,6 +130,9 @@ class Space(Objects):
 
         A slow reader never slows down writers. If more than ``watch_events_max`` events wait, it receives only the
         latest event of each place, and ``coalesced`` counts the others. The last state is never lost.
+
+        After a large snapshot, a key with a set or list of more than 10,000 elements, or with a text of some megabytes,
+        gets an event also if it is unchanged.
         """
         self._replica.writer.check_home()
         if key is not None:
