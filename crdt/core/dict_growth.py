@@ -19,6 +19,7 @@ STEP_KEYS = 1024  # who adds single keys calls once for so many
 LAST_KEYS = 8 * STEP_KEYS
 
 _pieces: list[mmap] = []  # mapped, since ``malloc`` may keep what is freed, and map the table anew
+_ready: list[int] = []  # for which dict and size that was done last: keys may come and go at that very size
 
 
 def before_growth(table: dict[Any, Any], more: int = STEP_KEYS) -> None:
@@ -27,8 +28,9 @@ def before_growth(table: dict[Any, Any], more: int = STEP_KEYS) -> None:
     if size < KEYS_MIN // 2 <= size + more:
         del table[table.setdefault(0, 0)]  # from now on it keeps hashes; one of texts alone reads each key to grow
     left = (2 << (size * 3 // 2).bit_length()) // 3 - size  # keys that fit
-    if size < KEYS_MIN or left >= LAST_KEYS + more:
+    if size < KEYS_MIN or left >= LAST_KEYS + more or _ready == [id(table), size]:
         return
+    _ready[:] = id(table), size
     share = min(1.0, 1 - (left - more) / LAST_KEYS)
     for _ in range(int(share * size * KEY_BYTES) // PIECE_BYTES - len(_pieces)):
         try:

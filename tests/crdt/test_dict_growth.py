@@ -12,6 +12,7 @@ from crdt.core.dict_growth import KEYS_MIN, LAST_KEYS, PIECE_BYTES, STEP_KEYS, b
 @pytest.fixture(autouse=True)
 def pieces(monkeypatch):
     monkeypatch.setattr(dict_growth, "_pieces", held := [])
+    monkeypatch.setattr(dict_growth, "_ready", [])
     return held
 
 
@@ -44,3 +45,12 @@ def test_maps_at_any_depth_and_sets_do_so_as_they_are_written_and_loaded(write, 
     pieces.clear()
     Document.load(doc.snapshot(), "b")
     assert pieces
+
+
+def test_a_dict_whose_keys_come_and_go_right_before_it_would_grow_pays_once(monkeypatch) -> None:
+    table, mapped, real = dict.fromkeys(range(KEYS_MIN * 4 // 3)), [], dict_growth.mmap
+    monkeypatch.setattr(dict_growth, "mmap", lambda *arguments: mapped.append(1) or real(*arguments))
+    before_growth(table)
+    once = len(mapped)
+    before_growth(table)
+    assert len(mapped) == once > 0
