@@ -67,7 +67,7 @@ class Reception:
             return
         replica = self._replicas.get(frame.stream)
         try:
-            is_repeat = frame.digest in self.verifier.waiting or (replica is not None and replica.holds(frame))
+            is_repeat = frame in self.verifier or (replica is not None and replica.holds(frame))
         except StorageFault:
             is_repeat = False  # it will be looked at again once it is verified
         if is_repeat:

@@ -39,7 +39,7 @@ class Verifier:
 
     __slots__ = (
         "_accept", "_accepted_ns", "_checked", "_config", "_env", "_give_way_ns", "_is_armed", "_is_closed",
-        "_is_ready", "_is_verifying", "_mesh", "_queue", "gather_ns", "senders", "waiting",
+        "_is_ready", "_is_verifying", "_mesh", "_queue", "_waiting", "gather_ns", "senders",
     )  # fmt: skip
 
     def __init__(
@@ -57,7 +57,7 @@ class Verifier:
         self._queue: deque[Pending] = deque()
         self._checked: deque[Pending] = deque()
         self.senders: dict[NodeId, int] = {}  # whose frames wait, and how many
-        self.waiting: dict[bytes, None] = {}  # digests of what is in either, so that nothing is verified twice
+        self._waiting: dict[bytes, None] = {}  # digests of what is in either, so that nothing is verified twice
         self._is_verifying = False
         self._is_armed = False
         self._accepted_ns = -QUIET_NS  # when a frame last went all the way at once, or gathered ones did
@@ -65,7 +65,7 @@ class Verifier:
         self._is_closed = False
 
     def __contains__(self, frame: SignedFrame) -> bool:
-        return frame.digest in self.waiting
+        return frame.digest in self._waiting
 
     @property
     def is_handing_on(self) -> bool:
@@ -75,7 +75,7 @@ class Verifier:
     def is_quiet(self, frame: SignedFrame) -> bool:
         """Whether ``frame`` comes alone: small, with nothing before it here."""
         return (
-            not self._is_armed and not self.waiting and frame.count <= LONE_OPERATIONS
+            not self._is_armed and not self._waiting and frame.count <= LONE_OPERATIONS
             and self._env.mono() - self._accepted_ns >= (self.gather_ns or QUIET_NS)
         )  # fmt: skip
 
@@ -84,7 +84,7 @@ class Verifier:
         if self._is_closed:
             return
         frame = pending.frame
-        if now and not self.waiting and self.is_quiet(frame) and self._is_ready(frame):
+        if now and not self._waiting and self.is_quiet(frame) and self._is_ready(frame):
             self._is_armed = True  # one within the other would overtake it
             try:
                 pending.is_genuine = frame.is_authentic(self._mesh, self._env.suite)
@@ -92,10 +92,10 @@ class Verifier:
             finally:
                 self._is_armed = False
                 self._accepted_ns = self._env.mono()
-                if self.waiting:
+                if self._waiting:
                     self.wake()
             return
-        self.waiting[frame.digest] = None
+        self._waiting[frame.digest] = None
         self.senders[pending.peer] = self.senders.get(pending.peer, 0) + 1
         self._queue.append(pending)
         if not self._is_armed and not (self._is_verifying and self.gather_ns):
@@ -151,7 +151,7 @@ class Verifier:
             if not self._is_ready(frame):
                 return  # whoever was not ready calls ``wake``
             checked.popleft()
-            del self.waiting[frame.digest]
+            del self._waiting[frame.digest]
             if (count := senders[peer]) > 1:
                 senders[peer] = count - 1
             else:
@@ -166,7 +166,7 @@ class Verifier:
         self._is_closed = True
         self._queue.clear()
         self._checked.clear()
-        self.waiting.clear()
+        self._waiting.clear()
         self.senders.clear()
 
 
