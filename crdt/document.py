@@ -245,10 +245,10 @@ class Document(Intake, Objects):
         """An event for each key that shows something else than when ``marks`` were made, whatever happened since."""
         return self._events_at(self._changed_since(marks))
 
-    def differences(self, old: Document) -> Iterator[Event | None]:
-        """An event for each key that shows something else than in ``old``, with ``None`` between the steps of the work.
-        What happens to this document between two steps may be seen or not."""
-        return differences(old._root, self._root)
+    def differences(self, old: Document, keys: Iterable[str] | None = None) -> Iterator[Event | None]:
+        """An event for each key, or each of ``keys``, that shows something else than in ``old``, with ``None`` between
+        the steps of the work. What happens to this document meanwhile may be seen or not; ``old`` must not change."""
+        return differences(old._root, self._root, keys)
 
     def release(self) -> None:
         """Let go of all objects, one after the other: a large document that is not used any more would hold up the

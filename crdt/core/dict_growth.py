@@ -26,7 +26,8 @@ def before_growth(table: dict[Any, Any], more: int = STEP_KEYS) -> None:
     """``table`` is about to get ``more`` keys. CPython's dicts grow when two thirds of a power of two are used."""
     size = len(table)
     if size < KEYS_MIN // 2 <= size + more:
-        del table[table.setdefault(0, 0)]  # from now on it keeps hashes; one of texts alone reads each key to grow
+        table[0] = table  # from now on it keeps hashes: one of texts alone reads each key to grow
+        del table[0]  # and it ages in the garbage collector while it is small: young objects are looked through twice
     left = (2 << (size * 3 // 2).bit_length()) // 3 - size  # keys that fit
     if size < KEYS_MIN or left >= LAST_KEYS + more or _ready == [id(table), size]:
         return

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from functools import partial
 from itertools import repeat
 
@@ -13,13 +13,14 @@ from crdt.types.register import RegisterStore
 
 COMPARED_MAX = 10_000  # elements of a set or list; a longer one counts as changed, since comparing it would take long
 STEP_ELEMENTS = 2  # take as long as one key
+STEP_COPIES = 256  # of keys, likewise
 ELEMENT_BYTES = 256  # of a register or a text
 
 
-def differences(old: MapStore, new: MapStore) -> Iterator[Event | None]:
-    """An event for each key that shows something else in ``new``, and ``None`` after every few microseconds of work.
-    What happens to ``new`` between two steps may be seen or not."""
-    for key in _keys(old, new):
+def differences(old: MapStore, new: MapStore, keys: Iterable[str] | None = None) -> Iterator[Event | None]:
+    """An event for each key, or each of ``keys``, that shows something else in ``new``, and ``None`` after every few
+    microseconds of work. What happens to ``new`` between two steps may be seen or not; ``old`` must stay as it is."""
+    for key in _keys(old, new) if keys is None else keys:
         if key is None or (yield from _is_same(old.shown(key), new.shown(key), old, new)):
             yield None
             continue
@@ -33,8 +34,10 @@ def differences(old: MapStore, new: MapStore) -> Iterator[Event | None]:
 
 def _keys(old: MapStore, new: MapStore) -> Iterator[str | None]:
     """Each key of either once; ``None`` where one comes again, since to pass over many takes long too."""
-    yield from [*old.children]
-    yield from (None if key in old.children else key for key in [*new.children])
+    yield from old.children
+    yield from repeat(None, len(new.children) // STEP_COPIES)  # so a long copy does not follow other long work at once
+    copy = tuple(new.children)  # the garbage collector looks at a tuple of texts once, at a list again and again
+    yield from (None if key in old.children else key for key in copy)
 
 
 def _is_same(before: Store | None, now: Store | None, old: MapStore, new: MapStore) -> Generator[None, None, bool]:

@@ -1,5 +1,5 @@
 """A space of 100 MB: how long the event loop of a node stands still while the space is folded, while a node joins and
-starts again, and while the space is read again, as after a fork. Small writes go on, and are watched.
+starts again, and while the space is read again, as after a fork. Small writes go on, and all keys are watched.
 
     python -m gossamer.bench.large [SHAPE …]
 
@@ -22,7 +22,7 @@ from typing import Any, NamedTuple, TypeVar
 from crdt import VectorClock
 from gossamer.bench.nodes import SECRET, peer
 from gossamer.bench.shapes import SHAPES
-from gossamer.bench.stalls import Flushes, Steps
+from gossamer.bench.stalls import Flushes, Steps, watched
 from gossamer.bench.table import Line, show
 from mesh import Node
 from mesh.state.replica.rebuilding import rebuild
@@ -74,13 +74,13 @@ async def fill(data: str, name: str, share: float) -> tuple[Life, dict[str, int]
 async def live(data: str, address: str, clock: Mapping[str, int]) -> Life:
     """Start beside the member at ``address``, and go on until all of ``clock`` is here."""
     began = time.perf_counter()
-    async with Steps() as steps, node("second", data, (address,)) as second, Flushes(second.space("main")) as flushes:
-        watch = second.space("main").watch("small")
-        while not VectorClock(clock) <= second.space("main").clock:  # noqa: ASYNC110 - watching would cost
-            await asyncio.sleep(0.02)
-        took = time.perf_counter() - began
-        await asyncio.sleep(3.0)  # long enough to be suspected, if it was silent
-        await watch.aclose()
+    async with Steps() as steps, node("second", data, (address,)) as second:
+        space = second.space("main")
+        async with Flushes(space) as flushes, watched(space):
+            while not VectorClock(clock) <= space.clock:  # noqa: ASYNC110 - no event tells of the clock
+                await asyncio.sleep(0.02)
+            took = time.perf_counter() - began
+            await asyncio.sleep(3.0)  # long enough to be suspected, if it was silent
     return Life(steps.longest, steps.whole, flushes.p99, took)
 
 
@@ -99,14 +99,12 @@ async def read_again(data: str) -> Life:
         replica = second._runtime.spaces._replicas["main"]
         await asyncio.sleep(3.0)  # what a start leaves to be done
         clock, began = second.space("main").clock, time.perf_counter()
-        watch = second.space("main").watch("small")
-        async with Steps() as steps:
+        async with Steps() as steps, watched(second.space("main")):
             replica.perform(rebuild(replica.state))
-            while replica.state.is_stale:  # noqa: ASYNC110 - watching would cost
+            while replica.state.is_stale:  # noqa: ASYNC110 - no event tells of it
                 await asyncio.sleep(0.005)
             took = time.perf_counter() - began
             await asyncio.sleep(3.0)  # the old document is let go of
-        await watch.aclose()
         assert second.space("main").clock == clock
     return Life(steps.longest, steps.whole, took_s=took)
 

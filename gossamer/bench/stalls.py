@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import statistics
 import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 from mesh import Space
 
@@ -57,3 +59,20 @@ class Flushes:
             await self._space.flush()
             self._took.append(1e3 * (time.perf_counter() - began))
             await asyncio.sleep(PAUSE_S)
+
+
+@asynccontextmanager
+async def watched(space: Space) -> AsyncIterator[None]:
+    """All events of ``space`` are read while the block runs."""
+    watch = space.watch()
+
+    async def read() -> None:
+        async for _ in watch:
+            pass
+
+    reading = asyncio.create_task(read())
+    try:
+        yield
+    finally:
+        await watch.aclose()
+        await reading

@@ -22,6 +22,8 @@ def test_there_is_an_event_for_each_key_whose_value_differs_and_no_other(history
             key for key in {*was, *now} if was.get(key) != now.get(key)
         )
         assert fold(old.value, events) == new.value
+        for key in {*was, *now, "neither"}:
+            assert [*filter(None, new.differences(old, [key]))] == [each for each in events if each.key == key]
 
 
 @pytest.mark.parametrize("is_changed", [False, True])

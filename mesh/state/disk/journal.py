@@ -81,9 +81,9 @@ class Journal:
     """
 
     __slots__ = (  # and a dict, where injected faults take the place of methods
-        "__dict__", "_batch", "_committed", "_company", "_config", "_env", "_has_haste", "_pause_ns", "_queue",
-        "_retry", "_run", "_storage", "_together", "_unasked", "_unasked_max", "backlog", "company_ns", "fault",
-        "is_closed", "on_recovered", "on_room",
+        "__dict__", "_batch", "_calm_until", "_committed", "_company", "_config", "_env", "_has_haste", "_pause_ns",
+        "_queue", "_retry", "_run", "_storage", "_together", "_unasked", "_unasked_max", "backlog", "company_ns",
+        "fault", "is_closed", "on_recovered", "on_room",
     )  # fmt: skip
 
     def __init__(self, env: Env, storage: Storage, config: StateConfig) -> None:
@@ -97,6 +97,7 @@ class Journal:
         self._has_haste = False  # whether something in the queue cannot
         self.company_ns = COMPANY_NS
         self._committed = -COMPANY_MANY_NS  # monotonic ns of the last commit
+        self._calm_until = 0  # when the last pause of ``give_way_ns`` ends
         self.is_closed = self._together = False
         self.backlog = 0
         self._unasked = 0  # of it, what can wait
@@ -125,10 +126,15 @@ class Journal:
         return not self._batch and not self._queue
 
     def give_way_ns(self, began_ns: int) -> int:
-        """How long received frames should wait, after they have kept the loop busy since then. While a caller waits for
-        a commit it is as long again: the disk's thread needs the interpreter after each system call."""
-        is_awaited = self._has_haste or not all(entry.can_wait for entry in self._batch)
-        return min(self._env.mono() - began_ns, GIVE_WAY_NS_MAX) if is_awaited else 0
+        """How long work that can wait should do so, after it has kept the loop busy since then. While a caller waits
+        for a commit it is twice as long: the disk's thread needs the interpreter after each system call. The pauses of
+        several add up, or one would work in those of the other."""
+        if not self._has_haste and all(entry.can_wait for entry in self._batch):
+            return 0
+        now = self._env.mono()
+        pause_ns = min(max(0, self._calm_until - now) + 2 * (now - began_ns), GIVE_WAY_NS_MAX)
+        self._calm_until = now + pause_ns
+        return pause_ns
 
     def append(
         self,

@@ -129,6 +129,10 @@ class Pause(NamedTuple):
     pause_ns: int
 
 
+class GiveWay(NamedTuple):
+    """Go on in the next turn of the loop; while a flush waits, after a pause."""
+
+
 class TransactionEnd(NamedTuple):
     """Go on when no transaction is open. Of several with one ``key`` only the last does."""
 
@@ -155,7 +159,7 @@ class Keep(NamedTuple):
 
 Action: TypeAlias = (
     Write | Sweep | Feed | Tell | TellDropped | Notify | Send | Spread | Seal | Discard | Refuse | EndFlushes | Durable
-    | Rebuild | Bridge | Offer | Retry | Start | Pause | TransactionEnd | Work | Save | Keep
+    | Rebuild | Bridge | Offer | Retry | Start | Pause | GiveWay | TransactionEnd | Work | Save | Keep
 )  # fmt: skip
 T = TypeVar("T")
 Deciding: TypeAlias = Generator[Action, Any, T]  # actions on the way to an answer

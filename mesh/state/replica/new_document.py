@@ -13,7 +13,7 @@ from itertools import islice
 from crdt import Document
 from mesh.state.base import records
 from mesh.state.disk import pieces
-from mesh.state.replica.actions import Actions, Deciding, Notify, Pause, Seal, TransactionEnd, Work
+from mesh.state.replica.actions import Actions, Deciding, GiveWay, Notify, Seal, TransactionEnd, Work
 from mesh.state.replica.log import read_frames
 from mesh.state.replica.replay import Replay
 from mesh.state.replica.snapshot import Snapshot
@@ -119,12 +119,13 @@ def replace(state: SpaceState, replay: Replay) -> Document:
 
 def show(state: SpaceState, old: Document) -> Actions:
     """Tell watchers what differs from ``old``, many keys in several turns of the loop; then let go of it."""
-    differences = state.doc.differences(old) if state.watches else iter(())
+    keys = [watch.key for watch in state.watches]
+    differences = state.doc.differences(old, None if None in keys else dict.fromkeys(map(str, keys)))
     while True:
         turn = list(islice(differences, SHOWN_KEYS))
         yield Notify([each for each in turn if each is not None])
         if len(turn) < SHOWN_KEYS:
             break
-        yield Pause(0)
+        yield GiveWay()
     if state.base.size > state.config.join_inline_bytes:
         yield Work(old.release)

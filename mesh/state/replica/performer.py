@@ -22,6 +22,7 @@ class Performer:
 
     def __init__(self, replica: Replica) -> None:
         self._replica, self._services = replica, replica.services
+        self._began_ns = 0  # when a function last went on after waiting
 
     def perform(self, actions: Actions, answer: object = None) -> None:
         """Do each, then let the function that asked for it go on: at once, or when what it waits for is there."""
@@ -39,6 +40,7 @@ class Performer:
 
     def _go_on(self, actions: Actions, answer: object = None) -> None:
         if not self._replica.writer.is_closed:
+            self._began_ns = self._services.env.mono()
             self.perform(actions, answer)
 
     def _do(self, action: Action, actions: Actions) -> bool:
@@ -84,6 +86,8 @@ class Performer:
             case do.Pause(pause_ns):
                 services.env.call_at(services.env.mono() + pause_ns, partial(self._go_on, actions))
                 return False
+            case do.GiveWay():
+                return self._do(do.Pause(services.journal.give_way_ns(self._began_ns)), actions)
             case do.TransactionEnd(key):
                 if writer.open_transaction is not None:
                     writer.defer(key, partial(self._go_on, actions))

@@ -6,8 +6,8 @@ The functions of this folder read and change it, and return ``actions`` for the 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Protocol
 
 from crdt import Document
 from mesh.errors import SpaceReadOnly
@@ -27,6 +27,12 @@ from mesh.transport.spool import Bytes
 
 if TYPE_CHECKING:
     from mesh.state.base.services import Services
+
+
+class Watcher(Protocol):
+    """Somebody who wants the events of ``key``; ``None``: of all keys."""
+
+    key: str | None
 
 
 class Base:
@@ -73,7 +79,9 @@ class SpaceState:
     doc: Document
     own: Log  # what this node writes goes there
 
-    def __init__(self, name: str, services: Services, load: Callable[[Snapshot], Document], watches: object) -> None:
+    def __init__(
+        self, name: str, services: Services, load: Callable[[Snapshot], Document], watches: Iterable[Watcher]
+    ) -> None:
         """``load`` makes a document of this space; ``watches`` is true while somebody watches it."""
         self.name, self.load, self.watches = name, load, watches
         self.title, _ = read_stream(name)  # what people call it

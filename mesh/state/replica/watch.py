@@ -20,7 +20,7 @@ class Watch(Reader[Event]):
 
     def __init__(self, readers: Readers[Watch], key: str | None, events_max: int) -> None:
         super().__init__(readers)
-        self._key, self._events_max = key, events_max
+        self.key, self._events_max = key, events_max
         self._events: OrderedDict[int, Event] = OrderedDict()
         self._latest: dict[Place, int] = {}  # the number of the latest waiting event of each place
         self._number = 0
@@ -30,7 +30,7 @@ class Watch(Reader[Event]):
     def feed(self, events: list[Event]) -> None:
         """What changed just now."""
         for event in events:
-            if self._key is not None and event.key != self._key:
+            if self.key is not None and event.key != self.key:
                 continue
             self._number += 1
             place: Place = (event.key, tuple(event.path), event.type)

@@ -5,13 +5,15 @@ import threading
 
 import pytest
 
-from crdt import Document
+from crdt import Document, fold
 from crdt.engine import snapshot as snapshots
 from mesh import Node, NodeConfig
 from mesh.state.config import StateConfig
+from mesh.state.disk.journal import Journal
 from mesh.state.replica import new_document
 from mesh.state.replica.rebuilding import rebuild
 from mesh.state.replica.state import Base
+from mesh.transport.base import SECOND
 from tests import inside
 from tests.mesh.state.bench import Peer, Table, pair
 
@@ -139,6 +141,31 @@ def test_watchers_get_what_a_snapshot_brought():
     table.repair()
     assert new.space().value == a.space().value
     assert {event.key: event.value for event in watch.take_all()} == a.space().value
+
+
+def test_watchers_of_single_keys_have_only_these_compared(monkeypatch):
+    table, _, new = folded()
+    differences, asked = Document.differences, []
+    monkeypatch.setattr(Document, "differences", lambda *given: asked.append([*given[2]]) or differences(*given))
+    watches = [new.space().watch(key) for key in ("n", "n", "never")]
+    table.repair()
+    table.repair()
+    assert asked and all(keys == ["n", "never"] for keys in asked)
+    assert [fold({}, watch.take_all()) for watch in watches] == [{"n": 12}, {"n": 12}, {}]
+
+
+def test_telling_watchers_pauses_after_a_turn_as_long_as_the_journal_asks(monkeypatch):
+    table, a, new = folded()
+    monkeypatch.setattr(new_document, "SHOWN_KEYS", 1)
+    monkeypatch.setattr(Journal, "give_way_ns", lambda journal, began_ns: 100 * SECOND)
+    watch = new.space().watch()
+    table.repair()
+    table.repair()
+    assert new.space().value == a.space().value
+    early = watch.take_all()
+    table.env.run_for(10_000.0)
+    late = watch.take_all()
+    assert late and {event.key for event in early + late} == set(a.space().value)
 
 
 def test_differences_are_what_another_document_shows_anew():

@@ -293,7 +293,13 @@ def test_received_frames_give_way_only_while_a_caller_waits_for_the_disk() -> No
     assert journal.give_way_ns(now - 1000) == 0
     bench.put(b"own")
     while b"own" not in bench.saved:
-        now = bench.env.mono()
-        assert (journal.give_way_ns(now - 1000), journal.give_way_ns(0)) == (1000, GIVE_WAY_NS_MAX)
+        assert journal.give_way_ns(0) == GIVE_WAY_NS_MAX
         bench.env.run_for(0.0001)
     assert journal.give_way_ns(0) == 0
+
+
+def test_pauses_that_overlap_add_up() -> None:
+    bench = Bench()
+    bench.env.run_for(1.0)
+    bench.put(b"own")
+    assert [bench.journal.give_way_ns(bench.env.mono() - 1000) for _ in range(3)] == [2000, 4000, 6000]
