@@ -9,7 +9,8 @@ The first frame of an origin goes down no tree yet: it would come by every link,
 each node hands it on by a few links only (``first_links``), which are another choice for every origin, and the others
 begin as lazy ones.
 
-Nor does every lazy link carry *ihave*, but only those that the other end listens to (``frame_sources.py``).
+Nor does every lazy link carry *ihave* (``announcements.py``), but only those that the other end listens to
+(``frame_sources.py``).
 
 A relay gathers: the first frame after a quiet moment goes on at once, and what follows within ``relay_ms`` leaves
 together, to who did not bring it meanwhile. In a large mesh frames of spaces were gathered as they came in, and go on.
@@ -28,7 +29,8 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from typing import TypeAlias, assert_never, cast, get_args
 
-from mesh.messages import ENTRIES_MAX, Graft, IHave, Listen, Prune, Want
+from mesh.messages import Graft, IHave, Listen, Prune, Want
+from mesh.protocol.announcements import IHAVE, Announcements
 from mesh.protocol.effects import (
     TRANSIENT,
     CancelTimer,
@@ -66,9 +68,7 @@ Event: TypeAlias = (
     | TimerFired | Leave
 )  # fmt: skip
 
-IHAVE = ("tree", "ihave")
 RELAY = ("tree", "relay")
-CROWD_LOGS = 10  # in one ihave: then a change that rests on a missing one comes sooner than the next ihave would
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,8 +97,8 @@ class Plumtree:
     """Who gets which origin's frames at once, and who is only told. State bounded by links, origins and held logs."""
 
     __slots__ = (
-        "_config", "_faster", "_is_crowd", "_links", "_logs", "_overlay", "_pending", "_relayed_at", "_relays",
-        "_rtt_ns", "_sources", "_told_at", "_waits", "me", "routes", "tellers",
+        "_config", "_faster", "_ihaves", "_links", "_logs", "_overlay", "_relayed_at", "_relays", "_rtt_ns",
+        "_sources", "_waits", "me", "routes", "tellers",
     )  # fmt: skip
 
     handles = get_args(Message)
@@ -111,13 +111,11 @@ class Plumtree:
         self.tellers = FrameSources(me, config.tellers, logs, overlay)
         self.routes = Routes(me, overlay, first_links=config.first_links, origins_max=config.origins_max)
         self._sources: dict[Slot, NodeId] = {}  # who brought the newest frame of a log first
-        self._pending: dict[Slot, tuple[NodeId, ...]] = {}  # who is told by the next ihave, unless it has that by then
+        self._ihaves = Announcements(config, logs, overlay)
         self._waits: dict[Slot, tuple[NodeId, int]] = {}  # graft timers set: who told of it first, and when
         self._faster: dict[Origin, NodeId] = {}  # whose ihave came clearly before the payload last time
         self._relays: list[Push | Send] = []  # gathered: what leaves with the next relay
         self._relayed_at = -config.relay_ms * MILLISECOND  # when one left last
-        self._told_at = 0  # when ihaves last left
-        self._is_crowd = False  # they were of many writers of spaces
 
     def explain(self) -> dict[str, object]:
         """Sizes of the tables, as plain values."""
@@ -142,7 +140,7 @@ class Plumtree:
                 if peer not in self._links:
                     return []
                 self.routes.missed(peer, slot)
-                return self._note((peer,), slot, now)
+                return self._ihaves.note((peer,), slot, now)
             case Served(peer, slot, seq):
                 self.routes.caught_up(peer, slot)
                 self._logs.given(peer, slot, seq)
@@ -159,8 +157,8 @@ class Plumtree:
             case Forked(origin):
                 return self._on_forked(origin)
             case Leave():
-                out = [*self._relay(now), *self._tell(now), CancelTimer(RELAY), CancelTimer(IHAVE), CancelTimer(LISTEN)]
-                out += [CancelTimer(_graft_timer(slot)) for slot in self._waits]
+                out = [*self._relay(now), *self._ihaves.tell(now, is_owed=True)]
+                out += map(CancelTimer, (RELAY, IHAVE, LISTEN, *map(_graft_timer, self._waits)))
                 self._waits = {}
                 return out
             case _:
@@ -171,7 +169,7 @@ class Plumtree:
             case ("tree", "relay"):
                 return self._relay(now)
             case ("tree", "ihave"):
-                return self._tell(now)
+                return self._ihaves.tell(now, is_owed=self.routes.is_behind)
             case ("tree", "listen"):
                 return self.tellers.choose()
             case ("tree", "graft", str() as stream, Origin() as origin):
@@ -190,14 +188,14 @@ class Plumtree:
         self._waits = {slot: each for slot, each in self._waits.items() if slot.origin != origin}
         self._faster.pop(origin, None)
         self._sources = {slot: peer for slot, peer in self._sources.items() if slot.origin != origin}
-        self._pending = {slot: peers for slot, peers in self._pending.items() if slot.origin != origin}
+        self._ihaves.pending = {slot: peers for slot, peers in self._ihaves.pending.items() if slot.origin != origin}
         return out
 
     def forget(self, slot: Slot) -> None:
         """A log is no longer kept here; nothing of it is remembered. Its graft timer may still ring."""
         self._sources.pop(slot, None)
         self.routes.forget(slot)
-        self._pending.pop(slot, None)
+        self._ihaves.pending.pop(slot, None)
 
     # -- pushing -----------------------------------------------------------------------------------------------------
 
@@ -217,13 +215,13 @@ class Plumtree:
                 out += self._compare(slot, source, teller, now - told)
         if not held.size:  # a snapshot came: nothing to push
             others = [peer for peer in self._links if peer != slot.origin.node]
-            return out + self._note(logs.without(others, slot, seq), slot, now)
+            return out + self._ihaves.note(logs.without(others, slot, seq), slot, now)
         eager, lazy = self.routes.to(slot)
         if eager and eager != (source,) and (eager := logs.without(eager, slot, seq)):  # else it is a leaf of the tree
-            was_gathered = self._overlay.size > MEMBERS_FEW and slot.stream[:1] != TRANSIENT  # as it came in
+            was_gathered = self._overlay.size > MEMBERS_FEW and slot.stream[0] != TRANSIENT  # as it came in
             out += self._soon(Push(held, eager), now) if is_relay and not was_gathered else [Push(held, eager)]
         if lazy:
-            out += self._note(lazy if self._pending else logs.without(lazy, slot, seq), slot, now)
+            out += self._ihaves.note(lazy if self._ihaves.pending else logs.without(lazy, slot, seq), slot, now)
         return out
 
     def _soon(self, effect: Push | Send, now: int) -> list[Effect]:
@@ -263,33 +261,6 @@ class Plumtree:
             return []
         del self._faster[origin]
         return [Send(teller, Graft(slot.stream, origin, self._logs.head(slot).seq)), Send(source, Prune(origin))]
-
-    def _note(self, peers: tuple[NodeId, ...], slot: Slot, now: int) -> list[Effect]:
-        """Tell these peers of ``slot`` with the next ihave. In a large mesh a second log puts that off: frames of a
-        burst are gathered at each hop, and an ihave that overtook them would have them sent twice."""
-        if not peers:
-            return []
-        if (noted := self._pending.get(slot)) is not None:
-            self._pending[slot] = peers if noted == peers else (*dict.fromkeys(noted + peers),)
-            return []
-        self._pending[slot] = peers
-        logs, config = len(self._pending), self._config
-        if logs > 2 or (logs == 2 and self._overlay.size <= MEMBERS_FEW):
-            return []
-        after_ms = config.ihave_ms if logs == 1 else config.ihave_every_ms
-        every_ms = config.ihave_crowd_ms if self._is_crowd else config.ihave_every_ms
-        every_ms *= 1 if self._overlay.is_full_mesh else config.tellers.apart
-        return [SetTimer(IHAVE, max(after_ms * MILLISECOND, self._told_at + every_ms * MILLISECOND - now))]
-
-    def _tell(self, now: int) -> list[Effect]:
-        pending, self._pending, self._told_at = self._pending, {}, now
-        is_many = self._overlay.size > MEMBERS_FEW and len(pending) >= CROWD_LOGS
-        self._is_crowd = is_many and TRANSIENT not in [stream[:1] for stream, _ in pending]
-        return [
-            Send(peer, IHave(entries[at : at + ENTRIES_MAX]))
-            for peer, entries in self._logs.news(pending).items()
-            for at in range(0, len(entries), ENTRIES_MAX)
-        ]
 
     def _on_repeated(self, peer: NodeId, slot: Slot, seq: int, now: int) -> list[Effect]:
         """Two peers push the same: the later one shall stop. In a full mesh the origin itself is never the one."""
@@ -394,7 +365,7 @@ class Plumtree:
         for slot, head in self._logs.heads.items():
             is_asked = slot.stream.startswith(TRANSIENT) and of in (b"", slot.origin.node)
             if is_asked and self._logs.knows(peer, slot) < head.seq:
-                out += self._note((peer,), slot, now)
+                out += self._ihaves.note((peer,), slot, now)
         return out
 
 

@@ -10,6 +10,7 @@ from unittest.mock import patch
 from mesh import runtime
 from mesh.messages import Graft, Want
 from mesh.protocol import effects as do
+from mesh.protocol.announcements import Announcements
 from mesh.protocol.antientropy import AntiEntropy
 from mesh.protocol.logs import Logs
 from mesh.protocol.plumtree import Plumtree
@@ -71,7 +72,7 @@ def want_ignored() -> Iterator[None]:
 @mutant("detour", 3)
 def nobody_is_told_of_frames() -> Iterator[None]:
     """Lazy peers hear nothing: no ihave is ever sent."""
-    with patch.object(Plumtree, "_note", lambda self, peers, slot, now: []):
+    with patch.object(Announcements, "note", lambda self, peers, slot, now: []):
         yield
 
 
