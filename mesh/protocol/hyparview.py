@@ -50,6 +50,7 @@ Event: TypeAlias = (
 
 DUTY = ("overlay", "duty")
 SHUFFLE = ("overlay", "shuffle")
+FIRST_DUTY_S = (0.05, 0.3)  # after the mesh outgrew full links: soon, since each later link disturbs all trees
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -248,10 +249,12 @@ class HyParView:
         had_outgrown, self._has_outgrown = self._has_outgrown, not self.is_full_mesh
         if self.is_full_mesh or not self.links:
             return self._fill(now)
-        vain = [] if had_outgrown else self._pending()
+        if had_outgrown:
+            return []
+        vain = self._pending()
         for node in vain:
             del self._wished[node]
-        return [Forget(node) for node in vain]
+        return [*map(Forget, vain), SetTimer(DUTY, self._between(FIRST_DUTY_S))]
 
     def _lacks(self, member: NodeId) -> bool:
         each = self._peers.get(member)

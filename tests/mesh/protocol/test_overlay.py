@@ -183,3 +183,11 @@ def test_links_that_came_while_the_mesh_seemed_small_are_cut_down_too() -> None:
         overlay.handle(MemberChanged(node, None, State.ALIVE, ()), 0)
     closed = [each.peer for each in overlay.handle(fx.TimerFired(DUTY), SECOND) if isinstance(each, fx.CloseLink)]
     assert len(others) - len(set(closed)) == config.active_max
+
+
+def test_a_node_that_finds_the_mesh_large_looks_for_its_links_soon_and_once() -> None:
+    overlay, (first, *_) = crowd(40)
+    overlay.handle(fx.LinkUp(first, 1), 0)
+    (timer,) = overlay.settle(0)
+    assert timer.key == DUTY and timer.after_ns < SECOND / 2
+    assert overlay.settle(1) == [], "else a stream of news would put it off for ever"
