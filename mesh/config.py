@@ -37,3 +37,6 @@ class NodeConfig:
             or min(self.addresses_interval_s, self.startup_peer_wait_s) <= 0
         ):
             raise ValueError(f"need 0 <= port < 65536, events_max >= 1 and positive waits, got {self}")
+
+
+DEFAULT = NodeConfig()  # one for all nodes of a process: a simulated world then finds it in the processor's cache

@@ -18,7 +18,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from mesh.config import NodeConfig
+from mesh.config import DEFAULT, NodeConfig
 from mesh.errors import AnotherLoop, Closed
 from mesh.external_agents import Outside
 from mesh.handles import SharedState
@@ -106,7 +106,7 @@ class Node(Hosting, Outside, SharedState, Messenger, Membership):
         self._bootstrap = read_addresses(bootstrap)
         self._discover = discovery
         self._data = None if data is None else str(Path(data).expanduser())
-        self._config = config or NodeConfig()
+        self._config = config or DEFAULT
         Messenger.__init__(self)
         Hosting.__init__(self)
         Membership.__init__(self, self._config.events_max)

@@ -313,7 +313,7 @@ class Runtime:
         if is_signed_frame(raw):
             self._lives(peer)
             room = self.topics if kind_of(raw) == KIND_TOPIC else self.spaces
-            room.receive(peer, raw, partial(link.consumed, lane, len(raw)))
+            room.receive(peer, raw, lambda: link.consumed(lane, len(raw)))
             return
         try:
             message = decode(peer, raw)

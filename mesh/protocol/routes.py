@@ -141,11 +141,10 @@ class Routes:
         if is_full_mesh is not self._was_full_mesh:
             self._was_full_mesh = is_full_mesh
             self._known.clear()
-        stream, origin = slot
         try:
-            return self._known[stream][origin]
+            return self._known[slot.stream][slot.origin]
         except KeyError:
-            route = self._known.setdefault(stream, {})[origin] = self.find(slot)
+            route = self._known.setdefault(slot.stream, {})[slot.origin] = self.find(slot)
             return route
 
     def _changed(self, origin: Origin) -> None:

@@ -39,7 +39,7 @@ Ts = TypeVarTuple("Ts")
 
 STEPS_PER_INSTANT_MAX = 200_000  # handles run without time moving on, before it is called a livelock
 STEPS_PER_COLLECTION = 500_000  # garbage goes at fixed steps, so finalizers run at the same ones in every process
-STEPS_PER_MACHINE = 10_000  # at least: a collection looks at all that all of them hold, 6 s for a thousand
+STEPS_PER_MACHINE = 30_000  # at least: a collection looks at all that all of them hold, 6 s for a thousand
 STEPS_PER_UPKEEP = 50_000  # a few seconds
 MACHINES_MANY = 64  # so many get huge pages
 FOR_EVER = 1 << 100  # ns

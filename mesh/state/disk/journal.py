@@ -18,7 +18,7 @@ from mesh.state.config import StateConfig
 from mesh.transport.base import MILLISECOND, SECOND, Cut, Env, Put, Storage, StorageFault, Thread, Timer
 
 COMPANY_NS = 50 * MILLISECOND  # guess: at a hundred writes a second five share a commit
-COMPANY_MANY_NS = 200 * MILLISECOND  # in a large mesh: writes come all the time, and many others hold them
+COMPANY_MANY_NS = 500 * MILLISECOND  # in a large mesh: writes come all the time, and many others hold them
 COMPANY_BYTES_MAX = 64 << 10  # of records that wait for more to come
 UNASKED_BYTES_MAX = 512 << 10  # of such records: a flush waits for all of them, some 20 ms beside a busy loop
 GIVE_WAY_NS_MAX = 20 * MILLISECOND  # enough for two commits
