@@ -81,7 +81,7 @@ class Runtime:
         self._tell_node = tell
         self._drop = drop = Drops(env, dropped, self.tell)
         self._timers = Timers(env, on_due=self._on_due, on_late=self._on_late)
-        self._heard: dict[NodeId, int] = {}  # linked peers: when the stack was last told that something came
+        self._heard: dict[NodeId, int] = {}  # linked peers: when to tell the stack again that something came
         self._quiet_ns = config.stack.swim.prober.quiet_ns
         self._heard_ns = self._quiet_ns(1) // 2  # once in so long is enough: half the silence before a probe
         self.compared = asyncio.Event()  # a peer has said what it holds, so also how much of our own log
@@ -270,7 +270,7 @@ class Runtime:
         peer = link.peer
         link.on_frame = lambda lane, raw: self._on_frame(link, lane, raw)  # a ``partial`` would go through C
         link.on_writable = partial(self._on_writable, peer)
-        self._heard[peer] = self.env.mono()
+        self._heard[peer] = self.env.mono() + self._heard_ns
         self.feed(do.LinkUp(peer, link.rtt_ns))
         self.spaces.linked(peer, True)
         self.topics.linked(peer)
@@ -338,14 +338,13 @@ class Runtime:
 
     def _lives(self, peer: NodeId) -> None:
         """Something came from ``peer``: tell the stack, unless it saw that itself or was told just now."""
-        now, told = self.env.mono(), self._heard.get(peer)
-        if told is not None and now - told >= self._heard_ns:
-            self._heard[peer] = now
+        if (due := self._heard.get(peer)) is not None and (now := self.env.mono()) >= due:
+            self._heard[peer] = now + self._heard_ns
             self.feed(do.Heard(peer))
 
     def _receive(self, peer: NodeId, message: LinkMessage) -> None:
         """``message`` is the stack's."""
-        self._heard[peer] = self.env.mono()
+        self._heard[peer] = self.env.mono() + self._heard_ns
         self.feed(do.Received(peer, message))
 
     def _on_ihave(self, peer: NodeId, message: IHave) -> None:

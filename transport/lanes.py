@@ -56,23 +56,23 @@ DEFAULT = LanesConfig()
 class _Flow:
     """Queue and credit of one lane, in both directions."""
 
-    __slots__ = ("allowed", "arrived", "consumed", "granted", "lane", "passed", "queue", "queued", "sent", "urgent")
+    __slots__ = ("allowed", "credit", "granted", "held", "lane", "passed", "queue", "queued", "room", "urgent")
 
     def __init__(self, lane: Lane) -> None:
         self.lane = lane
         self.queue: deque[bytes] = deque()
         self.urgent = 0  # so many in front of the queue
         self.queued = 0  # bytes in it, extra included
-        self.sent = 0  # frame bytes taken out of it, in all
-        self.allowed = 0 if lane else _UNLIMITED  # how many the peer lets us send, in all
+        self.allowed = 0 if lane else _UNLIMITED  # frame bytes that the peer lets us send, in all
+        self.credit = self.allowed  # of those, how many are left
         self.passed = 0  # bytes of higher lanes that went before it while it could have gone
-        self.arrived = 0  # frame bytes that came in, in all
-        self.consumed = 0  # of those, how many our owner is done with
-        self.granted = 0 if lane else _UNLIMITED  # how many we let the peer send, in all
+        self.granted = 0  # frame bytes that we let the peer send, in all
+        self.room = self.granted  # of those, how many have not come in
+        self.held = 0  # and how many have, and our owner is not done with
 
     @property
     def may_send(self) -> bool:
-        return bool(self.queue) and self.sent + len(self.queue[0]) <= self.allowed
+        return bool(self.queue) and len(self.queue[0]) <= self.credit
 
 
 class Lanes:
@@ -94,9 +94,7 @@ class Lanes:
         self._waiting = 0  # frames in all queues
         self._refused: dict[Lane, None] = {}  # lanes that said no and have not said yes since
         self._due: tuple[_Flow, ...] = ()  # whose credit is to be told with the next message
-        # Told in steps of a quarter, but never so late that a largest frame would wait for credit nobody announces.
-        window = config.window_bytes
-        self._left_min = window - max(1, min(window // 4, window - FRAME_BYTES_MAX))
+        self._left_min = _left_min(config.window_bytes)
         for flow in self._flows[Lane.DIRECT :]:
             self._grant(flow)
 
@@ -126,10 +124,9 @@ class Lanes:
         """The conduit message of ``frame`` when nothing waits before it: what ``offer`` and ``take`` would make of it.
         ``None``: it has to be offered, nothing changed."""
         flow, size = self._flows[lane], len(frame)
-        sent = flow.sent + size
-        if self._waiting or self._due or not 0 < size <= FRAME_BYTES_MAX or sent > flow.allowed:
+        if self._waiting or self._due or not 0 < size <= FRAME_BYTES_MAX or size > flow.credit:
             return None
-        flow.sent = sent
+        flow.credit -= size
         return _opening(lane, size) + frame if size < self._alone_from else self._only(lane, frame)
 
     def has_room(self, lane: Lane, size: int, urgent: bool = False) -> bool:
@@ -197,7 +194,7 @@ class Lanes:
                 flow.urgent -= 1
             self._waiting -= 1
             flow.queued -= length + _QUEUED_EXTRA
-            flow.sent += length
+            flow.credit -= length
             flow.passed = 0
             for lower in self._flows[flow.lane + 1 :]:
                 lower.passed = lower.passed + length if lower.may_send else 0
@@ -210,26 +207,24 @@ class Lanes:
 
     def _take_run(self, flow: _Flow, parts: list[bytes], size: int) -> int:
         """All that waits is in ``flow``: add what fits to the ``parts`` of a message. Its ``size`` then."""
-        lane, queue, sent, allowed = flow.lane, flow.queue, flow.sent, flow.allowed
+        lane, queue, credit = flow.lane, flow.queue, flow.credit
         size_max, alone_from = self._config.message_bytes, self._alone_from
-        while (
-            queue and (length := len(queue[0])) < alone_from and size + length <= size_max and sent + length <= allowed
-        ):
+        while queue and (length := len(queue[0])) < alone_from and size + length <= size_max and length <= credit:
             opening = _opening(lane, length)
             parts += opening, queue.popleft()
             size += length + len(opening)
-            sent += length
+            credit -= length
         if taken := self._waiting - len(queue):
-            flow.queued -= sent - flow.sent + taken * _QUEUED_EXTRA
-            self._waiting, flow.sent, flow.passed = len(queue), sent, 0
+            flow.queued -= flow.credit - credit + taken * _QUEUED_EXTRA
+            self._waiting, flow.credit, flow.passed = len(queue), credit, 0
             flow.urgent = max(0, flow.urgent - taken)
         return size
 
     def _take_only(self) -> bytes | None:
         """One frame waits, and no lane is passed over for it: what nearly every message of a quiet link is."""
         for flow in self._flows:
-            if flow.queued and (sent := flow.sent + len(flow.queue[0])) <= flow.allowed:
-                flow.sent = sent
+            if flow.queued and (size := len(flow.queue[0])) <= flow.credit:
+                flow.credit -= size
                 self._waiting = flow.queued = flow.urgent = flow.passed = 0
                 return self._only(flow.lane, flow.queue.popleft())
         return None
@@ -266,24 +261,27 @@ class Lanes:
                     raise PeerFault(self._peer, "a frame lies inside its message and has 1 B to 1 MiB")
                 if frames and end > COALESCED_BYTES_MAX:
                     raise PeerFault(self._peer, f"a message above {COALESCED_BYTES_MAX} bytes holds one frame")
-                flow.arrived += number
-                if flow.arrived > flow.granted:
-                    raise PeerFault(self._peer, f"nothing is sent without credit ({flow.lane.name})")
+                if kind:  # CONTROL needs no credit
+                    if number > flow.room:
+                        raise PeerFault(self._peer, f"nothing is sent without credit ({flow.lane.name})")
+                    flow.room -= number
+                    flow.held += number
                 frames.append((flow.lane, message[begin:at]))
             elif _CREDIT < kind < _CREDIT + 4:
                 flow = self._flows[kind - _CREDIT]
                 if number <= flow.allowed:
                     raise PeerFault(self._peer, f"credit only rises ({flow.lane.name})")
-                flow.allowed = number
+                flow.credit, flow.allowed = flow.credit + number - flow.allowed, number
             else:
                 raise PeerFault(self._peer, f"there is no entry of kind {kind}")
         return frames
 
     def _unpacked(self, flow: _Flow, message: bytes) -> tuple[Lane, bytes]:
-        frame = unpack(memoryview(message)[1:], min(FRAME_BYTES_MAX, flow.granted - flow.arrived))
+        frame = unpack(memoryview(message)[1:], min(FRAME_BYTES_MAX, flow.room))
         if frame is None:
             raise PeerFault(self._peer, f"a packed frame is whole, and within its credit ({flow.lane.name})")
-        flow.arrived += len(frame)
+        flow.room -= len(frame)
+        flow.held += len(frame)
         return flow.lane, frame
 
     def consumed(self, lane: Lane, size: int) -> bool:
@@ -291,11 +289,10 @@ class Lanes:
         if not lane:
             return False  # CONTROL
         flow = self._flows[lane]
-        total = flow.consumed + size
-        if size < 0 or total > flow.arrived:
+        if not 0 <= size <= flow.held:
             raise Misuse(f"{lane.name}: more bytes consumed than came in")
-        flow.consumed = total
-        if flow.granted - total <= self._left_min:
+        flow.held -= size
+        if flow.room + flow.held <= self._left_min:
             self._grant(flow)
             return True
         return False
@@ -303,7 +300,9 @@ class Lanes:
     # -- inside ------------------------------------------------------------------------------------------------------
 
     def _grant(self, flow: _Flow) -> None:
-        flow.granted = flow.consumed + self._config.window_bytes
+        more = self._config.window_bytes - flow.room - flow.held
+        flow.granted += more
+        flow.room += more
         if flow not in self._due:
             self._due += (flow,)
 
@@ -325,6 +324,12 @@ class Lanes:
                     break
                 return number, at + index + 1
         raise PeerFault(self._peer, "a varint is whole, shortest, and has at most 9 bytes")
+
+
+@lru_cache(16)  # so links share the number, which each reads for every frame
+def _left_min(window: int) -> int:
+    """Credit is told in steps of a quarter, but never so late that a largest frame would wait for it in vain."""
+    return window - max(1, min(window // 4, window - FRAME_BYTES_MAX))
 
 
 @lru_cache(4096)
