@@ -9,6 +9,7 @@ Only speed changes. If a dict stops within these last keys, the pieces stay unti
 
 from __future__ import annotations
 
+import gc
 from mmap import mmap
 from typing import Any
 
@@ -26,8 +27,7 @@ def before_growth(table: dict[Any, Any], more: int = STEP_KEYS) -> None:
     """``table`` is about to get ``more`` keys. CPython's dicts grow when two thirds of a power of two are used."""
     size = len(table)
     if size < KEYS_MIN // 2 <= size + more:
-        table[0] = table  # from now on it keeps hashes: one of texts alone reads each key to grow
-        del table[0]  # and it ages in the garbage collector while it is small: young objects are looked through twice
+        _prepare(table)
     left = (2 << (size * 3 // 2).bit_length()) // 3 - size  # keys that fit
     if size < KEYS_MIN or left >= LAST_KEYS + more or _ready == [id(table), size]:
         return
@@ -42,3 +42,12 @@ def before_growth(table: dict[Any, Any], more: int = STEP_KEYS) -> None:
         _pieces.append(piece)
     if left < more:
         _pieces.clear()
+
+
+def _prepare(table: dict[Any, Any]) -> None:
+    """While it is small. From now on it keeps hashes: one of texts alone reads each key to grow. And it counts as an
+    old object: the garbage collector would else look through it twice, when it first holds a container."""
+    table[0] = table
+    del table[0]
+    if gc.isenabled():
+        gc.collect(1)

@@ -31,7 +31,7 @@ def test_memory_is_taken_in_steps_and_freed_right_before_a_large_dict_grows(piec
             assert held[-2] >= 0.9 * sys.getsizeof(table)
     assert growths == 2 and len(table) == 3 * KEYS_MIN
     assert sys.getsizeof(table) > sys.getsizeof(dict.fromkeys([*table])), "it keeps the hashes of its keys"
-    assert gc.is_tracked(table), "else the first container among its values would make it a young object"
+    assert gc.is_tracked(table) and not any(each is table for each in gc.get_objects(0)), "it is no young object"
 
 
 @pytest.mark.parametrize(

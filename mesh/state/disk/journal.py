@@ -22,6 +22,8 @@ COMPANY_MANY_NS = 500 * MILLISECOND  # in a large mesh: writes come all the time
 COMPANY_BYTES_MAX = 64 << 10  # of records that wait for more to come
 UNASKED_BYTES_MAX = 512 << 10  # of such records: a flush waits for all of them, some 20 ms beside a busy loop
 GIVE_WAY_NS_MAX = 20 * MILLISECOND  # enough for two commits
+LONG_TURN_NS = 5 * MILLISECOND  # with a large transaction
+BREATH_NS = MILLISECOND // 2  # a task wakes two turns after its timer rang: these shall be empty ones
 ENTRY_OVERHEAD_BYTES = 128  # what an entry weighs in the backlog besides its values
 
 T = TypeVar("T")
@@ -128,10 +130,10 @@ class Journal:
     def give_way_ns(self, began_ns: int) -> int:
         """How long work that can wait should do so, after it has kept the loop busy since then. While a caller waits
         for a commit it is twice as long: the disk's thread needs the interpreter after each system call. The pauses of
-        several add up, or one would work in those of the other."""
-        if not self._has_haste and all(entry.can_wait for entry in self._batch):
-            return 0
+        several add up, or one would work in those of the other. Else only a long turn gets one, and a short one."""
         now = self._env.mono()
+        if not self._has_haste and all(entry.can_wait for entry in self._batch):
+            return BREATH_NS if now - began_ns >= LONG_TURN_NS else 0
         pause_ns = min(max(0, self._calm_until - now) + 2 * (now - began_ns), GIVE_WAY_NS_MAX)
         self._calm_until = now + pause_ns
         return pause_ns

@@ -12,6 +12,7 @@ from itertools import islice
 
 from crdt import Document
 from mesh.state.base import records
+from mesh.state.config import FRAME_OPERATIONS
 from mesh.state.disk import pieces
 from mesh.state.replica.actions import Actions, Deciding, GiveWay, Notify, Seal, TransactionEnd, Work
 from mesh.state.replica.log import read_frames
@@ -88,6 +89,7 @@ class NewDocument:
 def catch_up(state: SpaceState, new: NewDocument) -> Deciding[bool]:
     """Put on top of it what was applied to the live document since: away from the loop if that is much. False: it is
     outdated. True: it can take the place of the live one, now. Raises ``StorageFault``."""
+    overhead = FRAME_OPERATIONS  # of each frame; only at first, or a stream of small ones might never let it finish
     while True:
         yield TransactionEnd(new)
         yield Seal()
@@ -98,10 +100,11 @@ def catch_up(state: SpaceState, new: NewDocument) -> Deciding[bool]:
             there = new.replay.seqs.get(log.actor, 0)
             if there < log.head.seq:
                 tail[origin] = [parse(raw) for raw in log.frames_after(state.disk, there, log.head.seq)]
-        if sum(frame.count for frames in tail.values() for frame in frames) <= TAIL_OPERATIONS:
+        if sum(frame.count + overhead for frames in tail.values() for frame in frames) <= TAIL_OPERATIONS:
             new.replay.run(tail)
             return True
         yield Work(partial(new.replay.run, tail))
+        overhead = 0
 
 
 def replace(state: SpaceState, replay: Replay) -> Document:

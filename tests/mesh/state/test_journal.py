@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh.state.config import StateConfig
-from mesh.state.disk.journal import GIVE_WAY_NS_MAX, Journal
+from mesh.state.disk.journal import BREATH_NS, GIVE_WAY_NS_MAX, LONG_TURN_NS, Journal
 from mesh.state.disk.memory import MemoryStorage
 from mesh.transport.base import Cut, Put, StorageFault
 from tests.fake_env import FakeEnv
@@ -285,7 +285,7 @@ def test_all_are_told_though_each_of_them_raises() -> None:
     assert raised.value.__context__ is not None
 
 
-def test_received_frames_give_way_only_while_a_caller_waits_for_the_disk() -> None:
+def test_received_frames_give_way_while_a_caller_waits_for_the_disk_and_after_a_long_turn() -> None:
     bench = Bench()
     bench.env.run_for(1.0)
     now, journal = bench.env.mono(), bench.journal
@@ -295,7 +295,8 @@ def test_received_frames_give_way_only_while_a_caller_waits_for_the_disk() -> No
     while b"own" not in bench.saved:
         assert journal.give_way_ns(0) == GIVE_WAY_NS_MAX
         bench.env.run_for(0.0001)
-    assert journal.give_way_ns(0) == 0
+    now = bench.env.mono()
+    assert [journal.give_way_ns(now - took) for took in (LONG_TURN_NS - 1, LONG_TURN_NS)] == [0, BREATH_NS]
 
 
 def test_pauses_that_overlap_add_up() -> None:
