@@ -67,7 +67,7 @@ class _Flow:
         self.credit = self.allowed  # of those, how many are left
         self.passed = 0  # bytes of higher lanes that went before it while it could have gone
         self.granted = 0  # frame bytes that we let the peer send, in all
-        self.room = self.granted  # of those, how many have not come in
+        self.room = 0  # of those, how many have not come in
         self.held = 0  # and how many have, and our owner is not done with
 
     @property

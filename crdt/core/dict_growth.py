@@ -26,10 +26,13 @@ _ready: list[int] = []  # for which dict and size that was done last: keys may c
 def before_growth(table: dict[Any, Any], more: int = STEP_KEYS) -> None:
     """``table`` is about to get ``more`` keys. CPython's dicts grow when two thirds of a power of two are used."""
     size = len(table)
+    if _ready == [id(table), size]:
+        return
     if size < KEYS_MIN // 2 <= size + more:
+        _ready[:] = id(table), size
         _prepare(table)
     left = (2 << (size * 3 // 2).bit_length()) // 3 - size  # keys that fit
-    if size < KEYS_MIN or left >= LAST_KEYS + more or _ready == [id(table), size]:
+    if size < KEYS_MIN or left >= LAST_KEYS + more:
         return
     _ready[:] = id(table), size
     share = min(1.0, 1 - (left - more) / LAST_KEYS)

@@ -44,7 +44,7 @@ class Announcements:
             return []
         self._grown += 1
         if (noted := self.pending.get(slot)) is not None:
-            if noted is not peers:
+            if noted != peers:
                 self.pending[slot] = (*dict.fromkeys(noted + peers),)
             return []
         self.pending[slot] = peers

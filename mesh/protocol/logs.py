@@ -76,7 +76,7 @@ class Logs:
             known[slot] = seq
         if self.forked and slot.origin in self.forked:
             return
-        if slot.stream[0] != TRANSIENT:
+        if slot.stream[:1] != TRANSIENT:
             self.version += 1
             self._touched[slot] = self.version
             self._digest = None

@@ -218,7 +218,7 @@ class Plumtree:
             return out + self._ihaves.note(logs.without(others, slot, seq), slot, now)
         eager, lazy = self.routes.to(slot)
         if eager and eager != (source,) and (eager := logs.without(eager, slot, seq)):  # else it is a leaf of the tree
-            was_gathered = self._overlay.size > MEMBERS_FEW and slot.stream[0] != TRANSIENT  # as it came in
+            was_gathered = self._overlay.size > MEMBERS_FEW and slot.stream[:1] != TRANSIENT  # as it came in
             out += self._soon(Push(held, eager), now) if is_relay and not was_gathered else [Push(held, eager)]
         if lazy:
             out += self._ihaves.note(lazy if self._ihaves.pending else logs.without(lazy, slot, seq), slot, now)

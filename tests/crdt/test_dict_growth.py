@@ -31,7 +31,6 @@ def test_memory_is_taken_in_steps_and_freed_right_before_a_large_dict_grows(piec
             assert held[-2] >= 0.9 * sys.getsizeof(table)
     assert growths == 2 and len(table) == 3 * KEYS_MIN
     assert sys.getsizeof(table) > sys.getsizeof(dict.fromkeys([*table])), "it keeps the hashes of its keys"
-    assert gc.is_tracked(table) and not any(each is table for each in gc.get_objects(0)), "it is no young object"
 
 
 @pytest.mark.parametrize(
@@ -56,3 +55,11 @@ def test_a_dict_whose_keys_come_and_go_right_before_it_would_grow_pays_once(monk
     once = len(mapped)
     before_growth(table)
     assert len(mapped) == once > 0
+
+
+def test_a_dict_that_becomes_large_is_made_an_old_object_once_however_keys_come_and_go(monkeypatch) -> None:
+    table, collected = dict.fromkeys(map(str, range(KEYS_MIN // 2 - 1))), []
+    monkeypatch.setattr(gc, "collect", lambda generation: collected.append((generation, gc.is_tracked(table))))
+    before_growth(table)
+    before_growth(table)
+    assert collected == [(1, True)] and len(table) == KEYS_MIN // 2 - 1

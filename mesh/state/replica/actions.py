@@ -130,7 +130,7 @@ class Pause(NamedTuple):
 
 
 class GiveWay(NamedTuple):
-    """Go on in the next turn of the loop; while a flush waits, after a pause."""
+    """Go on in the next turn of the loop, or after the pause that ``Journal.give_way_ns`` asks for."""
 
 
 class TransactionEnd(NamedTuple):

@@ -122,8 +122,8 @@ def replace(state: SpaceState, replay: Replay) -> Document:
 
 def show(state: SpaceState, old: Document) -> Actions:
     """Tell watchers what differs from ``old``, many keys in several turns of the loop; then let go of it."""
-    keys = [watch.key for watch in state.watches]
-    differences = state.doc.differences(old, None if None in keys else dict.fromkeys(map(str, keys)))
+    keys = dict.fromkeys(watch.key for watch in state.watches)
+    differences = state.doc.differences(old, None if None in keys else [key for key in keys if key is not None])
     while True:
         turn = list(islice(differences, SHOWN_KEYS))
         yield Notify([each for each in turn if each is not None])
