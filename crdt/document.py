@@ -20,9 +20,7 @@ from crdt.engine.events import Conflict, Event, conflicts_under, event_at
 from crdt.engine.intake import Intake
 from crdt.engine.join_events import Marks
 from crdt.engine.last_snapshot import Kept
-from crdt.sequence.nested import ListStore
-from crdt.types.add_wins_set import SetStore
-from crdt.types.map import MapStore
+from crdt.engine.release import release
 from crdt.types.objects import Objects
 from gossamer.moved import Renamed
 
@@ -248,26 +246,14 @@ class Document(Intake, Objects):
     def differences(self, old: Document, keys: Iterable[str] | None = None) -> Iterator[Event | None]:
         """An event for each key, or each of ``keys``, that shows something else than in ``old``, with ``None`` between
         the steps of the work. What happens to this document meanwhile may be seen or not; ``old`` must not change."""
-        return differences(old._root, self._root, keys)
+        return differences(old._root, lambda: self._root, keys)
 
-    def release(self) -> None:
+    def release(self) -> bool:
         """Let go of all objects, one after the other: a large document that is not used any more would hold up the
-        whole interpreter for as long as that takes. For a thread of its own."""
+        whole interpreter for as long as that takes. For a thread of its own. False: an event that was not read yet
+        needs some of them; call it again later."""
         self._kept = None
-        below: list[dict[Any, Any]] = [self._root.children]
-        while below:
-            children = below[-1]
-            if not children:
-                below.pop()
-                continue
-            _, slot = children.popitem()
-            for store in slot.values() if type(slot) is dict else (slot,):
-                if isinstance(store, MapStore):
-                    below.append(store.children)
-                elif isinstance(store, SetStore):
-                    below.append(store.added)
-                elif isinstance(store, ListStore) and store.objects is not None:
-                    below.append(store.objects.children)
+        return release(self._root)
 
     def _changed_since(self, marks: Mapping[str, Any]) -> list[str]:
         now = {key: self._root.shown(key) for key in self.live_keys()}

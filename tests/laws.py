@@ -47,7 +47,8 @@ def told(doc: Document, take: Callable[[], list[Event]]) -> list[Event]:
 
 def require_sound(doc: Document) -> None:
     """Every text and list of it is one tree, read in order, with the right counts and no element lost or doubled."""
-    from crdt.sequence import columns
+    from crdt.sequence import numbered
+    from crdt.sequence.linking import in_order
     from crdt.sequence.sequence import SequenceStore
 
     def look(node: Any) -> None:
@@ -65,7 +66,7 @@ def require_sound(doc: Document) -> None:
                     assert held != LEFT or store.table().live(name), "an object that shows and is gone"
             if isinstance(store, SequenceStore):
                 spans = list(store.spans)
-                assert [id(each) for each in columns.in_order(store.hooked)] == [id(each) for each in spans]
+                assert [id(each) for each in in_order(store.hooked)] == [id(each) for each in spans]
                 for held in store.hooked.values():
                     assert type(held) is not list or held == sorted(held, key=store.rank)
                 assert store.spans.live == sum(each.size for each in spans if each.live) == len(store.content())
@@ -73,12 +74,12 @@ def require_sound(doc: Document) -> None:
                 assert all(len(each.content) == each.size for each in spans if each.live)
                 for actor, author in store.authors.items():
                     mine = sorted((each for each in spans if each.first & INDEX_MASK == actor), key=lambda e: e.first)
-                    assert [id(each) for each in author.spans] == [id(each) for each in mine]
-                    assert author.firsts == [each.first for each in mine]
+                    assert [id(each) for each in author.spans()] == [id(each) for each in mine]
+                    assert all(0 < len(block) <= numbered.BLOCK_MAX for block in author.blocks)
                     total = sum(each.size for each in mine)
                     assert total < author.count if author.has_gaps else total == author.count
                     if author.tail is not None:
-                        assert author.tail is author.spans[-1] and author.tail.live and not author.has_gaps
+                        assert author.tail is mine[-1] and author.tail.live and not author.has_gaps
                         end = author.tail.first + (author.tail.size - 1 << INDEX_BITS)
                         assert end << 1 | 1 not in store.hooked, "typed on past what hangs there"
                 for index in range(store.spans.live):

@@ -1,13 +1,15 @@
-"""Reads a large MessagePack array in parts, so that other threads can run in between.
+"""Reads large MessagePack arrays and strings in parts, so that other threads can run in between.
 
 One call that decodes 100 MB, or only passes over it, holds the interpreter for 0.1 s or more.
 """
 
 from __future__ import annotations
 
+import codecs
 from collections.abc import Callable, Iterator, Sequence
+from functools import cache
 from itertools import islice
-from typing import Any
+from typing import Any, get_args, get_origin
 
 import msgpack
 import msgspec
@@ -17,6 +19,8 @@ from crdt.core.errors import InvalidBytes
 WHOLE_BYTES_MAX = 4 << 20  # read in one call: a few milliseconds, 30 if all items are small numbers
 PORTION = 1024  # items
 PORTION_BYTES = 64 << 10  # or fewer, that are at most so large; a larger item is alone
+BUFFER_BYTES_MAX = 1 << 20  # more than any string or bytes in a snapshot, except the content of a text
+LONG_STRING = 0xDB  # MessagePack's str 32: four bytes of length follow
 
 _raws_decode = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 
@@ -41,18 +45,15 @@ def array_header(count: int) -> bytes:
 
 def runs(plain: bytes | memoryview, items_max: int) -> Iterator[tuple[int, memoryview]]:
     """The items of the array ``plain``, a portion at a time: how many, and their bytes. Raises ``InvalidBytes``."""
-    raw = memoryview(plain)
-    unpacker = msgpack.Unpacker(_Reader(raw), read_size=PORTION_BYTES, max_buffer_size=0)
-    skip, tell, count = unpacker.skip, unpacker.tell, 0
+    raw, count = memoryview(plain), 0
     try:
-        left = unpacker.read_array_header()
-        begin = end = tell()
-        for _ in range(left):
-            skip()
-            if count == items_max or (count and tell() - begin > PORTION_BYTES):
+        items, begin = _header(raw, 0)
+        end = begin
+        for after in _ends(raw, begin, items):
+            if count == items_max or (count and after - begin > PORTION_BYTES):
                 yield count, raw[begin:end]
                 begin, count = end, 0
-            end, count = tell(), count + 1
+            end, count = after, count + 1
     except (ValueError, msgpack.UnpackException):
         raise InvalidBytes("a snapshot that is cut off, or has no list where one belongs") from None
     if end < len(raw):
@@ -61,9 +62,41 @@ def runs(plain: bytes | memoryview, items_max: int) -> Iterator[tuple[int, memor
         yield count, raw[begin:end]
 
 
-def portions(plain: bytes | memoryview) -> Iterator[bytes]:
-    """The array ``plain`` as shorter ones, one after the other. Raises ``InvalidBytes``."""
-    return (array_header(count) + run for count, run in runs(plain, PORTION))
+def _header(raw: memoryview, at: int) -> tuple[int, int]:
+    """How many items the array at ``at`` has, and where they begin. Raises msgpack's errors."""
+    unpacker = _unpacker(raw[at : at + 5])
+    return unpacker.read_array_header(), at + unpacker.tell()
+
+
+def _ends(raw: memoryview, at: int, count: int) -> Iterator[int]:
+    """Where each of so many items from ``at`` on ends. Raises msgpack's errors."""
+    while count:
+        begin, unpacker = at, _unpacker(raw[at:])
+        skip, tell = unpacker.skip, unpacker.tell
+        try:
+            while count:
+                skip()
+                at, count = begin + tell(), count - 1
+                yield at
+        except msgpack.BufferFull:  # it would copy all of a long string to pass over it
+            at, count = _long_end(raw, at), count - 1
+            yield at
+
+
+def _long_end(raw: memoryview, at: int) -> int:
+    """Where the item at ``at`` ends: a long string, or an array that holds one. Raises msgpack's errors."""
+    if raw[at] != LONG_STRING:
+        count, begin = _header(raw, at)
+        return max(_ends(raw, begin, count))
+    end = at + 5 + int.from_bytes(raw[at + 1 : at + 5])
+    if end > len(raw):
+        raise msgpack.OutOfData
+    return end
+
+
+def _unpacker(raw: memoryview) -> Any:
+    limits = dict.fromkeys(("max_str_len", "max_array_len"), 1 << 32)  # else they follow the size of the buffer
+    return msgpack.Unpacker(_Reader(raw), read_size=PORTION_BYTES, max_buffer_size=BUFFER_BYTES_MAX, **limits)
 
 
 def fields(plain: bytes | memoryview, count: int) -> Sequence[Any]:
@@ -74,16 +107,40 @@ def fields(plain: bytes | memoryview, count: int) -> Sequence[Any]:
     return found
 
 
-def read_columns(plain: bytes, count: int, decode: Callable[[bytes], Sequence[list[Any]]]) -> Any:
-    """What ``decode`` makes of ``plain``, an array of ``count`` arrays. Raises as ``fields`` does."""
-    if not is_large(plain):
-        return decode(plain)
-    columns: list[list[Any]] = [[] for _ in range(count)]
-    for at, column in enumerate(fields(plain, count)):
-        before, after = array_header(count) + array_header(0) * at, array_header(0) * (count - at - 1)
-        for part in portions(column):
-            columns[at] += decode(before + part + after)[at]
-    return columns
+def decoder(shape: Any) -> Callable[[bytes], Any]:
+    """msgspec's ``decode`` for this type, but large tuples and lists are read in parts. Raises as ``fields`` does."""
+    whole = _decode(shape)
+    return lambda plain: _in_parts(plain, shape) if len(plain) > WHOLE_BYTES_MAX else whole(plain)
+
+
+def _in_parts(plain: bytes | memoryview, shape: Any) -> Any:
+    kind, inner = get_origin(shape), get_args(shape)
+    if shape is msgspec.Raw:
+        return plain
+    if len(plain) <= PORTION_BYTES or kind not in (tuple, list):
+        return _decode(shape)(plain)
+    if kind is tuple:
+        return tuple(map(_in_parts, fields(plain, len(inner)), inner))
+    items: list[Any] = []
+    for count, run in runs(plain, PORTION):
+        items += _decode(shape)(array_header(count) + run) if count > 1 else [_in_parts(run, inner[0])]
+    return items
+
+
+def text_parts(plain: bytes | memoryview) -> Iterator[str]:
+    """The string ``plain``, a portion at a time. Raises ``UnicodeError`` or msgspec's errors."""
+    raw = memoryview(plain)
+    if len(raw) <= PORTION_BYTES or raw[0] != LONG_STRING:
+        yield _decode(str)(raw)
+        return
+    decode = codecs.getincrementaldecoder("utf-8")().decode
+    for at in range(5, len(raw), PORTION_BYTES):
+        yield decode(raw[at : at + PORTION_BYTES], at + PORTION_BYTES >= len(raw))
+
+
+@cache  # of the few types in our source
+def _decode(shape: Any) -> Callable[[Any], Any]:
+    return msgspec.msgpack.Decoder(shape).decode
 
 
 class _Reader:

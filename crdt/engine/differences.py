@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import partial
 from itertools import repeat
 
@@ -17,13 +17,16 @@ STEP_COPIES = 256  # of keys, likewise
 ELEMENT_BYTES = 256  # of a register or a text
 
 
-def differences(old: MapStore, new: MapStore, keys: Iterable[str] | None = None) -> Iterator[Event | None]:
-    """An event for each key, or each of ``keys``, that shows something else in ``new``, and ``None`` after every few
-    microseconds of work. What happens to ``new`` between two steps may be seen or not; ``old`` must stay as it is."""
-    for key in _keys(old, new) if keys is None else keys:
-        if key is None or (yield from _is_same(old.shown(key), new.shown(key), old, new)):
+def differences(
+    old: MapStore, current: Callable[[], MapStore], keys: Iterable[str] | None = None
+) -> Iterator[Event | None]:  # fmt: skip
+    """An event for each key, or each of ``keys``, that shows something else in ``current()``, and ``None`` after every
+    few microseconds of work. Between two steps that may change or be replaced; ``old`` must stay as it is."""
+    for key in _keys(old, current) if keys is None else keys:
+        if key is None or (yield from _is_same(old.shown(key), current().shown(key), old, current())):
             yield None
             continue
+        new = current()
         weight = 0 if (now := new.shown(key)) is None else _weight(now)
         if now is not None and weight > COMPARED_MAX:  # its value is taken when it is looked at
             yield Event(key, (), now.kind, None, "", False, later=partial(now.value, new.names))
@@ -32,11 +35,13 @@ def differences(old: MapStore, new: MapStore, keys: Iterable[str] | None = None)
         yield from repeat(None, weight // STEP_ELEMENTS)
 
 
-def _keys(old: MapStore, new: MapStore) -> Iterator[str | None]:
+def _keys(old: MapStore, new: Callable[[], MapStore]) -> Iterator[str | None]:
     """Each key of either once; ``None`` where one comes again, since to pass over many takes long too."""
     yield from old.children
-    yield from repeat(None, len(new.children) // STEP_COPIES)  # so a long copy does not follow other long work at once
-    copy = tuple(new.children)  # the garbage collector looks at a tuple of texts once, at a list again and again
+    yield from repeat(
+        None, len(new().children) // STEP_COPIES
+    )  # so a long copy does not follow other long work at once
+    copy = tuple(new().children)  # the garbage collector looks at a tuple of texts once, at a list again and again
     yield from (None if key in old.children else key for key in copy)
 
 
@@ -44,7 +49,7 @@ def _is_same(before: Store | None, now: Store | None, old: MapStore, new: MapSto
     if before is None or now is None or before.kind != now.kind:
         return before is now
     if isinstance(before, MapStore) and isinstance(now, MapStore):
-        for key in _keys(before, now):
+        for key in _keys(before, lambda: now):
             if key is not None and not (yield from _is_same(before.shown(key), now.shown(key), old, new)):
                 return False
             yield None

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from array import array
-from bisect import bisect_left, bisect_right
+from bisect import bisect_right
 from collections.abc import Iterator
 from typing import TypeAlias
 
-from crdt.core.clock import INDEX_BITS
+from crdt.core.clock import INDEX_BITS, INDEX_MASK
+from crdt.sequence.numbered import Numbered
 from crdt.sequence.spans import Span
 
 Element: TypeAlias = (
@@ -15,7 +16,7 @@ Element: TypeAlias = (
 )
 
 
-class Author:
+class Author(Numbered):
     """What one actor put into one sequence: its spans by number, and which operation each number came from.
 
     Numbers are the same on every replica, since everybody takes in an actor's operations in order. Operations of one
@@ -23,14 +24,13 @@ class Author:
     widths[i]``.
     """
 
-    __slots__ = ("count", "firsts", "has_gaps", "last", "seqs", "spans", "starts", "tail", "width", "widths")
+    __slots__ = ("count", "has_gaps", "last", "seqs", "starts", "tail", "width", "widths")
 
     def __init__(self) -> None:
+        super().__init__()
         self.count = 0
         self.last = 0  # its latest operation that put something in
         self.has_gaps = False  # whether some of what its operations put in is forgotten (``purge``)
-        self.firsts: list[Element] = []
-        self.spans: list[Span] = []
         # The last span, once it was seen that it shows, has the last element, and nothing hangs to the right of that.
         # Whatever may change this resets it. So typing on needs no other check.
         self.tail: Span | None = None
@@ -83,15 +83,8 @@ class Author:
 
     def has(self, number: int) -> bool:
         """Whether there is such an element, where some are forgotten."""
-        at = bisect_right(self.firsts, (number + 1 << INDEX_BITS) - 1) - 1
-        return at >= 0 and number < (self.firsts[at] >> INDEX_BITS) + self.spans[at].size
-
-    def at(self, element: Element) -> int:
-        """Where in ``spans`` the last one that begins at or before ``element`` is; 0 if there is none."""
-        firsts = self.firsts
-        if firsts and element >= firsts[-1]:
-            return len(firsts) - 1  # most edits are where one types
-        return max(0, bisect_right(firsts, element) - 1)
+        span = self.reaching(number << INDEX_BITS | self.blocks[0][0].first & INDEX_MASK) if self.blocks else None
+        return span is not None and span.first >> INDEX_BITS <= number
 
     def number_of(self, seq: int, offset: int) -> int:
         """The number of one element, forgotten or not; 0 if there is no such operation."""
@@ -144,19 +137,3 @@ class Author:
                 (self.seqs, other.seqs), (self.starts, other.starts), (self.widths, other.widths),
             )
         ) and (at == len(other.starts) or self.count < other.starts[at])  # fmt: skip
-
-    def span(self, element: Element) -> tuple[Span, int]:
-        """The span of an element it has, and the offset there."""
-        span = self.spans[self.at(element)]
-        return span, (element - span.first) >> INDEX_BITS
-
-    def enter(self, span: Span) -> None:
-        """Note a new span."""
-        first, self.tail = span.first, None
-        if not self.firsts or first > self.firsts[-1]:
-            self.firsts.append(first)
-            self.spans.append(span)
-        else:
-            at = bisect_left(self.firsts, first)
-            self.firsts.insert(at, first)
-            self.spans.insert(at, span)

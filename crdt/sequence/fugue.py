@@ -11,6 +11,7 @@ from typing import Any, TypeAlias
 
 from crdt.core.actors import ActorTable
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
+from crdt.core.dict_growth import STEP_KEYS, before_growth
 from crdt.sequence.author import Author, Element
 from crdt.sequence.spans import SPAN_MAX, Span, Spans
 
@@ -24,10 +25,9 @@ class Fugue:
     Order  each element hangs to the left or to the right of another in a tree, and is read left ones first. Elements
            that hang at one place follow the names of their actors. So what two type beside each other at one place is
            never mixed, forwards or backwards.
-    Cost   edit and index O(log n), typing on a fraction of a span; an edit in the middle of a span also moves the rest
-           of its author's index of spans (4 us at 30,000); beside concurrent insertions at the very same place, a step
-           a span of those. About 240 B a span. Removed elements stay as numbers, without content, until they are
-           forgotten (``purge``).
+    Cost   edit and index O(log n), typing on a fraction of a span; beside concurrent insertions at the very same
+           place, a step a span of those. About 230 B a span. Removed elements stay as numbers, without content, until
+           they are forgotten (``purge``).
     """
 
     __slots__ = ()
@@ -93,7 +93,7 @@ class Fugue:
     def type_on(self, author: Author, actor: int, seq: int, content: Any) -> bool:
         """Put ``content`` in right behind the last element of ``author``, by growing the span of that, which is the
         commonest edit. False, and nothing done, if that span cannot grow."""
-        span = author.spans[-1]
+        span = author.blocks[-1][-1]
         if (
             not span.live or span.size >= SPAN_MAX
             or (author.has_gaps and (span.first >> INDEX_BITS) + span.size <= author.count)
@@ -128,6 +128,8 @@ class Fugue:
                 host = self.split(host, offset)
         if siblings is None:
             hooked[hook] = new
+            if not len(hooked) % STEP_KEYS:
+                before_growth(hooked)
             if hook == ROOT:
                 spans.insert_first(new)
             elif hook & 1:
@@ -144,6 +146,7 @@ class Fugue:
                 spans.insert_before(self._leftmost(siblings[0]), new)
             siblings.insert(at, new)
         author.enter(new)
+        author.tail = None
 
     def rank(self, span: Span) -> bytes:
         """Order of spans that hang at one place; of those with the same, the later one comes last."""
@@ -180,8 +183,12 @@ class Fugue:
         live = span.live
         right = Span(first, span.size - size, content[size:] if live else None, hook, live)
         self.hooked[hook] = right
+        if not len(self.hooked) % STEP_KEYS:
+            before_growth(self.hooked)
         self.spans.split(span, right, content[:size] if live else None)
-        self.authors[first & INDEX_MASK].enter(right)
+        author = self.authors[first & INDEX_MASK]
+        author.enter(right)
+        author.tail = None
         return right
 
     # -- hiding ------------------------------------------------------------------------------------------------------
@@ -189,60 +196,66 @@ class Fugue:
     def hide(self, actor: int, low: int, high: int) -> None:
         """Let the elements ``low`` to ``high`` of ``actor`` show no more."""
         author = self.authors.get(actor)
-        if author is None or low > high:
+        if author is None:
             return
-        spans, author.tail = author.spans, None
-        at = author.at(low << INDEX_BITS | actor)
-        while at < len(spans):
-            span = spans[at]
+        author.tail = None
+        while low <= high and (span := author.reaching(low << INDEX_BITS | actor)) is not None:
             start = span.first >> INDEX_BITS
             if start > high:
                 break
-            if span.live and start + span.size > low:
-                if self._shift(author, at, low - start, start + span.size - 1 - high):
-                    at += 1
-                    continue
-                if start < low:
-                    span = self.split(span, low - start)
-                    start = low
-                    at += 1
-                if start + span.size - 1 > high:
-                    self.split(span, high - start + 1)
-                self.spans.hide(span)
-                if at + 1 < len(spans):
-                    self._melt(author, at)
-                if at and self._melt(author, at - 1):
-                    at -= 1
-            at += 1
+            kept, low = low - start, start + span.size
+            if span.live:
+                self._hide(author, span, kept, low - 1 - high)
 
-    def _shift(self, author: Author, at: int, kept: int, left: int) -> bool:
-        """Hide one end of a live span where the next one of its run is hidden already: the border moves, nothing is
-        made. ``kept``: elements before what is to be hidden; ``left``: those behind it."""
-        spans, hooked = author.spans, self.hooked
-        span = spans[at]
-        if kept > 0 >= left and at + 1 < len(spans):
-            dead = spans[at + 1]
-            if not dead.live and self.is_one_run(span, dead):
-                size = span.size - kept
-                del hooked[dead.parent]
-                first = dead.first = author.firsts[at + 1] = dead.first - (size << INDEX_BITS)
-                dead.size += size
-                hook = dead.parent = (first - ONE) << 1 | 1
-                hooked[hook] = dead
-                self.spans.trim(span, span.content[:kept])
-                return True
-        elif left > 0 >= kept and at:
-            dead = spans[at - 1]
-            if not dead.live and self.is_one_run(dead, span):
-                size = span.size - left
-                del hooked[span.parent]
-                first = span.first = author.firsts[at] = span.first + (size << INDEX_BITS)
-                dead.size += size
-                hook = span.parent = (first - ONE) << 1 | 1
-                hooked[hook] = span
-                self.spans.trim(span, span.content[size:])
-                return True
-        return False
+    def _hide(self, author: Author, span: Span, kept: int, left: int) -> None:
+        """Hide ``span`` but for its first ``kept`` and its last ``left`` elements. Where a hidden span of its run is
+        next to what is hidden, that one grows."""
+        before = None if kept > 0 else self._hidden_before(author, span)
+        after = None if left > 0 else self._hidden_after(span)
+        if after is not None and kept > 0:
+            self._move_start(after, kept - span.size)
+            after.size += span.size - kept
+            self.spans.trim(span, span.content[:kept])
+        elif before is not None and left > 0:
+            self._move_start(span, span.size - left)
+            before.size += span.size - left
+            self.spans.trim(span, span.content[-left:])
+        else:
+            if kept > 0:
+                span = self.split(span, kept)
+            if left > 0:
+                self.split(span, span.size - left)
+            self.spans.hide(span)
+            if after is not None:
+                self._melt(author, span, after)
+            if before is not None:
+                self._melt(author, before, span)
+
+    def _hidden_before(self, author: Author, span: Span) -> Span | None:
+        """The span of the same run that ends where ``span`` begins, if it is hidden."""
+        if span.parent != (span.first - ONE) << 1 | 1 or span.parent == ROOT:
+            return None
+        before, _ = author.span(span.first - ONE)
+        return before if not before.live and self.is_one_run(before, span) else None
+
+    def _hidden_after(self, span: Span) -> Span | None:
+        """The span of the same run that begins where ``span`` ends, if it is hidden."""
+        after = self.hooked.get(span.first + (span.size - 1 << INDEX_BITS) << 1 | 1)
+        return after if type(after) is Span and not after.live and self.is_one_run(span, after) else None
+
+    def _move_start(self, span: Span, by: int) -> None:
+        """Let ``span`` begin at another element of its run. Sizes and contents are the caller's to change."""
+        del self.hooked[span.parent]
+        first = span.first = span.first + (by << INDEX_BITS)
+        hook = span.parent = (first - ONE) << 1 | 1
+        self.hooked[hook] = span
+
+    def _melt(self, author: Author, left: Span, right: Span) -> None:
+        """Make one of two hidden spans that are one run."""
+        del self.hooked[right.parent]
+        author.leave(right)
+        self.spans.remove(right)
+        left.size += right.size
 
     def is_one_run(self, left: Span, right: Span) -> bool:
         """Whether ``right`` goes on where ``left`` ends, and nothing else hangs between them."""
@@ -253,31 +266,17 @@ class Fugue:
             return False
         return right.first == left.first + (left.size << INDEX_BITS)  # unless something between them was forgotten
 
-    def _melt(self, author: Author, at: int) -> bool:
-        """Make one of two hidden spans that are one run again, if nothing else hangs between them."""
-        left, right = author.spans[at], author.spans[at + 1]
-        if left.live or right.live or not self.is_one_run(left, right):
-            return False
-        del self.hooked[right.parent], author.firsts[at + 1], author.spans[at + 1]
-        self.spans.remove(right)
-        left.size += right.size
-        return True
-
     # -- taking back -------------------------------------------------------------------------------------------------
 
     def pieces(self, actor: int, low: int, high: int) -> Iterator[tuple[int, int, Any]]:
         """What shows of these elements: numbers of first and last, content."""
         author = self.authors.get(actor)
-        if author is None or low > high:
-            return
-        for at in range(author.at(low << INDEX_BITS | actor), len(author.spans)):
-            span = author.spans[at]
+        while author and low <= high and (span := author.reaching(low << INDEX_BITS | actor)) is not None:
             start = span.first >> INDEX_BITS
-            if start > high:
-                break
             begin, end = max(low, start), min(high, start + span.size - 1)
             if span.live and begin <= end:
                 yield begin, end, span.content[begin - start : end - start + 1]
+            low = start + span.size
 
     def show(self, actor: int, low: int, high: int, content: Any) -> None:
         """Undo ``hide`` of a piece."""
@@ -292,17 +291,15 @@ class Fugue:
     def cut(self, actor: int, count: int) -> None:
         """Undo the insertions past the first ``count`` elements of ``actor``. Nothing hangs on them."""
         author = self.authors[actor]
-        while author.spans and author.spans[-1].first >> INDEX_BITS > count:
-            span = author.spans.pop()
-            author.firsts.pop()
+        while author.blocks and (span := author.blocks[-1][-1]).first >> INDEX_BITS > count:
+            author.leave(span)
             siblings = self.hooked[span.parent]
             if type(siblings) is list and len(siblings) > 1:
                 siblings.remove(span)
             else:
                 del self.hooked[span.parent]
             self.spans.remove(span)
-        if author.spans:
-            span = author.spans[-1]
+        if author.blocks:
             beyond = (span.first >> INDEX_BITS) + span.size - 1 - count
             if beyond > 0:  # less where the last of those ``count`` were forgotten
                 self.spans.shrink(span, beyond)

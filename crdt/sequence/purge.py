@@ -25,11 +25,12 @@ from typing import TYPE_CHECKING, Any, ClassVar, TypeAlias
 
 from crdt.core.causal import Needs, check_limits, read_limits
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.sequence import columns
 from crdt.sequence.author import Author, Element
 from crdt.sequence.edits import Erase
 from crdt.sequence.fugue import ROOT, Hook
-from crdt.sequence.spans import Span, Spans
+from crdt.sequence.linking import in_order
+from crdt.sequence.numbered import first_of
+from crdt.sequence.spans import SPAN_LONG, Span, Spans
 
 if TYPE_CHECKING:
     from crdt.sequence.sequence import SequenceStore
@@ -75,7 +76,7 @@ def removable(store: SequenceStore, among: Iterable[Range] | None = None) -> lis
         hidden: list[tuple[int, int]] = []
         kept = sorted(named.get(actor, ()))
         at = 0
-        for span in author.spans:
+        for span in author.spans():
             if span.live:
                 continue
             low = span.first >> INDEX_BITS
@@ -187,10 +188,10 @@ def purge(store: SequenceStore, ranges: Iterable[Range], is_stray: Callable[[Spa
             ranked.insert(at, store.seniority(span))
             beginning.insert(at, span)
     store.hooked = {hook: each[0] if len(each) == 1 else each for hook, each in hooked.items()}
-    store.spans = Spans(_melted(store, columns.in_order(store.hooked) if strays else kept))
+    store.spans = Spans(_melted(store, in_order(store.hooked) if strays else kept))
     for author in store.authors.values():
-        author.firsts, author.spans, author.tail = [], [], None
-    for span in sorted(store.spans, key=_first):
+        author.blocks, author.tail = [], None
+    for span in sorted(store.spans, key=first_of):
         store.authors[span.first & INDEX_MASK].enter(span)
 
     def name(element: Element) -> Element:
@@ -215,12 +216,13 @@ def _above(store: SequenceStore, span: Span, gone: dict[Element, Span]) -> tuple
 
 
 def _melted(store: SequenceStore, spans: list[Span]) -> list[Span]:
-    """The same with each run in one span."""
+    """The same with each run in one span, or in several where much of it shows."""
     found: list[Span] = []
     pieces: list[Any] = []  # content of the last one
     for span in spans:
         last = found[-1] if found else None
-        if last is not None and span.live is last.live and store.is_one_run(last, span):
+        fits = last is not None and span.live is last.live and (not span.live or last.size + span.size <= SPAN_LONG)
+        if last is not None and fits and store.is_one_run(last, span):
             del store.hooked[span.parent]
             last.size += span.size
             pieces.append(span.content)
@@ -242,16 +244,9 @@ def _gone(store: SequenceStore, ranges: Iterable[Range]) -> dict[Span, None]:
     found: dict[Span, None] = {}
     for actor, low, high in ranges:
         author = store.authors.get(actor)
-        while author is not None and low <= high:
-            at = author.at(low << INDEX_BITS | actor)
-            span = author.spans[at]
+        while author and low <= high and (span := author.reaching(low << INDEX_BITS | actor)) is not None:
             start = span.first >> INDEX_BITS
             end = start + span.size - 1
-            if end < low:  # not there
-                if at + 1 == len(author.spans):
-                    break
-                low = author.spans[at + 1].first >> INDEX_BITS
-                continue
             if start > high:
                 break
             if not span.live:
@@ -270,7 +265,7 @@ def _renumber(store: SequenceStore, kept: list[Span], actors: set[int]) -> Calla
     old = {actor: store.authors.pop(actor) for actor in sorted(actors)}
     new: dict[int, Author] = {}
     present: dict[int, list[Span]] = {}
-    for span in sorted(kept, key=_first):
+    for span in sorted(kept, key=first_of):
         if span.first & INDEX_MASK in old:
             present.setdefault(span.first & INDEX_MASK, []).append(span)
     for actor, spans in present.items():
@@ -295,7 +290,3 @@ def _renumber(store: SequenceStore, kept: list[Span], actors: set[int]) -> Calla
         return number and number << INDEX_BITS | actor
 
     return renamed
-
-
-def _first(span: Span) -> int:
-    return span.first

@@ -14,6 +14,7 @@ from crdt.sequence import columns
 from crdt.sequence.author import Author, Element
 from crdt.sequence.edits import RANGES_MAX, Erase, Place
 from crdt.sequence.fugue import ROOT, Fugue, Hook
+from crdt.sequence.numbered import first_of
 from crdt.sequence.purge import Purge, Range, hangers, removable
 from crdt.sequence.spans import Span, Spans
 from crdt.sequence.union import level, unite
@@ -216,6 +217,15 @@ class SequenceStore(Fugue, Store):
         level(self, other, mine, theirs)
         self.unite(other)
 
+    def release(self) -> None:
+        """Let go of all elements, a few at a time, so that other threads get their turns. It is not used afterwards."""
+        while self.hooked:
+            self.hooked.popitem()
+        for author in self.authors.values():
+            while author.blocks:
+                author.blocks.pop()
+        self.spans.release()
+
     # -- forgetting --------------------------------------------------------------------------------------------------
 
     def garbage(self) -> Any:
@@ -274,7 +284,7 @@ class SequenceStore(Fugue, Store):
         for hook, each in self.hooked.items():
             twin.hooked[hook] = [twins[e.first] for e in each] if type(each) is list else twins[each.first]  # type: ignore[union-attr]
         twin.spans = Spans(spans)
-        for span in sorted(spans, key=_first):
+        for span in sorted(spans, key=first_of):
             twin.authors[span.first & INDEX_MASK].enter(span)
         return twin
 
@@ -295,7 +305,3 @@ class SequenceStore(Fugue, Store):
 
 def _who(entry: tuple[int, ...]) -> int:
     return entry[0]
-
-
-def _first(span: Span) -> int:
-    return span.first

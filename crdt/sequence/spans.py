@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 
 SPAN_MAX = 1024  # elements: putting one more at the end copies the span
+SPAN_LONG = 1 << 16  # elements that show: no span is loaded or melted longer, since an edit inside copies it
 NODE_MAX = 32  # entries of a node; measured: 16 to 64 are the same, more makes ``list.index`` felt
 NODE_LOADED = 24  # entries of a node when a whole tree is made at once: room to grow
 
@@ -241,6 +242,11 @@ class Spans:
             node = node.above
         if not node.below and not node.number:
             self._root = self._leaf([])
+
+    def release(self) -> None:
+        """Let go of the spans, leaf by leaf. The tree is not used afterwards."""
+        for leaf in self._leaves.values():
+            leaf.below.clear()
 
     def _count(self, span: Span, by: int) -> None:
         """``by`` more elements of ``span`` show. Where it begins is the same as before."""

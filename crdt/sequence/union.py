@@ -75,7 +75,7 @@ def _is_level(one: Author | None, two: Author | None, seen_by_one: int, seen_by_
 def _pieces(author: Author | None) -> list[Piece]:
     """All elements there are, in order."""
     found: list[Piece] = []
-    for span in () if author is None else author.spans:
+    for span in () if author is None else author.spans():
         low = span.first >> INDEX_BITS
         high = low + span.size - 1
         for seq, width, times in author.operations(low, high):  # type: ignore[union-attr]
@@ -150,7 +150,7 @@ def unite(mine: SequenceStore, other: SequenceStore) -> bool:
     for actor, author in other.authors.items():
         own = mine.authors.get(actor) or Author()
         known = own.count
-        for span in author.spans:
+        for span in author.spans():
             start = span.first >> INDEX_BITS
             if start > known:
                 break
@@ -223,7 +223,7 @@ class Order:
 def _missing(author: Author, actor: int, known: int) -> tuple[list[Element], list[Span]]:
     """The spans of ``author`` past ``known``; the first may be a part of one."""
     spans = []
-    for span in author.spans:
+    for span in author.spans():
         start = span.first >> INDEX_BITS
         if start > known:
             spans.append(span)

@@ -7,9 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-import msgspec
-
-from crdt.core.array_parts import PORTION, read_columns
+from crdt.core.array_parts import PORTION, decoder
 from crdt.core.causal import Cell, Clock, Names, Seen, Thaw, as_cell, dots_of, join_cells, survivors
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.common_runs import alike
@@ -20,7 +18,7 @@ from crdt.core.value import check_every_packed, check_packed
 Cells = dict[bytes, Cell]  # by canonical bytes
 Columns = tuple[list[bytes], list[int | list[int]]]  # as they are written
 
-_columns_decode = msgspec.msgpack.Decoder(Columns).decode
+_columns_decode = decoder(Columns)
 
 
 def without(cells: Cells, by: Dot, seen: Seen) -> Cells:
@@ -83,7 +81,7 @@ def freeze(cells: Cells, names: Names) -> list[Any]:
 
 def thaw(plain: bytes, names: Thaw, here: Cells | None = None) -> Cells:
     """Back from ``freeze``. Raises ``InvalidBytes``. What is ``here`` already need not be checked again."""
-    elements, dots = read_columns(plain, 2, _columns_decode)
+    elements, dots = _columns_decode(plain)
     cells: Cells = {}
     if len(dots) == 2 * len(elements):  # no element has several
         if here:

@@ -59,6 +59,18 @@ class TextStore(SequenceStore):
         """All that shows."""
         return "".join([span.content for span in self.spans if span.live])
 
+    def part(self, index: int, count: int) -> str:
+        """So many code points from ``index`` on, which all show."""
+        span: Any
+        span, offset = self.spans.find(index)
+        pieces = []
+        while count:
+            if span.live:
+                pieces.append(span.content[offset : offset + count])
+                count, offset = count - len(pieces[-1]), 0
+            span = self.spans.after(span)
+        return "".join(pieces)
+
     def value(self, names: ActorTable) -> str:
         return self.content()
 
@@ -136,7 +148,17 @@ class Text(Readable):
     @overload
     def __getitem__(self, index: slice) -> str: ...
     def __getitem__(self, index: Any) -> str:
-        return self.value[index]
+        places = range(len(self))
+        if not isinstance(index, slice):
+            size, index = len(places), operator.index(index)
+            if not -size <= index < size:
+                raise IndexError(f"index {index} of a text of {size}")
+            index = slice(index, index + 1 or None)
+        places = places[index]
+        if not places:
+            return ""
+        low, high = sorted((places[0], places[-1]))
+        return self._doc.find(self._path, TextStore).part(low, high + 1 - low)[:: places.step]  # type: ignore[no-any-return]
 
     def __delitem__(self, index: int | slice) -> None:
         self._drop(index)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from random import Random
 from typing import NamedTuple
 
 from crdt import Map
@@ -20,6 +21,20 @@ class Shape(NamedTuple):
 
 def _text(number: int, size: int) -> str:
     return f"{number:0{size}}"
+
+
+def _line(number: int, size: int) -> str:
+    """It has one letter beyond Latin-1, so Python keeps it at two bytes a letter."""
+    return _text(number, size - 2) + "…\n"
+
+
+def _append(space: Space, number: int) -> None:
+    space.text("all").append(_line(number, 10_000))
+
+
+def _insert(space: Space, number: int) -> None:
+    text = space.text("all")
+    text.insert(Random(number).randint(0, len(text)), _line(number, 500))
 
 
 SHAPES = {
@@ -43,6 +58,10 @@ SHAPES = {
     "list": Shape(
         "elements of 220 bytes in one list", 440_000, 500, lambda space, at: space.list("all").append(_text(at, 220))
     ),
+    "feed": Shape(
+        "elements of 220 bytes, each at the start of one list", 440_000, 500,
+        lambda space, at: space.list("all").insert(0, _text(at, 220)),
+    ),
     "rows": Shape(
         "maps with two entries in one list", 300_000, 100,
         lambda space, at: space.list("all").append(Map).update({"number": at, "body": _text(at, 270)}),
@@ -50,4 +69,6 @@ SHAPES = {
     "texts": Shape(
         "texts of 10,000 letters", 10_000, 10, lambda space, at: space.text(f"key-{at}").insert(0, _text(at, 10_000))
     ),
+    "text": Shape("lines of 10,000 letters, each at the end of one text", 10_000, 10, _append),
+    "edited": Shape("lines of 500 letters, at random places of one text", 200_000, 100, _insert),
 }  # fmt: skip

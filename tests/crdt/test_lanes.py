@@ -16,7 +16,7 @@ from crdt import Change, CrdtError, Document
 from crdt.core.causal import Names, Thaw
 from crdt.engine import change as changes
 from crdt.engine.change import Item
-from crdt.sequence import columns
+from crdt.sequence import columns, linking
 from crdt.types.counter import Increment
 from crdt.types.text import TextStore
 from tests import inside
@@ -143,7 +143,7 @@ def test_what_is_refused_in_a_frame_is_refused_alone(op: list[Any]) -> None:
 )
 @example(160, [(2, 50, -2), (2, 50, -2)])  # a run whose inside hangs before somebody who is to be read first
 def test_columns_are_read_alike_or_refused_alike(seed: int, damages: list[tuple[int, int, int]]) -> None:
-    """By a table, or by looking each run up; and what is read is the whole of one tree in its order."""
+    """By a table, or by sorting the runs; and what is read is the whole of one tree in its order."""
     rng = random.Random(seed)
     docs = [Document(actor) for actor in ("a", "bb")]
     for _ in range(rng.randint(1, 14)):
@@ -171,9 +171,10 @@ def test_columns_are_read_alike_or_refused_alike(seed: int, damages: list[tuple[
         else:
             other = at * 7 % len(column)
             column[at % len(column)], column[other] = column[other], column[at % len(column)]
+    plain[4] = msgspec.msgpack.encode(plain[4])
     seen: list[Any] = []
-    for most in (columns.TABLE_MAX, 0):
-        with mock.patch.object(columns, "TABLE_MAX", most):
+    for most in (linking.TABLE_MAX, 0):
+        with mock.patch.object(linking, "TABLE_MAX", most):
             store = TextStore()
             store.names = table
             try:
@@ -184,7 +185,7 @@ def test_columns_are_read_alike_or_refused_alike(seed: int, damages: list[tuple[
         holder = Document("a")
         inside.root(holder).children["t"] = store
         require_sound(holder)
-        authors = [(actor, each.firsts, each.has_gaps, each.count) for actor, each in store.authors.items()]
+        authors = [([s.first for s in each.spans()], each.has_gaps, each.count) for each in store.authors.values()]
         seen.append((store.content(), (authors, columns.freeze(store, names))))
     assert seen[0] == seen[1]
     assert damages or seen[0][1] is not None

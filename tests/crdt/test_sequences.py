@@ -91,6 +91,20 @@ def test_slices_read_and_remove() -> None:
     assert "345" in text and 7 in values and 2 not in values
 
 
+@given(edits=st.lists(st.tuples(st.integers(0, 30), st.text(max_size=4)), max_size=8), part=st.slices(20))
+def test_a_text_is_indexed_as_a_str_is(edits: list[tuple[int, str]], part: slice) -> None:
+    text = Document("a").text("t")
+    for at, letters in edits:
+        at %= len(text) + 1
+        text.replace(at, min(len(text) - at, at % 2), letters)
+    plain = text.value
+    assert text[part] == plain[part]
+    assert [text[at] for at in range(-len(plain), len(plain))] == list(plain + plain)
+    for beyond in (len(plain), -len(plain) - 1):
+        with pytest.raises(IndexError):
+            text[beyond]
+
+
 def test_a_replacement_counts_from_the_end_as_a_removal_does() -> None:
     """What was put in was counted from the end that the removal had left."""
     (doc,) = apart("a")
@@ -313,6 +327,7 @@ def test_a_long_session_in_narrow_nodes(kind: str, seed: int, monkeypatch: pytes
     """Trees as deep as a book's, with little text: everything that is rare in one of the usual width happens here."""
     monkeypatch.setattr("crdt.sequence.spans.NODE_MAX", 4)
     monkeypatch.setattr("crdt.sequence.spans.NODE_LOADED", 2)
+    monkeypatch.setattr("crdt.sequence.numbered.BLOCK_MAX", 3)
     for module in ("edits", "fugue"):
         monkeypatch.setattr(f"crdt.sequence.{module}.SPAN_MAX", 3)
     rng, docs = random.Random(seed), apart(*ACTORS)

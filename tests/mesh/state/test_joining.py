@@ -168,6 +168,58 @@ def test_telling_watchers_pauses_after_a_turn_as_long_as_the_journal_asks(monkey
     assert late and {event.key for event in early + late} == set(a.space().value)
 
 
+@pytest.mark.parametrize("told_s", [0, 250, 450, 650, 1050, 1450])
+def test_watchers_miss_nothing_when_a_document_is_replaced_while_they_are_told_of_the_one_before(monkeypatch, told_s):
+    """The second comparison is quick, so it overtakes the first, and then its old document is released."""
+    table, a, new = folded()
+    monkeypatch.setattr(new_document, "SHOWN_KEYS", 1)
+    monkeypatch.setattr(Journal, "give_way_ns", lambda journal, began_ns: 100 * SECOND)
+    watch = new.space().watch()
+    table.repair()
+    table.repair()
+    table.env.run_for(told_s)
+    monkeypatch.setattr(new_document, "SHOWN_KEYS", 1000)
+    replica = inside.replicas(new.spaces)["main"]
+    replica.perform(rebuild(replica.state))
+    table.env.run_for(1.0)
+    new.space().register("key 9").set("newer")
+    table.env.run_for(10_000.0)
+    assert fold({}, watch.take_all()) == new.space().value == {**a.space().value, "key 9": "newer"}
+
+
+@pytest.mark.parametrize("kind", ["set", "list", "text", "map"])
+def test_an_event_that_is_read_after_its_document_was_released_has_its_value(kind):
+    writer, doc = Document("a"), Document("b")
+    for number in range(300):
+        {
+            "set": lambda each: writer.map("top").set("k").add(each),
+            "list": lambda each: writer.map("top").list("k").append(each),
+            "text": lambda each: writer.map("top").text("k").append(str(each)),
+            "map": lambda each: writer.map("top").update({str(each): each}),
+        }[kind](number)
+    events = list(doc.join(writer.snapshot()) if kind == "map" else doc.apply(writer.changes_since({})))
+    assert not doc.release()
+    assert fold({}, events) == writer.value
+    assert doc.release() and not inside.root(doc).children
+
+
+def test_an_old_document_is_released_once_the_events_that_hold_it_are_read(monkeypatch):
+    table, _, new = folded()
+    table.repair()
+    table.repair()
+    release, answers = Document.release, []
+    monkeypatch.setattr(Document, "release", lambda doc: answers.append(release(doc)) or answers[-1])
+    watch = new.space().watch()
+    new.space().text("long").append("x" * 1000)
+    replica = inside.replicas(new.spaces)["main"]
+    replica.perform(rebuild(replica.state))
+    table.env.run_for(2.5)
+    assert answers and not any(answers)
+    assert fold({}, watch.take_all()) == {"long": "x" * 1000}
+    table.env.run_for(5.0)
+    assert answers[-1] and not any(answers[:-1])
+
+
 def test_differences_are_what_another_document_shows_anew():
     old, new = Document("a"), Document("b")
     old.register("same").set(1)
