@@ -115,8 +115,13 @@ class Document(Intake, Objects):
         no harm, but delay each other. ``is_enough`` may ask for more answers than
         that: it gets the actors that have answered. See ``garbage`` for why nothing is lost.
         """
-        self._settled()
-        self.require_open()
+        return sum(self.collect_garbage_in_steps(lead=lead, is_enough=is_enough))
+
+    def collect_garbage_in_steps(
+        self, *, lead: bool = True, is_enough: Callable[[Collection[str]], bool] = lambda answered: True
+    ) -> Iterator[int]:
+        """``collect_garbage`` in steps of a few milliseconds; each yields its share of the count. The document may
+        change between two steps, but no transaction may be open at one."""
         return garbage.collect(self, lead=lead, is_enough=is_enough)
 
     collect = Renamed("collect_garbage")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -99,6 +99,7 @@ class History:
     marks: list[tuple[str, int]] = field(default_factory=list)  # actor and sequence
     is_enough: Callable[[Collection[str]], bool] = lambda answered: True
     asking: Document | None = None  # who collects
+    paused: dict[Document, Iterator[int]] = field(default_factory=dict)  # collections between two steps
     purges: list[tuple[Change, VectorClock]] = field(default_factory=list)  # and what their authors had seen
 
     @property
@@ -131,7 +132,7 @@ class History:
             case ("snapshot", source, to):
                 one, other = self._pair(source, to)
                 told(other, lambda: other.join(one.snapshot()))
-            case ("collect", at, lead):
+            case ("collect" | "collect a step" as how, at, lead):
                 doc = self.docs[at % len(self.replicas)]
                 before = doc.clock
                 self.asking = doc
@@ -139,7 +140,13 @@ class History:
                 def collect() -> list[Event]:
                     events: list[Event] = []
                     doc.on_change = lambda change: events.extend(doc.events_of(change))
-                    doc.collect_garbage(lead=lead, is_enough=self.is_enough)
+                    steps = self.paused.pop(doc, None) or doc.collect_garbage_in_steps(
+                        lead=lead, is_enough=self.is_enough
+                    )
+                    if how == "collect":
+                        sum(steps)
+                    elif next(steps, None) is not None:
+                        self.paused[doc] = steps
                     return events
 
                 told(doc, collect)

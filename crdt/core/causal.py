@@ -13,7 +13,7 @@ Source  Bieniusa et al. 2012 (arXiv:1210.3368); Almeida, Shoker, Baquero 2018, d
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, TypeAlias
 
 import msgspec
@@ -133,13 +133,14 @@ class Store:
         """How many removed things it still knows, for those who return late."""
         return 0
 
-    def garbage(self) -> Any:
-        """What could go once everybody has seen it as it is now (``garbage``): any form, true as long as it is here."""
-        return None
+    def garbage(self) -> Iterable[Any]:
+        """What could go once everybody has seen it as it is now (``garbage``): parts of any form, true as long as they
+        are here. False ones only let the caller pause, and the object may change between two."""
+        return ()
 
     def forgetting(self, found: Any, clock: Clock, path: Path, doc: Owner) -> Iterator[tuple[Op, int]]:
-        """Operations that make everybody forget what ``garbage`` found at ``clock`` and is still so, and of how much.
-        Each is written before the next is asked for."""
+        """Operations that make everybody forget a part that ``garbage`` found by ``clock`` and is still so, and of how
+        much. Each is written before the next is asked for."""
         raise NotImplementedError
 
     def others(self, names: ActorTable) -> list[Value]:

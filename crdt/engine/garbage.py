@@ -33,36 +33,53 @@ no replica keeps those of the others.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
-from typing import TYPE_CHECKING
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+
+import msgspec
 
 from crdt.core.actors import is_genesis
 from crdt.core.causal import Store
 from crdt.core.path import Step, as_wire, below
+from crdt.core.slots import Slots
 from crdt.engine.retirement import Mark
+from crdt.sequence.nested import ListStore
+from crdt.types.register import RegisterStore
 
 if TYPE_CHECKING:
     from crdt.engine.change import Change
     from crdt.engine.writer import Writer
 
 ASK_AGAIN = 8  # attempts after which a mark is made anew: who joined a snapshot does not know that it was asked
+STEP_WORK = 1024  # objects or elements that one step looks at: a few milliseconds
+OPERATION_WORK = 4  # to ask an object, or to write an operation, counts as so many
+
+Done: TypeAlias = tuple[int, int]  # work, and how many removed things were forgotten by it
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class Found(NamedTuple):
+    """A part of the garbage of one object."""
+
+    order: bytes  # the same in every run, which the order of a dict is not
+    path: tuple[Step, ...]
+    store: type[Store]
+    part: Any
 
 
 class Census:
-    """What could go, taken at ``clock``, and who has answered the mark that followed it."""
+    """What could go, as found by ``clock``, the next part last; and who has answered the mark that followed it."""
 
     __slots__ = ("answered", "asker", "attempts", "clock", "closed", "found", "mark")
 
-    def __init__(self, doc: Writer) -> None:
+    def __init__(self, doc: Writer, found: list[Found]) -> None:
         self.clock = list(doc._clock)
         self.closed = dict.fromkeys(doc._root.closed)
         is_alone = all(
             not count or i == doc.index or is_genesis(doc.actors.names[i]) for i, count in enumerate(self.clock)
         )
-        self.found = [
-            (path, type(store), found)
-            for path, store in walk(doc._root)
-            if not (is_alone and store.outlasts) and (found := store.garbage())
-        ]
+        self.found = [each for each in found if not each.store.outlasts] if is_alone else found
         self.answered: dict[int, None] = {}
         self.asker, self.mark = doc.actor, doc.upcoming
         self.attempts = 0
@@ -90,36 +107,61 @@ class Census:
         ]  # fmt: skip
 
 
-def collect(doc: Writer, *, lead: bool, is_enough: Callable[[Collection[str]], bool]) -> int:
-    """See ``Document.collect``."""
+def collect(doc: Writer, *, lead: bool, is_enough: Callable[[Collection[str]], bool]) -> Iterator[int]:
+    """See ``Document.collect_garbage_in_steps``."""
+    root, work, gone = doc._root, 0, 0
+    _require_writable(doc)
+    for more, count in _collect(doc, lead, is_enough):
+        work, gone = work + more, gone + count
+        if work >= STEP_WORK:
+            yield gone
+            if doc._root is not root:  # replaced by a document that numbers its actors otherwise
+                return
+            work = gone = 0
+            _require_writable(doc)
+    yield gone
+
+
+def _require_writable(doc: Writer) -> None:
+    doc._settled()
+    doc.require_open()
+
+
+def _collect(doc: Writer, lead: bool, is_enough: Callable[[Collection[str]], bool]) -> Iterator[Done]:
     if doc.overtaken:
         doc.retire(*doc.overtaken)
-    gone = 0
     census = doc._census
     if census is not None:
         missing = census.missing(doc)
         if any(index in doc._root.closed for index in missing):
-            census = doc._census = None  # retired since: what it may still write counts from a closing on
+            doc._census = None  # retired since: what it may still write counts from a closing on
         elif not missing and is_enough([doc.actors.names[index] for index in census.answered]):
-            gone = forget(doc, census)
-            census = doc._census = None
-    if lead:
-        if census is None and doc._root.patience:
-            doc._root.patience -= 1
-        elif census is None:
-            census = Census(doc)
-            if census.found and not census.missing(doc) and is_enough([]):
-                gone += forget(doc, census)
-            elif census.found:
-                doc._census = census
-                _ask(doc)
-        else:
-            census.attempts += 1
-            if census.attempts % ASK_AGAIN == 0:
-                _ask(doc)
+            yield from _forget(doc, census, lambda: doc._census is census)
+            doc._census = None
+    if lead and doc._census is not None:
+        doc._census.attempts += 1
+        if doc._census.attempts % ASK_AGAIN == 0:
+            _ask(doc)
+    elif lead and doc._root.patience:
+        doc._root.patience -= 1
+    elif lead:
+        yield from _take_census(doc, is_enough)
     if doc._root.is_asked:
         doc.write(Mark("", False))
-    return gone
+
+
+def _take_census(doc: Writer, is_enough: Callable[[Collection[str]], bool]) -> Iterator[Done]:
+    found: list[Found] = []
+    for work in _search(doc._root, (), b"", found):
+        yield work, 0
+    if doc._root.patience:  # another one asked meanwhile
+        return
+    census = Census(doc, sorted(found, key=attrgetter("order"))[::-1])
+    if census.found and not census.missing(doc) and is_enough([]):
+        yield from _forget(doc, census, lambda: not census.missing(doc))
+    elif census.found:
+        doc._census = census
+        _ask(doc)
 
 
 def _ask(doc: Writer) -> None:
@@ -127,21 +169,39 @@ def _ask(doc: Writer) -> None:
     doc._root.patience = 0
 
 
-def forget(doc: Writer, census: Census) -> int:
-    """Write what makes everybody forget all in ``census`` that is still as it was. Returns how much that was."""
-    gone = 0
-    for path, kind, found in census.found:
-        store = doc.find(path, kind)
+def _forget(doc: Writer, census: Census, counts: Callable[[], bool]) -> Iterator[Done]:
+    """Write what makes everybody forget all in ``census`` that is still as it was, as long as it ``counts``."""
+    while census.found and counts():
+        _, path, kind, part = census.found[-1]
+        store, work, gone = doc.find(path, kind), OPERATION_WORK, 0
         if store is not None:
-            for op, count in store.forgetting(found, census.clock, as_wire(path), doc):
+            work += store.size()
+            for op, count in store.forgetting(part, census.clock, as_wire(path), doc):
                 doc.write(op, True)
                 gone += count
-    return gone
+        census.found.pop()
+        yield work + gone, gone
 
 
-def walk(place: Store, above: tuple[Step, ...] = ()) -> Iterator[tuple[tuple[Step, ...], Store]]:
-    """All objects below ``place``, by path."""
-    for step, store in place.inside():
-        path = below(above, step)
-        yield path, store
-        yield from walk(store, path)
+def _search(place: Store, above: tuple[Step, ...], order: bytes, found: list[Found]) -> Iterator[int]:
+    """Add what could go below ``place`` to ``found``. Yields how much work that was, a little at a time."""
+    slots: Any = place.objects if isinstance(place, ListStore) else place
+    steps = tuple(slots.children) if isinstance(slots, Slots) else ()
+    for at in range(0, len(steps), STEP_WORK):
+        some = steps[at : at + STEP_WORK]
+        for step in [step for step in some if type(slots.children.get(step)) is not RegisterStore]:  # most are
+            for store in slots.at(step):
+                path, own = below(above, step), order + _order(step, store.kind)
+                for number, part in enumerate(store.garbage()):
+                    if part:
+                        found.append(Found(own, path, type(store), part))
+                    yield STEP_WORK if number else OPERATION_WORK
+                yield from _search(store, path, own, found)
+        yield len(some)
+
+
+def _order(step: Step, kind: str) -> bytes:
+    """Bytes that sort as the objects in one place do (``Store.inside``)."""
+    if isinstance(step, str):
+        return _encode(step) + kind.encode() + b"\0"
+    return b"%b\0%b%b%b\0" % (step[0].encode(), step[1].to_bytes(8), step[2].to_bytes(8), kind.encode())

@@ -24,12 +24,13 @@ class Author(Numbered):
     widths[i]``.
     """
 
-    __slots__ = ("count", "has_gaps", "last", "seqs", "starts", "tail", "width", "widths")
+    __slots__ = ("count", "forgotten", "has_gaps", "last", "seqs", "starts", "tail", "width", "widths")
 
     def __init__(self) -> None:
         super().__init__()
         self.count = 0
         self.last = 0  # its latest operation that put something in
+        self.forgotten = 0  # about how many entries ``renumbering`` would free; 0: the numbers are closed up
         self.has_gaps = False  # whether some of what its operations put in is forgotten (``purge``)
         # The last span, once it was seen that it shows, has the last element, and nothing hangs to the right of that.
         # Whatever may change this resets it. So typing on needs no other check.
@@ -111,6 +112,13 @@ class Author(Numbered):
             self.width = 0
         self.count, self.tail = count, None
         self.last = self.outside(count)[0] if count else 0
+
+    def forget(self, span: Span) -> None:
+        """Remove a span for good. Its numbers stay unused."""
+        low = span.first >> INDEX_BITS
+        self.leave(span)
+        self.forgotten += max(1, bisect_right(self.starts, low + span.size - 1) - bisect_right(self.starts, low - 1))
+        self.has_gaps, self.tail = True, None
 
     def operations(self, low: int, high: int) -> Iterator[tuple[int, int, int]]:
         """The operations that the elements ``low`` to ``high`` come from, as ``runs``."""

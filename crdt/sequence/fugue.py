@@ -43,6 +43,16 @@ class Fugue:
         """The span of an element, and the offset there."""
         return self.authors[element & INDEX_MASK].span(element)
 
+    def spans_among(self, actor: int, low: int, high: int) -> Iterator[tuple[Span, int, int]]:
+        """The spans that have some of these elements, and the numbers of the first and last of them. The caller may
+        split each."""
+        author = self.authors.get(actor)
+        while author and low <= high and (span := author.reaching(low << INDEX_BITS | actor)) is not None:
+            start = span.first >> INDEX_BITS
+            begin, low = max(low, start), start + span.size
+            if begin <= high:
+                yield span, begin, min(high, low - 1)
+
     def hook(self, index: int, forgets: bool) -> Hook:
         """Where an element put in at ``index`` hangs (Fugue, Algorithm 1). ``forgets``: as if what does not show were
         not there, so that it may go (``purge``)."""
@@ -270,13 +280,10 @@ class Fugue:
 
     def pieces(self, actor: int, low: int, high: int) -> Iterator[tuple[int, int, Any]]:
         """What shows of these elements: numbers of first and last, content."""
-        author = self.authors.get(actor)
-        while author and low <= high and (span := author.reaching(low << INDEX_BITS | actor)) is not None:
-            start = span.first >> INDEX_BITS
-            begin, end = max(low, start), min(high, start + span.size - 1)
-            if span.live and begin <= end:
+        for span, begin, end in self.spans_among(actor, low, high):
+            if span.live:
+                start = span.first >> INDEX_BITS
                 yield begin, end, span.content[begin - start : end - start + 1]
-            low = start + span.size
 
     def show(self, actor: int, low: int, high: int, content: Any) -> None:
         """Undo ``hide`` of a piece."""

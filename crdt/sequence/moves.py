@@ -167,8 +167,18 @@ class MovableStore(SequenceStore):
                 self.moved.pop(what, None)
                 del self.slots[slot]
 
-    def referred(self) -> Iterable[Element]:
-        return [what for what, (_, slot) in self.moved.items() if self.raw(slot) is not None]
+    def referred(self, actor: int, low: int, high: int) -> Iterable[int]:
+        moved = [each for each in self._special(actor, low, high) if each in self.moved] if self.moved else ()
+        return [each >> INDEX_BITS for each in moved if self.raw(self.moved[each][1]) is not None]
+
+    def forget_moves(self, gone: Iterable[tuple[int, int, int]]) -> None:
+        count = len(self.moved)
+        for each in [each for among in gone for each in self._special(*among)] if self.slots else ():
+            what = self.slots.pop(each, each)
+            if what == each or self.where(what) == each:
+                self.moved.pop(what, None)
+        if len(self.moved) < count:
+            self.slots = {slot: what for slot, what in self.slots.items() if what in self.moved}
 
     def withdraw(self, actor: int, low: int, high: int) -> None:
         for slot in [each for each in self._special(actor, low, high) if each in self.slots]:
@@ -182,13 +192,8 @@ class MovableStore(SequenceStore):
         self.erase(actor, low, high)
 
     def renamed(self, name: Callable[[Element], Element]) -> None:
-        moved = {}
-        for what, (turn, slot) in self.moved.items():
-            if name(what) and name(slot):
-                moved[name(what)] = turn, name(slot)
-        slots = {name(slot): name(what) for slot, what in self.slots.items()}
-        self.moved = moved
-        self.slots = {slot: what for slot, what in slots.items() if slot and what in moved}
+        self.moved = {name(what): (turn, name(slot)) for what, (turn, slot) in self.moved.items()}
+        self.slots = {name(slot): name(what) for slot, what in self.slots.items()}
 
     def _agrees(self, other: MovableStore) -> bool:
         """Whether ``other`` says the same of all slots here that it has."""

@@ -240,6 +240,7 @@ class ListStore(MovableStore):
         return twin
 
     def freeze(self, names: Names, *, live: bool) -> Any:
+        self.close_up()
         if live:
             whose, content = columns.shown(self, names)
             objects = [

@@ -16,8 +16,11 @@ from crdt.sequence.edits import RANGES_MAX, Erase, Place
 from crdt.sequence.fugue import ROOT, Fugue, Hook
 from crdt.sequence.numbered import first_of
 from crdt.sequence.purge import Purge, Range, hangers, removable
+from crdt.sequence.renumbering import close_up
 from crdt.sequence.spans import Span, Spans
 from crdt.sequence.union import level, unite
+
+PURGED_MAX = 256  # ranges that one operation forgets: a few milliseconds
 
 
 class SequenceStore(Fugue, Store):
@@ -208,6 +211,7 @@ class SequenceStore(Fugue, Store):
     # -- whole states ------------------------------------------------------------------------------------------------
 
     def freeze(self, names: Names, *, live: bool) -> Any:
+        self.close_up()
         return columns.shown(self, names) if live else columns.freeze(self, names)
 
     def thaw(self, plain: bytes, names: Thaw, depth: int) -> None:
@@ -228,17 +232,31 @@ class SequenceStore(Fugue, Store):
 
     # -- forgetting --------------------------------------------------------------------------------------------------
 
-    def garbage(self) -> Any:
-        return [(actor, self._edges(actor, low, high)) for actor, low, high in removable(self)]
+    def garbage(self) -> Iterator[Any]:
+        found: list[Any] = []
+        for actor, block in [(actor, block) for actor, author in self.authors.items() for block in author.blocks]:
+            starts = [(span.first >> INDEX_BITS, span.size) for span in block if not span.live]
+            ranges = removable(self, [(actor, start, start + size - 1) for start, size in starts])
+            found += [(actor, self._edges(*each)) for each in ranges]
+            while len(found) >= PURGED_MAX:
+                yield found[:PURGED_MAX]
+                del found[:PURGED_MAX]
+            if len(block) >= PURGED_MAX:
+                yield None
+        yield found
 
     def forgetting(self, found: Any, clock: Clock, path: Path, doc: Owner) -> Iterator[tuple[Op, int]]:
-        asked = sorted(self._between(*each) for each in found if each[0] in self.authors)
-        left = [(actor, self._edges(actor, low, high)) for actor, low, high in removable(self, asked)]
-        for at in range(0, len(left), RANGES_MAX):
-            ranges = [self._between(*each) for each in left[at : at + RANGES_MAX]]
+        ranges = removable(self, sorted(self._between(*each) for each in found if each[0] in self.authors))
+        del ranges[RANGES_MAX:]  # if many were shown again since; the next census finds the rest
+        if ranges:
             ranges.sort(key=lambda each: (each[0] != doc.index, each))
             targets, known = self.targets(ranges, doc), more_limits(hangers(self, ranges), doc)
             yield self._purge(path, targets, known), sum(high - low + 1 for _, low, high in ranges)
+
+    def close_up(self) -> None:
+        """Give the elements the numbers that they have on every replica (``renumbering``)."""
+        if any(author.forgotten for author in self.authors.values()):
+            close_up(self)
 
     def _edges(self, actor: int, low: int, high: int) -> tuple[int, int, int, int]:
         """Operation and offset of two elements: what they are called for good."""
@@ -250,9 +268,12 @@ class SequenceStore(Fugue, Store):
         author = self.authors[actor]
         return actor, author.before(seq, offset) + 1, author.before(last, end + 1)
 
-    def referred(self) -> Iterable[Element]:
-        """Elements that operations may name though they do not show where they are."""
+    def referred(self, actor: int, low: int, high: int) -> Iterable[int]:
+        """Numbers of those of these elements that operations may name though they do not show where they are."""
         return ()
+
+    def forget_moves(self, gone: Iterable[Range]) -> None:
+        """These elements are forgotten."""
 
     def abandon(self, actor: int, low: int, high: int) -> None:
         """These elements are about to be forgotten, whatever somebody who is new wrote under them."""
@@ -262,7 +283,7 @@ class SequenceStore(Fugue, Store):
         self.hide(actor, low, high)
 
     def renamed(self, name: Callable[[Element], Element]) -> None:
-        """Elements are called otherwise from now on: 0, those that were forgotten."""
+        """Elements are called otherwise from now on."""
 
     def unite(self, other: SequenceStore) -> bool:
         """Take in the elements of ``other``, and hide what it hides. False, and nothing done, if both tell different
@@ -275,6 +296,7 @@ class SequenceStore(Fugue, Store):
         for actor, author in self.authors.items():
             other = twin.authors[actor] = Author()
             other.count, other.last, other.has_gaps = author.count, author.last, author.has_gaps
+            other.forgotten = author.forgotten
             other.seqs, other.starts, other.widths = author.seqs[:], author.starts[:], author.widths[:]
         twins: dict[Element, Span] = {}
         for span in self.spans:

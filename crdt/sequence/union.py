@@ -24,6 +24,8 @@ Piece: TypeAlias = tuple[int, int, int, int]  # of operations from one to anothe
 
 def level(mine: SequenceStore, other: SequenceStore, my_clock: Clock, their_clock: Clock) -> None:
     """Forget on each side what the other one has forgotten: what it has seen, and has no more."""
+    mine.close_up()
+    other.close_up()
     here: list[Range] = []
     there: list[Range] = []
     for actor in dict.fromkeys((*mine.authors, *other.authors)):
@@ -40,6 +42,7 @@ def level(mine: SequenceStore, other: SequenceStore, my_clock: Clock, their_cloc
             for each in lost:
                 store.withdraw(*each)
             purge(store, lost, _strays(store, model, clock))
+            store.close_up()
 
 
 def _strays(store: SequenceStore, model: SequenceStore, clock: Clock) -> Callable[[Span], bool]:

@@ -136,8 +136,8 @@ class RowStore(Store):
     def removed_count(self) -> int:
         return len(self.spent())
 
-    def garbage(self) -> Any:
-        return self.spent()
+    def garbage(self) -> list[Any]:
+        return [self.spent()]
 
     def forgetting(self, found: Any, clock: Clock, path: Path, doc: Owner) -> Iterator[tuple[Op, int]]:
         still = self.spent()

@@ -128,8 +128,8 @@ class StrictSetStore(SetStore):
             left = [dot for dot in dots_of(cell) if dot >> INDEX_BITS > limits.get(dot & INDEX_MASK, 0)]
             put_back(self.removed, raw, as_cell(left))
 
-    def garbage(self) -> Any:
-        return bool(self.removed)
+    def garbage(self) -> list[Any]:
+        return [bool(self.removed)]
 
     def forgetting(self, found: Any, clock: Clock, path: Path, doc: Owner) -> Iterator[tuple[Op, int]]:
         limits: dict[int, int] = {}

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
@@ -35,13 +37,18 @@ def churn(doc: Document, rng: random.Random) -> None:
     doc.delete(rng.choice(("counter0", "bounded0", "m", "multi1", "set2", "strict", "off")))
 
 
+def walk(place: Any) -> Iterator[Any]:
+    for _, store in place.inside():
+        yield store
+        yield from walk(store)
+
+
 def objects(doc: Document) -> int:
     """How many objects of ours a document is made of, and entries of its tables."""
-    from crdt.engine.garbage import walk
     from crdt.sequence.sequence import SequenceStore
 
     count = len(doc.actors) + len(inside.kept(inside.history(doc)))
-    for _, store in walk(inside.root(doc)):
+    for store in walk(inside.root(doc)):
         count += 1 + sum(1 for _ in store.dots()) + store.removed_count() * (not isinstance(store, SequenceStore))
         if isinstance(store, SequenceStore):
             count += sum(1 for _ in store.spans) + sum(len(author.seqs) for author in store.authors.values())

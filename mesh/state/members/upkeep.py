@@ -48,8 +48,9 @@ class Upkeep:
         counted = self._quorum.counted()
         lead = self._quorum.leads()
         for replica in self._replicas.values():
-            if replica.writer.open_transaction is None and not replica.state.is_stale:
-                retirement.tend(replica.state, lead=lead, counted=counted)
+            state = replica.state
+            if replica.writer.open_transaction is None and not state.is_stale and not state.is_tended:
+                replica.perform(retirement.tend(state, lead=lead, counted=counted))
 
     def _later(self) -> None:
         when = self._services.env.mono() + int(self._services.config.gc_interval_s * SECOND)

@@ -18,7 +18,7 @@ from mesh.protocol.effects import Held
 from mesh.protocol.facts import WritesRefused
 from mesh.state.base import records
 from mesh.state.replica import own_log, rejected_writes
-from mesh.state.replica.actions import Actions, Feed, Seal, Tell, TransactionEnd, Write
+from mesh.state.replica.actions import Actions, Feed, GiveWay, Seal, Tell, TransactionEnd, Write
 from mesh.state.replica.log import Log
 from mesh.state.replica.state import SpaceState
 from mesh.transport.frame import SignedFrame, parse
@@ -71,16 +71,27 @@ def retire(state: SpaceState, node: NodeId) -> None:
         state.doc.retire(*open_ones)
 
 
-def tend(state: SpaceState, *, lead: bool, counted: Collection[NodeId]) -> None:
-    """Write what is due: close one's own former logs, answer who asks, ask and forget if this node leads."""
+def tend(state: SpaceState, *, lead: bool, counted: Collection[NodeId]) -> Actions:
+    """Write what is due: close one's own former logs, answer who asks, ask and forget if this node leads. In a large
+    space that takes many turns of the loop."""
 
     def is_enough(answered: Collection[str]) -> bool:
         known = {Origin.parse(actor).node for actor in answered}
         return all(node in known or is_closed(state, node) for node in counted)
 
-    with contextlib.suppress(BacklogFull, Closed, SpaceReadOnly):  # it takes no writes at present: next time
+    state.is_tended = True
+    try:
         retire(state, state.node)
-        state.doc.collect_garbage(lead=lead, is_enough=is_enough)
+        for step, _ in enumerate(state.doc.collect_garbage_in_steps(lead=lead, is_enough=is_enough)):
+            if step:  # a small space is done by then
+                yield GiveWay()
+                yield TransactionEnd("tend")
+            if state.is_stale:
+                break
+    except (BacklogFull, Closed, LogClosed, SpaceReadOnly):
+        pass  # it takes no writes at present: next time
+    finally:
+        state.is_tended = False
 
 
 def look(state: SpaceState) -> Actions:

@@ -72,8 +72,8 @@ class SpaceState:
     __slots__ = (
         "ahead", "all_apart", "apart", "asked", "base", "bytes", "compute", "config", "disk", "doc", "doubted", "early",
         "entropy", "fault", "forks", "frames", "identity", "is_bridging", "is_readable", "is_rebuilding", "is_stale",
-        "is_unheard", "joining", "journal", "key", "load", "logs", "lost", "mesh", "name", "next_snapshot", "node",
-        "own", "proofs", "rebuilds", "refused", "seqs", "spool", "title", "watches",
+        "is_tended", "is_unheard", "joining", "journal", "key", "load", "logs", "lost", "mesh", "name", "next_snapshot",
+        "node", "own", "proofs", "rebuilds", "refused", "seqs", "spool", "title", "watches",
     )  # fmt: skip
 
     doc: Document
@@ -109,6 +109,7 @@ class SpaceState:
         self.joining: NodeId | None = None  # whose large snapshot is being joined
         self.next_snapshot: tuple[Snapshot, NodeId] | None = None  # it waits for that
         self.is_bridging = False
+        self.is_tended = False  # its garbage is being collected
         self.is_readable = False  # all frames can be read, though not sent
 
         disk, end = self.disk, records.after_prefix(key)

@@ -241,3 +241,27 @@ def test_released_documents_are_empty():
     root = inside.root(doc)
     doc.release()
     assert not root.children
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_garbage_of_a_large_space_is_collected_in_many_turns_while_writes_go_on(monkeypatch, is_replaced):
+    monkeypatch.setattr("crdt.engine.garbage.STEP_WORK", 1)
+    monkeypatch.setattr(Journal, "give_way_ns", lambda journal, began_ns: SECOND)
+    table, *peers = pair(gc_interval_s=5.0)
+    for number in range(8):
+        peers[0].space().text(f"key {number}").append("abc")
+        peers[0].space().text(f"key {number}").delete(1)
+    peers[1].space()
+    replicas, busy = [inside.replicas(each.spaces)["main"] for each in peers], 0
+    for _ in range(120):
+        peers[1].space().counter("n").increment()
+        table.env.run_for(1.0)
+        busy += any(each.state.is_tended for each in replicas)
+        if is_replaced and busy == 3:
+            for each in replicas:
+                each.perform(rebuild(each.state))
+    table.repair()
+    assert busy > 10
+    assert peers[0].space().digest() == peers[1].space().digest()
+    assert peers[0].space().value == {"n": 120, **{f"key {number}": "ac" for number in range(8)}}
+    assert not any(each["removed"] for replica in replicas for each in replica.doc.stats()["keys"].values())
