@@ -15,7 +15,9 @@ from crdt.core.event import EAGER_ELEMENTS_MAX, Event
 from crdt.core.path import Path, Route, Step, as_keys, is_deep, resolved
 from crdt.core.value import Value
 from crdt.engine.change import Change
+from crdt.engine.tree import holder_of
 from crdt.sequence.nested import ListStore
+from crdt.sequence.purge import Purge
 from crdt.types.map import MapStore
 
 __all__ = ["Conflict", "Event", "Events", "conflicts_under", "event_at", "events_at", "fold", "touched"]
@@ -75,14 +77,24 @@ def events_at(
     return list(events.values())
 
 
-def touched(changes: Iterable[Change]) -> Iterator[tuple[Path | Route, str]]:
+def touched(root: MapStore, changes: Iterable[Change]) -> Iterator[tuple[Path | Route, str]]:
     """Where these wrote, and who."""
     for change in changes:
         for op in change.ops:
-            if op.shows:
-                path = op.path
-                is_below = path.__class__ is tuple and is_deep(path)
-                yield (resolved(as_keys(path), [change.actor, *change.names]) if is_below else path), change.actor
+            if op.shows or isinstance(op, Purge):
+                path: Any = op.path
+                if path.__class__ is tuple and is_deep(path):
+                    path = resolved(as_keys(path), [change.actor, *change.names])
+                if op.shows or change.seq <= _displaced(root, as_keys(path), op.store) <= change.last:
+                    yield path, change.actor
+
+
+def _displaced(node: Any, path: tuple[Any, ...], store: Any) -> int:
+    """``SequenceStore.displaced`` of the object at ``path``; 0 if there is none."""
+    for step, kind in zip(path, [*map(holder_of, path[1:]), store], strict=True):
+        if (node := node.child(step, kind)) is None:
+            return 0
+    return node.displaced  # type: ignore[no-any-return]
 
 
 class Events(list[Event]):
@@ -104,7 +116,7 @@ class Events(list[Event]):
         if changes is None:
             return
         every: Sequence[Change] = changes if type(changes) is tuple else (changes,)  # type: ignore[assignment]
-        places = [*touched(every)]
+        places = [*touched(self._root, every)]
         if len(places) == 1:  # mostly
             ((path, origin),) = places
             steps: Any = (path,) if type(path) is str else path

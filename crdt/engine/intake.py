@@ -237,7 +237,7 @@ class Intake(Writer):
         return self._events_of([change])
 
     def _events_of(self, changes: list[Change]) -> list[Event]:
-        return events_at(self._root, touched(changes), self.actors, self.actor)
+        return events_at(self._root, touched(self._root, changes), self.actors, self.actor)
 
     def _set_aside(self, change: Change, index: int) -> None:
         """A change that is not ready waits; a repeat does nothing."""

@@ -55,7 +55,8 @@ class Purge(Erase):
         ranges = list(self.ranges(store, dot, refs))
         for each in ranges:
             store.abandon(*each)
-        purge(store, ranges, is_stray)
+        if purge(store, ranges, is_stray):
+            store.displaced = dot >> INDEX_BITS
         return not store.authors
 
     def check(self, needs: Needs) -> None:
@@ -100,9 +101,12 @@ def hangers(store: SequenceStore, ranges: list[Range]) -> dict[int, int]:
     return {actor: store.authors[actor].last for actor in found}
 
 
-def purge(store: SequenceStore, ranges: Iterable[Range], is_stray: Callable[[Span], bool]) -> None:
+def purge(store: SequenceStore, ranges: Iterable[Range], is_stray: Callable[[Span], bool]) -> bool:
     """Forget those elements in ``ranges`` that do not show. ``is_stray``: whether a span that hangs on one was hung
-    there by one who could not know. O(what goes, and what hangs on or beside it); O(spans) if there is a stray."""
+    there by one who could not know. Returns whether there was such a one.
+
+    Cost   O(what goes, and what hangs on or beside it); O(spans) if there is a stray.
+    """
     gone = _gone(store, ranges)
     below = {hook for span in gone for hook in _hooks(span)}
     strays: set[Span] = set()
@@ -115,6 +119,7 @@ def purge(store: SequenceStore, ranges: Iterable[Range], is_stray: Callable[[Spa
         _put_at_beginning(store, [span for span in store.spans if span in strays])
     if gone and is_worth_closing(store):
         close_up(store)
+    return bool(strays)
 
 
 def _gone(store: SequenceStore, ranges: Iterable[Range]) -> dict[Span, None]:

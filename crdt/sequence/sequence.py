@@ -31,7 +31,7 @@ class SequenceStore(Fugue, Store):
     Source Weidner, Kleppmann 2023, arXiv:2305.00583; spans after Yjs.
     """
 
-    __slots__ = ("authors", "hooked", "names", "spans", "standing")
+    __slots__ = ("authors", "displaced", "hooked", "names", "spans", "standing")
     is_ordered = True
     _purge: ClassVar[type[Purge]]
     names: ActorTable
@@ -41,6 +41,7 @@ class SequenceStore(Fugue, Store):
         self.authors: dict[int, Author] = {}
         self.hooked: dict[Hook, Span | list[Span]] = {}
         self.standing: dict[Element, int] = {}
+        self.displaced = 0  # sequence of the last ``Purge`` that put strays at the beginning: observers are told of it
 
     # -- what it shows -----------------------------------------------------------------------------------------------
 

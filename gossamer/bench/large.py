@@ -1,5 +1,6 @@
-"""A space of 100 MB: how long the event loop of a node stands still while the space is folded, while a node joins and
-starts again, and while the space is read again, as after a fork. Small writes go on, and all keys are watched.
+"""A space of 100 MB: how long the event loop of a node stands still while the space is folded, while its garbage is
+collected, while a node joins and starts again, and while the space is read again, as after a fork. Small writes go on,
+and all keys are watched.
 
     python -m gossamer.bench.large [SHAPE …]
 
@@ -26,11 +27,14 @@ from gossamer.bench.stalls import Flushes, Steps, watched
 from gossamer.bench.table import Line, show
 from mesh import Node
 from mesh.state.replica.rebuilding import rebuild
+from mesh.state.replica.replica import Replica
+from mesh.state.replica.retirement import tend
 
 T = TypeVar("T")
 
 GROWN, ROUNDS = "registers", 3  # this shape is measured so often, and at a tenth of its size too
 FOLDED_S = 20.0  # after the last write of all, small ones go on for so long, and much is folded
+REMOVED_EVERY = 100  # items
 TARGET_MS = 50
 
 
@@ -55,8 +59,13 @@ def node(name: str, data: str, bootstrap: tuple[str, ...] = ()) -> Node:
     return Node(name, secret=SECRET, listen="127.0.0.1:0", discovery=False, data=data, bootstrap=bootstrap)
 
 
-async def fill(data: str, name: str, share: float) -> tuple[Life, dict[str, int]]:
-    """Write such a share of a shape, and let it be folded. Also returns the clock after the last of these writes."""
+def replica_of(running: Node) -> Replica:
+    assert running._runtime is not None
+    return running._runtime.spaces._replicas["main"]
+
+
+async def fill(data: str, name: str, share: float) -> tuple[dict[str, Life], dict[str, int]]:
+    """Write such a share of a shape, let it be folded, and remove some of it. Also returns the clock after that."""
     shape = SHAPES[name]
     async with node("first", data) as first:
         space = first.space("main")
@@ -65,10 +74,25 @@ async def fill(data: str, name: str, share: float) -> tuple[Life, dict[str, int]
                 for number in range(begin, begin + shape.together):
                     shape.write(space, number)
             await space.flush()
-        clock = dict(space.clock)
         async with Steps() as steps, Flushes(space) as flushes:
             await asyncio.sleep(FOLDED_S * share)
-    return Life(steps.longest, steps.whole, flushes.p99), clock
+        for number in reversed(range(0, int(shape.items * share), REMOVED_EVERY)):
+            shape.remove(space, number)
+        await space.flush()
+        lives = {"folding": Life(steps.longest, steps.whole, flushes.p99), "collecting garbage": await collect(first)}
+        return lives, dict(space.clock)
+
+
+async def collect(alone: Node) -> Life:
+    """Let a node that knows no other member do what is due every ``gc_interval_s``."""
+    replica = replica_of(alone)
+    async with Steps() as steps, Flushes(alone.space("main")) as flushes:
+        await asyncio.sleep(0.1)
+        replica.perform(tend(replica.state, lead=True, counted=()))
+        while replica.state.is_tended:  # noqa: ASYNC110 - no event tells of it
+            await asyncio.sleep(0.005)
+        await asyncio.sleep(1.0)
+    return Life(steps.longest, steps.whole, flushes.p99)
 
 
 async def live(data: str, address: str, clock: Mapping[str, int]) -> Life:
@@ -95,8 +119,7 @@ async def serve(data: str, other: str, clock: Mapping[str, int]) -> tuple[Life, 
 async def read_again(data: str) -> Life:
     """Let a node that holds all of it make its document anew."""
     async with node("second", data) as second:
-        assert second._runtime is not None
-        replica = second._runtime.spaces._replicas["main"]
+        replica = replica_of(second)
         await asyncio.sleep(3.0)  # what a start leaves to be done
         clock, began = second.space("main").clock, time.perf_counter()
         async with Steps() as steps, watched(second.space("main")):
@@ -121,9 +144,8 @@ async def apart(life: Callable[..., Coroutine[Any, Any, T]], *arguments: object)
 
 async def measure(name: str, share: float = 1.0) -> Run:
     """All lives with such a share of a shape."""
-    lives = {}
     with tempfile.TemporaryDirectory() as here:
-        lives["folding"], clock = await apart(fill, f"{here}/first", name, share)
+        lives, clock = await apart(fill, f"{here}/first", name, share)
         async with peer(f"{here}/first") as other:
             memory, address = await other.ask(do="memory"), await other.ask(do="address")
             for what in ("joining", "starting again"):

@@ -11,12 +11,14 @@ from mesh import Space
 
 
 class Shape(NamedTuple):
-    """``write`` adds item number so-and-so; ``items`` of them are about 100 MB, and ``together`` fit a transaction."""
+    """``write`` adds item number so-and-so; ``items`` of them are about 100 MB, and ``together`` fit a transaction.
+    ``remove`` takes out that item, or a part of it."""
 
     what: str
     items: int
     together: int
     write: Callable[[Space, int], object]
+    remove: Callable[[Space, int], object]
 
 
 def _text(number: int, size: int) -> str:
@@ -37,38 +39,64 @@ def _insert(space: Space, number: int) -> None:
     text.insert(Random(number).randint(0, len(text)), _line(number, 500))
 
 
+def _delete(space: Space, number: int) -> None:
+    space.delete(f"key-{number}")
+
+
+def _delete_entry(space: Space, number: int) -> None:
+    del space.map("all")[f"key-{number}"]
+
+
+def _pop(space: Space, number: int) -> None:
+    space.list("all").pop(number)
+
+
 SHAPES = {
     "registers": Shape(
-        "registers of 200 bytes", 440_000, 500, lambda space, at: space.register(f"key-{at}").set(_text(at, 200))
+        "registers of 200 bytes", 440_000, 500,
+        lambda space, at: space.register(f"key-{at}").set(_text(at, 200)), _delete,
     ),
     "values": Shape(
-        "registers of 100 KB", 1_000, 2, lambda space, at: space.register(f"key-{at}").set(_text(at, 100_000))
+        "registers of 100 KB", 1_000, 2,
+        lambda space, at: space.register(f"key-{at}").set(_text(at, 100_000)), _delete,
     ),
     "map": Shape(
         "entries of 200 bytes in one map", 440_000, 500,
-        lambda space, at: space.map("all").update({f"key-{at}": _text(at, 200)}),
+        lambda space, at: space.map("all").update({f"key-{at}": _text(at, 200)}), _delete_entry,
     ),
     "records": Shape(
         "maps with two entries in one map", 300_000, 200,
         lambda space, at: space.map("all").map(f"key-{at}").update({"number": at, "body": _text(at, 270)}),
+        _delete_entry,
     ),
     "set": Shape(
-        "elements of 220 bytes in one set", 440_000, 500, lambda space, at: space.set("all").add(_text(at, 220))
+        "elements of 220 bytes in one set", 440_000, 500,
+        lambda space, at: space.set("all").add(_text(at, 220)),
+        lambda space, at: space.set("all").discard(_text(at, 220)),
     ),
     "list": Shape(
-        "elements of 220 bytes in one list", 440_000, 500, lambda space, at: space.list("all").append(_text(at, 220))
+        "elements of 220 bytes in one list", 440_000, 500,
+        lambda space, at: space.list("all").append(_text(at, 220)), _pop,
     ),
     "feed": Shape(
         "elements of 220 bytes, each at the start of one list", 440_000, 500,
-        lambda space, at: space.list("all").insert(0, _text(at, 220)),
+        lambda space, at: space.list("all").insert(0, _text(at, 220)), _pop,
     ),
     "rows": Shape(
         "maps with two entries in one list", 300_000, 100,
-        lambda space, at: space.list("all").append(Map).update({"number": at, "body": _text(at, 270)}),
+        lambda space, at: space.list("all").append(Map).update({"number": at, "body": _text(at, 270)}), _pop,
     ),
     "texts": Shape(
-        "texts of 10,000 letters", 10_000, 10, lambda space, at: space.text(f"key-{at}").insert(0, _text(at, 10_000))
+        "texts of 10,000 letters", 10_000, 10,
+        lambda space, at: space.text(f"key-{at}").insert(0, _text(at, 10_000)),
+        lambda space, at: space.text(f"key-{at}").delete(100, 10),
     ),
-    "text": Shape("lines of 10,000 letters, each at the end of one text", 10_000, 10, _append),
-    "edited": Shape("lines of 500 letters, at random places of one text", 200_000, 100, _insert),
+    "text": Shape(
+        "lines of 10,000 letters, each at the end of one text", 10_000, 10,
+        _append, lambda space, at: space.text("all").delete(at * 10_000, 10),
+    ),
+    "edited": Shape(
+        "lines of 500 letters, at random places of one text", 200_000, 100,
+        _insert, lambda space, at: space.text("all").delete(at * 500, 10),
+    ),
 }  # fmt: skip

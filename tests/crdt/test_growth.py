@@ -175,6 +175,21 @@ def test_who_was_never_heard_of_and_knows_an_old_copy_is_the_same_for_all(first:
     assert ann.value["t"] == "!"
 
 
+@pytest.mark.parametrize("has_newcomer", [False, True])
+def test_forgetting_has_an_event_only_where_it_moves_a_newcomers_letter(has_newcomer: bool) -> None:
+    ann, bob = known("ann", "bob")
+    ann.map("m").text("t").append("xyz")
+    cyd = Document.load(ann.snapshot(), actor="cyd")
+    ann.map("m").text("t").delete(2)
+    tell(ann, bob)
+    assert collected(ann, bob) == 1
+    if has_newcomer:
+        cyd.map("m").text("t").append("!")
+        bob.apply(wire(cyd.changes_since(bob.clock)))
+    events = bob.apply(wire(ann.changes_since(bob.clock)))
+    assert [event.value for event in events] == ["xy!"] * has_newcomer
+
+
 @pytest.mark.parametrize("first", ["the forgetting", "the newcomer"])
 def test_who_was_never_heard_of_adds_what_a_removal_beat(first: str) -> None:
     """It saw the removal, but not the addition that the removal beat: where it came first, that stayed for ever, and
