@@ -8,6 +8,7 @@ from gossamer.moved import with_old_settings
 
 FRAME_OPERATIONS = 10  # to take in a frame costs 0.1 ms, as much as to apply so many operations
 OPERATION_BYTES = 4096  # and so many of its bytes count as one more
+TURN_NS_MAX = 8_000_000  # no further frame is applied in that turn of the loop: one operation can remove thousands
 
 
 @with_old_settings(tend_every_s="gc_interval_s", aside_bytes_max="pending_frames_bytes_max")

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from mesh.state.config import FRAME_OPERATIONS, OPERATION_BYTES, StateConfig
+from mesh.state.config import FRAME_OPERATIONS, OPERATION_BYTES, TURN_NS_MAX, StateConfig
 from mesh.transport.base import Env
 from mesh.transport.frame import SignedFrame
 from mesh.transport.identity import Mesh, NodeId, Suite
@@ -158,6 +158,8 @@ class Verifier:
                 del senders[peer]
             left -= FRAME_OPERATIONS + frame.count + len(frame.raw) // OPERATION_BYTES
             self._accept(pending)
+            if checked and self._env.mono() - began >= TURN_NS_MAX:
+                left = 0
         if checked or (self._queue and not self._is_verifying):
             self.wake(self._give_way_ns(began) if left <= 0 else 0)
 

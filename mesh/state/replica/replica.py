@@ -22,7 +22,7 @@ from mesh.protocol.reasons import DropReason
 from mesh.reader import Readers
 from mesh.state.base import records
 from mesh.state.base.services import Services
-from mesh.state.config import FRAME_OPERATIONS, OPERATION_BYTES
+from mesh.state.config import FRAME_OPERATIONS, OPERATION_BYTES, TURN_NS_MAX
 from mesh.state.disk.journal import nothing
 from mesh.state.disk.pieces import Whole, named
 from mesh.state.replica import backup, base, bridge, folding, forks, own_log, rejected_writes, retirement
@@ -174,7 +174,8 @@ class Replica:
         self._free.extend(origins)
         operations, began = 0, self.services.env.mono()
         while self._free and not self._is_due and self.services.journal.has_spare_room:
-            if operations >= self.services.config.apply_ops_per_turn:
+            is_long = operations and self.services.env.mono() - began >= TURN_NS_MAX
+            if is_long or operations >= self.services.config.apply_ops_per_turn:
                 self.go_on_soon(self.services.journal.give_way_ns(began))
                 return
             origin = self._free.popleft()

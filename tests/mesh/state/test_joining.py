@@ -11,11 +11,12 @@ from mesh import Node, NodeConfig
 from mesh.state.config import StateConfig
 from mesh.state.disk.journal import Journal
 from mesh.state.replica import new_document
+from mesh.state.replica.actions import Work
 from mesh.state.replica.rebuilding import rebuild
 from mesh.state.replica.state import Base
 from mesh.transport.base import SECOND
 from tests import inside
-from tests.mesh.state.bench import Peer, Table, pair
+from tests.mesh.state.bench import Peer, Table, frames_of, pair
 
 KEYS = 4000
 FOLDING = NodeConfig(state=StateConfig(fold_frames=8, fold_bytes=2048, durable_every_s=0.2))
@@ -132,6 +133,18 @@ def test_a_large_join_that_fails_holds_no_folding_and_is_done_again(monkeypatch)
     new.space().counter("n").increment()
     table.env.run_for(5.0)
     assert base.size
+
+
+@pytest.mark.parametrize(("frames", "is_aside"), [(20, False), (200, True)])
+def test_many_small_frames_are_put_on_a_new_document_away_from_the_loop(frames, is_aside):
+    _, a, _ = pair()
+    a.space()
+    state = inside.replicas(a.spaces)["main"].state
+    new = new_document.NewDocument(state)
+    new.read(state.disk)
+    frames_of(a, frames)
+    worked = [action.function() for action in new_document.catch_up(state, new) if isinstance(action, Work)]
+    assert (bool(worked), new.replay.document.value) == (is_aside, {"n": frames})
 
 
 def test_watchers_get_what_a_snapshot_brought():

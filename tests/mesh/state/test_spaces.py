@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgpack
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from crdt import Document
 from mesh.errors import TooManySpaces
 from mesh.protocol.effects import Gap, Held, Implied, Repeated
 from mesh.protocol.facts import (
@@ -14,7 +17,7 @@ from mesh.protocol.facts import (
     Dropped,
     SpaceStalled,
 )
-from mesh.state.config import FRAME_OPERATIONS, StateConfig
+from mesh.state.config import FRAME_OPERATIONS, TURN_NS_MAX, StateConfig
 from mesh.state.disk.journal import UNASKED_BYTES_MAX, Journal
 from mesh.transport.base import SECOND
 from mesh.transport.frame import GENESIS, parse
@@ -123,9 +126,13 @@ def test_a_repeat_is_told_and_changes_nothing_also_while_the_first_is_being_veri
     assert b.credit == 0
 
 
+@pytest.mark.parametrize("are_slow", [False, True])
 @pytest.mark.parametrize("first", [0, 1, 15])
-def test_a_turn_of_the_loop_takes_in_a_few_small_frames(first: int) -> None:
-    """However many there are, and also if all but the ``first`` were here before and waited for these."""
+def test_a_turn_of_the_loop_takes_in_a_few_small_frames(
+    first: int, are_slow: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """However many there are, and also if all but the ``first`` were here before and waited for these. Of frames that
+    take long, however small, it takes fewer."""
     table = Table()
     table.pushes = False
     a, b, c = (Peer(table, name) for name in "abc")
@@ -133,6 +140,13 @@ def test_a_turn_of_the_loop_takes_in_a_few_small_frames(first: int) -> None:
     for raw in ours[first:] if first else ():
         b.receive(a.id, raw)
     table.env.run_for(0.1)
+    apply = Document.apply
+
+    def slowly(*arguments: Any, **named: Any) -> Any:
+        table.env.world.mono += TURN_NS_MAX // 2
+        return apply(*arguments, **named)
+
+    monkeypatch.setattr(Document, "apply", slowly if are_slow else apply)
     for raw in (*ours[: first or None], *others):
         b.receive(a.id, raw)
     most = seen = 0
@@ -141,6 +155,7 @@ def test_a_turn_of_the_loop_takes_in_a_few_small_frames(first: int) -> None:
         value = b.space().counter("n").value
         most, seen = max(most, value - seen), value
     assert most * FRAME_OPERATIONS <= 2 * StateConfig().apply_ops_per_turn
+    assert most <= 6 or not are_slow
 
 
 def test_frames_that_waited_go_to_the_disk_no_faster_than_others() -> None:
