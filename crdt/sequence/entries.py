@@ -96,7 +96,8 @@ class PurgeValues(Purge, tag=47):
     """Forget removed elements and old slots, for good."""
 
     def perform(self, store: ListStore, dot: Dot, refs: Sequence[int], stamp: int) -> bool:
+        names = store.affected(list(self.ranges(store, dot, refs)))
         Purge.perform(self, store, dot, refs, stamp)
-        for name in () if store.objects is None else list(store.objects.children):
+        for name in names:
             store.settle(name, False)  # what was a slot may be none now
         return not store.authors

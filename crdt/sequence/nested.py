@@ -295,6 +295,18 @@ class ListStore(MovableStore):
 
     # -- forgetting --------------------------------------------------------------------------------------------------
 
+    def affected(self, ranges: list[Range]) -> list[Name]:
+        """The objects that may be elsewhere, or nowhere, once these elements are forgotten: their own, and those that
+        were moved from or to them."""
+        if self.objects is None:
+            return []
+        names = [name for each in ranges for name in self.among(*each)]
+        moved = {self.slots.get(each, each) for among in ranges if self.slots for each in self._special(*among)}
+        for element in [*sorted(moved), *(slot for slot, what in self.slots.items() if what in moved)] if moved else ():
+            actor, seq, offset = self.outside(element)
+            names.append((self.names.names[actor], seq, offset))
+        return [name for name in names if name in self.objects.children]
+
     def abandon(self, actor: int, low: int, high: int) -> None:
         for name in self.among(actor, low, high):
             if self.held(name) in (None, LEFT):

@@ -20,7 +20,7 @@ from crdt.sequence.renumbering import close_up
 from crdt.sequence.spans import Span, Spans
 from crdt.sequence.union import level, unite
 
-PURGED_MAX = 256  # ranges that one operation forgets: a few milliseconds
+PURGED_MAX = 128  # ranges that one operation forgets: a few milliseconds
 
 
 class SequenceStore(Fugue, Store):

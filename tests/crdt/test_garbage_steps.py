@@ -105,7 +105,7 @@ def calls(function):
 WRITES = {
     "registers": lambda doc, at: doc.register(f"key {at}").set(at),
     "records": lambda doc, at: doc.map("all").map(f"key {at}").update({"at": at}),
-    "rows": lambda doc, at: doc.list("all").append(Map).update({"at": at}),
+    "rows": lambda doc, at: (doc.list("all").append(Map).update({"at": at}), at % 3 or doc.list("all").pop(at // 2)),
     "counters": lambda doc, at: (doc.counter(f"key {at}").increment(), doc.delete(f"key {at}")),
     "feed": lambda doc, at: (doc.list("all").insert(0, at), at % 3 or doc.list("all").pop(at // 2)),
 }
