@@ -38,9 +38,7 @@ def differences(
 def _keys(old: MapStore, new: Callable[[], MapStore]) -> Iterator[str | None]:
     """Each key of either once; ``None`` where one comes again, since to pass over many takes long too."""
     yield from old.children
-    yield from repeat(
-        None, len(new().children) // STEP_COPIES
-    )  # so a long copy does not follow other long work at once
+    yield from repeat(None, len(new().children) // STEP_COPIES)  # so a long copy does not follow other long work
     copy = tuple(new().children)  # the garbage collector looks at a tuple of texts once, at a list again and again
     yield from (None if key in old.children else key for key in copy)
 
