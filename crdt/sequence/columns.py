@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 SIZE_MAX = 1 << 32
 COUNT_MAX = 1 << 60
 RUNS_TOGETHER = 4096  # read at a time, so that other threads get their turns
+TAKEN_MAX = 1 << 16  # elements of many runs that are cut out of one piece of content
 
 
 def runs(store: SequenceStore) -> Iterator[tuple[int, int, int, bool]]:
@@ -141,7 +142,7 @@ def _spans(firsts: list[int], sizes: list[int], hooks: list[int], actors: list[i
         for code, head in zip(hooks, heads, strict=True)
     ]
     ends = list(accumulate([size if size > 0 else 0 for size in sizes]))
-    if ends[-1] > SPAN_LONG:
+    if longest > SPAN_LONG or ends[-1] > TAKEN_MAX:
         return [span for run in zip(heads, sizes, parents, strict=True) for span in _cut(*run, content)]
     whole = content.take(ends[-1])
     contents = [whole[end - size : end] if size > 0 else None for size, end in zip(sizes, ends, strict=True)]

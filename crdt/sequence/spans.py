@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 SPAN_MAX = 1024  # elements: putting one more at the end copies the span
-SPAN_LONG = 1 << 16  # elements that show: no span is loaded or melted longer, since an edit inside copies it
+SPAN_LONG = 4096  # elements that show: no span is loaded or melted longer, since an edit inside copies it
 NODE_MAX = 32  # entries of a node; measured: 16 to 64 are the same, more makes ``list.index`` felt
 NODE_LOADED = 24  # entries of a node when a whole tree is made at once: room to grow
 
