@@ -185,8 +185,13 @@ def _forget(doc: Writer, census: Census, counts: Callable[[], bool]) -> Iterator
 
 def _search(place: Store, above: tuple[Step, ...], order: bytes, found: list[Found]) -> Iterator[int]:
     """Add what could go below ``place`` to ``found``. Yields how much work that was, a little at a time."""
-    slots: Any = place.objects if isinstance(place, ListStore) else place
-    steps = tuple(slots.children) if isinstance(slots, Slots) else ()
+    slots = place.objects if isinstance(place, ListStore) else place
+    if not isinstance(slots, Slots):
+        return
+    alone = [STEP_WORK] * (len(slots.children) > STEP_WORK)  # a long copy is a step of its own: 20 ms for 300,000
+    yield from alone
+    steps = tuple(slots.children)
+    yield from alone
     for at in range(0, len(steps), STEP_WORK):
         some = steps[at : at + STEP_WORK]
         for step in [step for step in some if type(slots.children.get(step)) is not RegisterStore]:  # most are

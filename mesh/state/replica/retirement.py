@@ -82,10 +82,9 @@ def tend(state: SpaceState, *, lead: bool, counted: Collection[NodeId]) -> Actio
     state.is_tended = True
     try:
         retire(state, state.node)
-        for step, _ in enumerate(state.doc.collect_garbage_in_steps(lead=lead, is_enough=is_enough)):
-            if step:  # a small space is done by then
-                yield GiveWay()
-                yield TransactionEnd("tend")
+        for _ in state.doc.collect_garbage_in_steps(lead=lead, is_enough=is_enough):
+            yield GiveWay()
+            yield TransactionEnd("tend")
             if state.is_stale:
                 break
     except (BacklogFull, Closed, LogClosed, SpaceReadOnly):
