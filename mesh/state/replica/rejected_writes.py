@@ -48,6 +48,7 @@ def keep(state: SpaceState, slot: Slot, frames: Iterable[SignedFrame], reason: s
     if not taken:
         return
     state.lost.add(slot.origin)
+    state.handed_back.update(frame.digest for frame in taken)
     yield Write(
         [(records.LOST, records.frame_key(slot, frame.last), frame.raw) for frame in taken],
         [(records.FRAMES, records.frame_key(slot, frame.last), records.frame_key(slot, frame.last + 1))
@@ -59,7 +60,9 @@ def keep(state: SpaceState, slot: Slot, frames: Iterable[SignedFrame], reason: s
 def returned(state: SpaceState, slot: Slot, frame: SignedFrame) -> Actions:
     """This one came back: others have taken it in after all."""
     key = records.frame_key(slot, frame.last)
-    if slot.origin in state.lost and state.disk.get(records.LOST, key) == frame.raw:
+    is_recent = frame.digest in state.handed_back  # perhaps it is not on disk yet
+    if is_recent or (slot.origin in state.lost and state.disk.get(records.LOST, key) == frame.raw):
+        state.handed_back.discard(frame.digest)
         yield Write([], [(records.LOST, key, key + b"\0")])
 
 
@@ -105,6 +108,7 @@ def forget(state: SpaceState) -> Actions:
     """The application has seen them. What waited behind a damaged record is removed too: a peer that has it all the
     same may still bring it."""
     cuts = [(records.LOST, state.key, records.after_prefix(state.key))]
+    state.handed_back.clear()
     for slot, frame in list(_stuck(state)):
         key = records.frame_key(slot, frame.last)
         cuts.append((records.FRAMES, key, key + b"\0"))

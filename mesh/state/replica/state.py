@@ -71,9 +71,9 @@ class SpaceState:
 
     __slots__ = (
         "ahead", "all_apart", "apart", "asked", "base", "bytes", "compute", "config", "disk", "doc", "doubted", "early",
-        "entropy", "fault", "forks", "frames", "identity", "is_bridging", "is_readable", "is_rebuilding", "is_stale",
-        "is_tended", "is_unheard", "joining", "journal", "key", "load", "logs", "lost", "mesh", "name", "next_snapshot",
-        "node", "own", "proofs", "rebuilds", "refused", "seqs", "spool", "title", "watches",
+        "entropy", "fault", "forks", "frames", "handed_back", "identity", "is_bridging", "is_readable", "is_rebuilding",
+        "is_stale", "is_tended", "is_unheard", "joining", "journal", "key", "load", "logs", "lost", "mesh", "name",
+        "next_snapshot", "node", "own", "proofs", "rebuilds", "refused", "seqs", "spool", "title", "watches",
     )  # fmt: skip
 
     doc: Document
@@ -122,6 +122,7 @@ class SpaceState:
         self.apart = {records.read_origin(found) for found, _ in disk.scan(records.APART, key, end)}
         self.all_apart = any(table in (records.OWN, records.APART) for table, _ in disk.damaged())
         self.lost = {records.read_origin(found) for found, _ in disk.scan(records.LOST, key, end)}
+        self.handed_back: set[bytes] = set()  # digests of the frames of these that were rejected since the start
         self.is_unheard = next(iter(disk.scan(records.COUNTED, b"")), None) is not None  # it had met members
 
     @property
