@@ -22,8 +22,6 @@ PORTION_BYTES = 64 << 10  # or fewer, that are at most so large; a larger item i
 BUFFER_BYTES_MAX = 1 << 20  # more than any string or bytes in a snapshot, except the content of a text
 LONG_STRING = 0xDB  # MessagePack's str 32: four bytes of length follow
 
-_raws_decode = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
-
 
 def is_long(plain: bytes) -> bool:
     """Whether ``plain`` is an array of more than ``PORTION`` items."""
@@ -101,7 +99,10 @@ def _unpacker(raw: memoryview) -> Any:
 
 def fields(plain: bytes | memoryview, count: int) -> Sequence[Any]:
     """The bytes of each item of an array of ``count``, without a copy. Raises ``InvalidBytes`` or msgspec's errors."""
-    found = [each for _, each in islice(runs(plain, 1), count + 1)] if is_large(plain) else _raws_decode(plain)
+    if is_large(plain):
+        found = [each for _, each in islice(runs(plain, 1), count + 1)]
+    else:
+        found = _decode(list[msgspec.Raw])(plain)
     if len(found) != count:
         raise InvalidBytes(f"a snapshot with another number of fields where {count} belong")
     return found
@@ -110,7 +111,7 @@ def fields(plain: bytes | memoryview, count: int) -> Sequence[Any]:
 def decoder(shape: Any) -> Callable[[bytes], Any]:
     """msgspec's ``decode`` for this type, but large tuples and lists are read in parts. Raises as ``fields`` does."""
     whole = _decode(shape)
-    return lambda plain: _in_parts(plain, shape) if len(plain) > WHOLE_BYTES_MAX else whole(plain)
+    return lambda plain: _in_parts(plain, shape) if is_large(plain) else whole(plain)
 
 
 def _in_parts(plain: bytes | memoryview, shape: Any) -> Any:

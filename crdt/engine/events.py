@@ -15,7 +15,7 @@ from crdt.core.event import EAGER_ELEMENTS_MAX, Event
 from crdt.core.path import Path, Route, Step, as_keys, is_deep, resolved
 from crdt.core.value import Value
 from crdt.engine.change import Change
-from crdt.engine.tree import holder_of
+from crdt.engine.tree import find
 from crdt.sequence.nested import ListStore
 from crdt.sequence.purge import Purge
 from crdt.types.map import MapStore
@@ -78,23 +78,16 @@ def events_at(
 
 
 def touched(root: MapStore, changes: Iterable[Change]) -> Iterator[tuple[Path | Route, str]]:
-    """Where these wrote, and who."""
+    """Where these wrote, and who. Forgetting counts only where it put elements in another place."""
     for change in changes:
         for op in change.ops:
             if op.shows or isinstance(op, Purge):
                 path: Any = op.path
                 if path.__class__ is tuple and is_deep(path):
                     path = resolved(as_keys(path), [change.actor, *change.names])
-                if op.shows or change.seq <= _displaced(root, as_keys(path), op.store) <= change.last:
+                purged = None if op.shows or op.store is None else find(root, as_keys(path), op.store)
+                if op.shows or (purged is not None and change.seq <= purged.displaced <= change.last):
                     yield path, change.actor
-
-
-def _displaced(node: Any, path: tuple[Any, ...], store: Any) -> int:
-    """``SequenceStore.displaced`` of the object at ``path``; 0 if there is none."""
-    for step, kind in zip(path, [*map(holder_of, path[1:]), store], strict=True):
-        if (node := node.child(step, kind)) is None:
-            return 0
-    return node.displaced  # type: ignore[no-any-return]
 
 
 class Events(list[Event]):

@@ -34,13 +34,7 @@ class Tree:
 
     def find(self, path: tuple[Step, ...], store: type[Store]) -> Any:
         """The object of that type at ``path``, live or not, or ``None``."""
-        node: Any = self._root
-        if len(path) > 1:
-            for step, following in pairwise(path):
-                node = node.child(step, MapStore if following.__class__ is str else ListStore)
-                if node is None:
-                    return None
-        return node.child(path[-1], store) if path else node
+        return self._root.child(path[0], store) if len(path) == 1 else find(self._root, path, store)
 
     def target(self, path: Path | tuple[Step, ...], store: type[Store]) -> Any:
         """``find`` for writing: raises ``TypeClash`` if something of another type is live on the way, ``ObjectRemoved``
@@ -116,6 +110,15 @@ class Tree:
             return parent
         slot = parent.children.get(key)
         return slot if slot.__class__ is store else parent.open(key, store)
+
+
+def find(node: Any, path: tuple[Step, ...], store: type[Store]) -> Any:
+    """The object of that type at ``path`` below ``node``, live or not, or ``None``."""
+    for step, following in pairwise(path):
+        node = node.child(step, MapStore if following.__class__ is str else ListStore)
+        if node is None:
+            return None
+    return node.child(path[-1], store) if path else node
 
 
 def holder_of(step: Step) -> type[MapStore | ListStore]:

@@ -45,7 +45,7 @@ class Fugue:
 
     def spans_among(self, actor: int, low: int, high: int) -> Iterator[tuple[Span, int, int]]:
         """The spans that have some of these elements, and the numbers of the first and last of them. The caller may
-        split each."""
+        split or hide each."""
         author = self.authors.get(actor)
         while author and low <= high and (span := author.reaching(low << INDEX_BITS | actor)) is not None:
             start = span.first >> INDEX_BITS
@@ -205,21 +205,15 @@ class Fugue:
 
     def hide(self, actor: int, low: int, high: int) -> None:
         """Let the elements ``low`` to ``high`` of ``actor`` show no more."""
-        author = self.authors.get(actor)
-        if author is None:
-            return
-        author.tail = None
-        while low <= high and (span := author.reaching(low << INDEX_BITS | actor)) is not None:
-            start = span.first >> INDEX_BITS
-            if start > high:
-                break
-            kept, low = low - start, start + span.size
+        for span, begin, end in self.spans_among(actor, low, high):
             if span.live:
-                self._hide(author, span, kept, low - 1 - high)
+                start = span.first >> INDEX_BITS
+                self._hide(self.authors[actor], span, begin - start, start + span.size - 1 - end)
 
     def _hide(self, author: Author, span: Span, kept: int, left: int) -> None:
         """Hide ``span`` but for its first ``kept`` and its last ``left`` elements. Where a hidden span of its run is
         next to what is hidden, that one grows."""
+        author.tail = None
         before = None if kept > 0 else self._hidden_before(author, span)
         after = None if left > 0 else self._hidden_after(span)
         if after is not None and kept > 0:

@@ -148,13 +148,10 @@ class Text(Readable):
     @overload
     def __getitem__(self, index: slice) -> str: ...
     def __getitem__(self, index: Any) -> str:
-        places = range(len(self))
         if not isinstance(index, slice):
-            size, index = len(places), operator.index(index)
-            if not -size <= index < size:
-                raise IndexError(f"index {index} of a text of {size}")
-            index = slice(index, index + 1 or None)
-        places = places[index]
+            index, _ = self._there(index, 1)
+            index = slice(index, index + 1)
+        places = range(len(self))[index]
         if not places:
             return ""
         low, high = sorted((places[0], places[-1]))

@@ -16,7 +16,6 @@ from mesh.state.base import records
 from mesh.state.base.services import Services
 from mesh.state.disk.journal import nothing
 from mesh.state.disk.other_records import Batch, Commit
-from mesh.state.disk.pieces import Whole
 from mesh.state.intake.reception import Reception
 from mesh.state.intake.snapshot_transfers import Transfers
 from mesh.state.members.confirm import Confirmations
@@ -26,15 +25,15 @@ from mesh.state.members.quorum import LEVELS, PRESENT, Quorum
 from mesh.state.members.reports import Reports
 from mesh.state.members.upkeep import Upkeep
 from mesh.state.replica import forks
+from mesh.state.replica.held_logs import HeldLogs
 from mesh.state.replica.joining import join
-from mesh.state.replica.log import Log
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.retirement import retire
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.space import Space
 from mesh.state.store import Store
 from mesh.transport.base import SECOND, Cut, Put, StorageFault
-from mesh.transport.frame import STREAM_BYTES_MAX, span_of
+from mesh.transport.frame import STREAM_BYTES_MAX
 from mesh.transport.identity import NodeId, Origin
 
 FOREVER_S = 10 * 365 * 24 * 3600  # what no timeout means: a bound, like any
@@ -47,6 +46,9 @@ class Spaces:
         self._services, self.journal = services, services.journal
         services.on_durable, services.spread = self._on_durable, self._spread
         self._replicas: dict[str, Replica] = {}
+        held = HeldLogs(services, self._replicas)
+        self._log_of, self.frames_after, self.frame_at = held.log_of, held.frames_after, held.frame_at
+        self.floor_of, self.last_of, self.snapshot = held.floor_of, held.last_of, held.snapshot
         self._ahead: dict[str, Replica] = {}  # read, and not in use yet
         self._decisions = Decisions(
             services.identity.id, self._decided, on_retired=self._on_retired, on_dropped=self._on_dropped
@@ -232,10 +234,6 @@ class Spaces:
             replica.end(over)
             self._services.tell(SpaceRemoved(name))
 
-    def _log_of(self, slot: Slot) -> Log | None:
-        replica = self._replicas.get(slot.stream)
-        return None if replica is None else replica.logs.get(slot.origin)
-
     async def _confirm(self, replica: Replica, level: str, timeout_s: float | None) -> None:
         await replica.writer.flush()
         own = self._services.identity.id
@@ -266,57 +264,6 @@ class Spaces:
         """Whose frames or snapshot are here and not applied yet, or who sent a part since this was last asked."""
         joined = [replica.state.joining for replica in self._replicas.values() if replica.state.joining is not None]
         return list(dict.fromkeys((*self._verifier.senders, *self._transfers.moved(), *joined)))
-
-    # -- frames out --------------------------------------------------------------------------------------------------
-
-    def frames_after(self, slot: Slot, after: int, bytes_max: int) -> list[bytes] | None:
-        """The held frames of a log after ``after``, in order, up to the one that reaches ``bytes_max``.
-        ``None``: they were folded away, serve ``snapshot``."""
-        replica, log = self._replicas.get(slot.stream), self._log_of(slot)
-        if replica is None or log is None:
-            return []
-        if after < log.floor.seq:
-            return None
-        frames: list[bytes] = []
-        size = 0
-        try:
-            for raw in replica.frames_after(log, after):
-                frames.append(raw)
-                size += len(raw)
-                if size >= bytes_max:
-                    break
-        except StorageFault:  # what was read is good; the rest is another member's to serve
-            self._services.tell_dropped(DropReason.DISK_UNREADABLE)
-        return None if after < log.floor.seq else frames  # it was folded for this very request
-
-    def floor_of(self, slot: Slot) -> int:
-        """Up to where a log was folded; ``frames_after`` that is never ``None``."""
-        log = self._log_of(slot)
-        return 0 if log is None else log.floor.seq
-
-    def frame_at(self, slot: Slot, first: int) -> bytes | None:
-        """The held frame that begins at ``first``; ``None`` when it was folded away meanwhile."""
-        replica = self._replicas.get(slot.stream)
-        log = None if replica is None else replica.logs.get(slot.origin)
-        try:
-            return None if replica is None or log is None else replica.frame_at(log, first)
-        except StorageFault:
-            return None
-
-    @staticmethod
-    def last_of(raw: bytes) -> int:
-        """Sequence of the last operation in a frame."""
-        return span_of(raw)[1]
-
-    def snapshot(self, stream: str) -> Whole:
-        """The stream up to its floors, signed by this node, for ``SnapshotPart``s; to be closed."""
-        replica = self._replicas.get(stream)
-        try:
-            if replica is not None:
-                return replica.snapshot()
-        except StorageFault:
-            self._services.tell_dropped(DropReason.DISK_UNREADABLE)
-        return Whole(Snapshot(stream, {}, b"").seal(self._services.identity, self._services.mesh))
 
     # -- messages ----------------------------------------------------------------------------------------------------
 

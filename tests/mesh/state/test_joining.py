@@ -167,13 +167,19 @@ def test_watchers_of_single_keys_have_only_these_compared(monkeypatch):
     assert [fold({}, watch.take_all()) for watch in watches] == [{"n": 12}, {"n": 12}, {}]
 
 
-def test_telling_watchers_pauses_after_a_turn_as_long_as_the_journal_asks(monkeypatch):
+def told_slowly(monkeypatch):
+    """A newcomer has joined a snapshot, and its watcher is told of one key in a hundred seconds."""
     table, a, new = folded()
     monkeypatch.setattr(new_document, "SHOWN_KEYS", 1)
     monkeypatch.setattr(Journal, "give_way_ns", lambda journal, began_ns: 100 * SECOND)
     watch = new.space().watch()
     table.repair()
     table.repair()
+    return table, a, new, watch
+
+
+def test_telling_watchers_pauses_after_a_turn_as_long_as_the_journal_asks(monkeypatch):
+    table, a, new, watch = told_slowly(monkeypatch)
     assert new.space().value == a.space().value
     early = watch.take_all()
     table.env.run_for(10_000.0)
@@ -184,12 +190,7 @@ def test_telling_watchers_pauses_after_a_turn_as_long_as_the_journal_asks(monkey
 @pytest.mark.parametrize("told_s", [0, 250, 450, 650, 1050, 1450])
 def test_watchers_miss_nothing_when_a_document_is_replaced_while_they_are_told_of_the_one_before(monkeypatch, told_s):
     """The second comparison is quick, so it overtakes the first, and then its old document is released."""
-    table, a, new = folded()
-    monkeypatch.setattr(new_document, "SHOWN_KEYS", 1)
-    monkeypatch.setattr(Journal, "give_way_ns", lambda journal, began_ns: 100 * SECOND)
-    watch = new.space().watch()
-    table.repair()
-    table.repair()
+    table, a, new, watch = told_slowly(monkeypatch)
     table.env.run_for(told_s)
     monkeypatch.setattr(new_document, "SHOWN_KEYS", 1000)
     replica = inside.replicas(new.spaces)["main"]

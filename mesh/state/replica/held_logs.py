@@ -1,0 +1,78 @@
+"""Reads the logs of all spaces for peers: their frames, or a snapshot where these were folded."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from mesh.protocol.effects import Slot
+from mesh.protocol.reasons import DropReason
+from mesh.state.base.services import Services
+from mesh.state.disk.pieces import Whole
+from mesh.state.replica.log import Log
+from mesh.state.replica.replica import Replica
+from mesh.state.replica.snapshot import Snapshot
+from mesh.transport.base import StorageFault
+from mesh.transport.frame import span_of
+
+
+class HeldLogs:
+    """What this node can send of ``replicas``."""
+
+    __slots__ = ("_replicas", "_services")
+
+    def __init__(self, services: Services, replicas: Mapping[str, Replica]) -> None:
+        self._services, self._replicas = services, replicas
+
+    def log_of(self, slot: Slot) -> Log | None:
+        """The log of one origin in one space, if it is held."""
+        replica = self._replicas.get(slot.stream)
+        return None if replica is None else replica.logs.get(slot.origin)
+
+    def frames_after(self, slot: Slot, after: int, bytes_max: int) -> list[bytes] | None:
+        """The held frames of a log after ``after``, in order, up to the one that reaches ``bytes_max``.
+        ``None``: they were folded away, serve ``snapshot``."""
+        replica, log = self._replicas.get(slot.stream), self.log_of(slot)
+        if replica is None or log is None:
+            return []
+        if after < log.floor.seq:
+            return None
+        frames: list[bytes] = []
+        size = 0
+        try:
+            for raw in replica.frames_after(log, after):
+                frames.append(raw)
+                size += len(raw)
+                if size >= bytes_max:
+                    break
+        except StorageFault:  # what was read is good; the rest is another member's to serve
+            self._services.tell_dropped(DropReason.DISK_UNREADABLE)
+        return None if after < log.floor.seq else frames  # it was folded for this very request
+
+    def floor_of(self, slot: Slot) -> int:
+        """Up to where a log was folded; ``frames_after`` that is never ``None``."""
+        log = self.log_of(slot)
+        return 0 if log is None else log.floor.seq
+
+    def frame_at(self, slot: Slot, first: int) -> bytes | None:
+        """The held frame that begins at ``first``; ``None`` when it was folded away meanwhile."""
+        replica = self._replicas.get(slot.stream)
+        log = None if replica is None else replica.logs.get(slot.origin)
+        try:
+            return None if replica is None or log is None else replica.frame_at(log, first)
+        except StorageFault:
+            return None
+
+    @staticmethod
+    def last_of(raw: bytes) -> int:
+        """Sequence of the last operation in a frame."""
+        return span_of(raw)[1]
+
+    def snapshot(self, stream: str) -> Whole:
+        """The stream up to its floors, signed by this node, for ``SnapshotPart``s; to be closed."""
+        replica = self._replicas.get(stream)
+        try:
+            if replica is not None:
+                return replica.snapshot()
+        except StorageFault:
+            self._services.tell_dropped(DropReason.DISK_UNREADABLE)
+        return Whole(Snapshot(stream, {}, b"").seal(self._services.identity, self._services.mesh))
