@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, cast, overload
 
 from crdt import Map
 from mesh.errors import Closed
+from mesh.extension import Context
 from mesh.handles import SharedState
 from mesh.messaging.content.received import Request
 from mesh.runtime import Runtime
@@ -39,6 +40,7 @@ class Hosting(SharedState):
     """Agents of this node, and calls by capability."""
 
     _runtime: Runtime | None
+    _context: Context
 
     def __init__(self) -> None:
         self._added: builtins.list[Agent] = []
@@ -210,8 +212,9 @@ class Hosting(SharedState):
         if self._host is None and self._runtime is not None:
             self._hosting("a task")
 
-    def _begin_hosting(self) -> None:
+    def _begin_hosting(self, context: Context) -> None:
         """The node runs: its agents start, and it keeps what it kept before."""
+        self._context = context
         for name in ARCHIVES:
             cast("Node", self).on(f"mesh/{name}")(self._keeper_of(name))
             if not self.store(f"mesh.{name}").is_empty:
@@ -229,6 +232,11 @@ class Hosting(SharedState):
             return b""  # this node ends, as the asker sees soon
 
         return answer
+
+    async def _hand_over(self) -> None:
+        """The node is about to stop, and still answers: give what it holds to the members that stay."""
+        if self._host is not None or self._keepers is not None:
+            self._context.announce("stopping")
 
     def _end_hosting(self) -> None:
         """The node is about to stop."""

@@ -20,6 +20,7 @@ from typing import Any
 
 from mesh.config import DEFAULT, NodeConfig
 from mesh.errors import AnotherLoop, Closed
+from mesh.extension import Context
 from mesh.external_agents import Outside
 from mesh.handles import SharedState
 from mesh.hosting import Hosting
@@ -219,7 +220,9 @@ class Node(Hosting, Outside, SharedState, Messenger, Membership):
         opened.callback(env.spawn(self._watch_addresses(env, listener, runtime), "addresses").cancel)
         opened.callback(self._end, runtime)
         self._runtime = runtime
-        self._begin_hosting()
+        self._begin_hosting(
+            Context(runtime, discovers=self._discover, joins=bool(self._bootstrap), remembers=bool(known))
+        )
         runtime.delivery.begun.set()
 
     def _end(self, runtime: Runtime) -> None:
@@ -258,7 +261,8 @@ class Node(Hosting, Outside, SharedState, Messenger, Membership):
                 self._runtime.delivery.inbox.settle(letter.id)
         self._under_way = asyncio.Event()
         try:
-            await opened.aclose()
+            async with opened:
+                await self._hand_over()
         finally:
             self._settle()
 

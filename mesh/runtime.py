@@ -14,7 +14,7 @@ from collections.abc import Callable, Hashable
 from functools import partial
 from typing import assert_never
 
-from mesh.callbacks import log_event
+from mesh.callbacks import Callbacks, log_event
 from mesh.config import NodeConfig
 from mesh.delivery import Delivery
 from mesh.dispatch import Handled, check_complete, join
@@ -59,7 +59,7 @@ class Runtime:
     __slots__ = (  # and a dict, where injected faults take the place of methods
         "__dict__", "_busy", "_closed", "_drain_ns", "_drop", "_handlers", "_heard", "_heard_ns", "_members_version",
         "_queue", "_quiet_ns", "_recount", "_tell_node", "_timers", "compared", "copies", "delivery", "dialer", "env",
-        "groups", "identity", "mesh", "serving", "spaces", "stack", "topics",
+        "groups", "identity", "mesh", "on_members", "refusing", "serving", "spaces", "stack", "topics",
     )  # fmt: skip
 
     def __init__(
@@ -86,6 +86,8 @@ class Runtime:
         self._heard_ns = self._quiet_ns(1) // 2  # once in so long is enough: half the silence before a probe
         self.compared = asyncio.Event()  # a peer has said what it holds, so also how much of our own log
         self.copies: tuple[str, ...] = ()  # where others with a copy of this node's key were met
+        self.on_members = Callbacks[Callable[[], object]]()  # a member has another state or status, or was retired
+        self.refusing: set[NodeId] = set()  # members whose host refused the last dial; bounded by the member table
         self._closed = False
         self._queue: deque[do.Event] = deque()
         self._busy = False
@@ -242,6 +244,7 @@ class Runtime:
     def _members_changed(self) -> None:
         """Also for changes that are no fact: a member first heard of when it was down already still counts."""
         self._members_version = self.stack.members_version
+        self.on_members()
         if len(self.stack.swim.table) <= MEMBERS_FEW:
             self._tell_members()
         elif self._recount is None:
@@ -258,6 +261,7 @@ class Runtime:
         """Members may be known not to come back: nothing waits for them."""
         self.delivery.outbox.look()
         self.groups.look()
+        self.on_members()
 
     # -- links -----------------------------------------------------------------------------------------------------
 
@@ -268,6 +272,7 @@ class Runtime:
 
     def _on_link(self, link: Link) -> None:
         peer = link.peer
+        self.refusing.discard(peer)
         link.on_frame = lambda lane, raw: self._on_frame(link, lane, raw)  # a ``partial`` would go through C
         link.on_writable = partial(self._on_writable, peer)
         self._heard[peer] = self.env.mono() + self._heard_ns
@@ -297,6 +302,11 @@ class Runtime:
         self.tell(PeerRefused(refusal.address, refusal.reason, refusal.peer))
 
     def _on_unreached(self, member: NodeId, refused: bool) -> None:
+        if not refused:
+            self.refusing.discard(member)
+        elif member not in self.refusing:
+            self.refusing = {each for each in (*self.refusing, member) if each in self.stack.swim.table}
+            self.on_members()
         self.feed(do.DialRefused(member, refused))
 
     def _on_fault(self, peer: NodeId, rule: str) -> None:

@@ -10,18 +10,18 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any
 
-import msgspec
-
 from mesh import Closed, MeshError, Node, NodeId, Request, StorageFault
+from mesh.extension import Spawn
+from mesh.keepers.batcher import encode_reply
 from mesh.keepers.copies import Copies
 from mesh.keepers.following import Following
 from mesh.keepers.keeper import Keeper
 from mesh.keepers.placement import Placement
-from mesh.keepers.questions import MESSAGE_BYTES_MAX, Questions, Spawn
+from mesh.keepers.questions import Questions
 from mesh.keepers.record_store import RecordStore
 from mesh.keepers.records import KeptRecords
 from mesh.keepers.repair import ABANDONED_MS, Repair
-from mesh.keepers.wire import LATER, Answer, Header, Names, Question, decode_questions, encode
+from mesh.keepers.wire import Answer, Header, Names, Question, decode_questions, encode
 
 LOOK_EVERY_S = 2.0  # at what is owed to keepers, and over
 SETTLED_S = 0.5  # members often come and go together: copies move once they stood still for so long
@@ -62,7 +62,7 @@ class Archive:
         node.on(names.push)(self._repair.on_push)
         node.on(names.list)(self._on_list)
         self._tasks = [
-            world.spawn(self.store.write(), f"disk of kept {name}"), world.spawn(self._run(), f"kept {name}")
+            world.spawn(self.store.buffer.run(), f"disk of kept {name}"), world.spawn(self._run(), f"kept {name}")
         ]  # fmt: skip
 
     def close(self) -> None:
@@ -74,18 +74,12 @@ class Archive:
 
     async def answer(self, request: Request[bytes]) -> bytes:
         """Another node asks, or tells."""
-        size, answers = 0, []
         try:
-            found = await self._ask(decode_questions(request.body), request.sender)
+            return encode_reply(await self._ask(decode_questions(request.body), request.sender))
         except StorageFault:
-            if self.store.has_ended:
+            if self.store.buffer.has_ended:
                 raise Closed("what is kept here") from None
             raise
-        for each in found:
-            raw = encode(each)
-            size += len(raw)
-            answers.append(msgspec.Raw(raw if size < MESSAGE_BYTES_MAX else encode(Answer(LATER))))
-        return encode(answers)
 
     async def _ask(self, questions: list[Question], asker: NodeId) -> list[Answer]:
         await self._loaded.wait()

@@ -61,7 +61,7 @@ class Keeper:
         async with self._turn:
             self._bytes_left = ANSWER_BYTES_MAX
             answers = [await self._answer(each, asker) for each in questions]
-        await self._store.written()
+        await self._store.buffer.written()
         return answers
 
     async def drop(self, known: Header) -> bool:

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from random import Random
 
 from mesh import Node, Request
+from mesh.extension import Spawn
 from mesh.keepers.archive import Archive, World
 from mesh.keepers.base import Records
 from mesh.keepers.blobs import Blobs
-from mesh.keepers.questions import Spawn
 from mesh.keepers.sources import Work
 
 

@@ -10,30 +10,25 @@ changes while a commit is under way is in the next one.
 
 from __future__ import annotations
 
-import asyncio
-import logging
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from mesh import StorageFault, Store
 from mesh.keepers.id_filter import IdFilter
 from mesh.keepers.wire import Header, Line, Row, decode_line, decode_row, encode
+from mesh.keepers.write_buffer import REMOVED, WriteBuffer
 
-COMMIT_BYTES_MAX = 768 << 10  # a store takes 1 MiB at once
 SPARE_BYTES = 32  # of a record on disk beside its key and value
-LIST_MAX, LIST_BYTES = 400, 64 << 10  # closed records in one value, and its size at most
+LIST_MAX = 400  # closed records in one value: 64 KiB at most
 SMALL_BYTES = 1024  # of all entries: up to that a record is one value on disk …
 SMALL_ENTRIES = 6  # … and that many entries: each change writes them anew
 READ_MAX = 1000  # closed records whose entries are remembered since they were read
 NEARLY = 0.9  # of the limit: from here on copies go that others have too …
 SPARE = 0.8  # … until so much of it is used
 FOREVER_MS = (1 << 53) - 1
-REMOVED = None
-ENDED = "the node ends; what was not written yet may be lost"
-
-log = logging.getLogger("gossamer.keepers")
 
 
 class RecordStore:
@@ -53,12 +48,9 @@ class RecordStore:
         self._small_read: dict[str, list[Line]] = {}  # … and of closed ones that were looked at of late
         self._changed: dict[str, Header] = {}  # since the last commit began
         self._ends: dict[int, list[str]] = defaultdict(list)  # closed since then, by the second when they may go
-        self._next: dict[str, Any] = {}  # values by key, not on disk yet
-        self._under_way: dict[str, Any] = {}
-        self._waiting: list[asyncio.Future[None]] = []
+        self.buffer = WriteBuffer(store, self._on_commit, self._on_lost)
         self._commits = 0
-        self._is_loaded = self.has_ended = False
-        self._is_wanted = asyncio.Event()
+        self._is_loaded = False
         self.former: set[str] = set()  # records that were open on disk at the start
         self.closed = 0  # closed records …
         self._closed_ids, self._has_all_ids = IdFilter(), False  # … and their ids, once all on disk were counted
@@ -132,9 +124,9 @@ class RecordStore:
             return header
         if self._has_all_ids and id not in self._closed_ids:
             return None
-        raw = await self._get(f"c/{id}")
+        raw = await self.buffer.get(f"c/{id}")
         if raw is None and not self._is_loaded:
-            raw = await self._get(f"o/{id}")
+            raw = await self.buffer.get(f"o/{id}")
         if raw is None:
             return None
         row = decode_row(raw)
@@ -154,7 +146,7 @@ class RecordStore:
         lines = self._small.get(id) or self._small_read.get(id)
         if lines is not None:
             return lines[seq - 1]
-        raw = await self._get(_key(id, seq))
+        raw = await self.buffer.get(_key(id, seq))
         if raw is None:
             raise StorageFault(f"entry {seq} of the record {id!r} is missing on this disk")
         return decode_line(raw)
@@ -169,12 +161,6 @@ class RecordStore:
                 break
             found.append(line)
         return found
-
-    async def _get(self, key: str) -> Any:
-        for unwritten in (self._next, self._under_way):
-            if key in unwritten:
-                return unwritten[key]
-        return await self._store.get(key)
 
     # -- changing ----------------------------------------------------------------------------------------------------
 
@@ -191,21 +177,21 @@ class RecordStore:
         else:
             self._put_lines(id, after, lines)
             for seq in range(header.seq + 1, had + 1):
-                self._set(_key(id, seq), REMOVED)
+                self.buffer.set(_key(id, seq), REMOVED)
         row = encode(Row(header, small))
         if not header.closed_ms:
             self._open[id] = header
             if small:
                 self._small[id] = small
-            self._set(f"o/{id}", row)
+            self.buffer.set(f"o/{id}", row)
         else:
             was_open = self._open.pop(id, None) is not None
             if was_open:
-                self._set(f"o/{id}", REMOVED)
+                self.buffer.set(f"o/{id}", REMOVED)
             if was_open or not had or not self._is_loaded:
                 self.closed += 1
                 self._closed_ids.add(id)
-            self._set(f"c/{id}", row)
+            self.buffer.set(f"c/{id}", row)
             if header.until_ms < FOREVER_MS:
                 self._ends[header.until_ms // 1000].append(id)
         self._changed[id] = header
@@ -215,7 +201,7 @@ class RecordStore:
 
     def _put_lines(self, id: str, after: int, lines: Sequence[Line]) -> None:
         for seq, line in enumerate(lines, after + 1):
-            self._set(_key(id, seq), encode(line))
+            self.buffer.set(_key(id, seq), encode(line))
 
     def remove(self, header: Header) -> None:
         """Forget it."""
@@ -225,13 +211,13 @@ class RecordStore:
         self._open.pop(id, None)
         if (self._small.pop(id, None) or self._small_read.pop(id, None)) is None:
             for seq in range(1, header.seq + 1):
-                self._set(_key(id, seq), REMOVED)
-        self._set(f"{'c' if header.closed_ms else 'o'}/{id}", REMOVED)
+                self.buffer.set(_key(id, seq), REMOVED)
+        self.buffer.set(f"{'c' if header.closed_ms else 'o'}/{id}", REMOVED)
         if header.closed_ms:
             self.closed -= 1
             if self._has_all_ids:
                 self._closed_ids.remove(id)
-        self._is_wanted.set()
+        self.buffer.flush()
 
     async def forget(self, now_ms: int, closed_max: int) -> None:
         """Remove closed records whose time is over, and the next ones while there are more than so many."""
@@ -245,92 +231,31 @@ class RecordStore:
                 header = await self.header(id)
                 if header is not None and header.closed_ms and header.until_ms // 1000 == second:
                     self.remove(header)
-            self._set(key, REMOVED)
-            await self.written()
+            self.buffer.set(key, REMOVED)
+            await self.buffer.written()
 
     def is_over(self, until_ms: int, now_ms: int) -> bool:
         """Whether a closed record that may be forgotten then is not kept here any more."""
         return until_ms <= max(now_ms, self.forgotten_ms)
 
-    def _set(self, key: str, value: Any) -> None:
-        self._next.pop(key, None)  # a header stays behind the lines that it counts, should it need two commits
-        self._next[key] = value
-
     # -- writing -----------------------------------------------------------------------------------------------------
 
-    async def written(self) -> None:
-        """Return when all that changed so far is on disk. Raises ``StorageFault``: it was lost."""
-        if not self._next and not self._under_way:
-            return
-        if self.has_ended:
-            raise StorageFault(ENDED)
-        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.append(done)
-        self._is_wanted.set()
-        await done
-
-    async def write(self) -> None:
-        """Write what changes, for as long as the node runs."""
-        waiting: list[asyncio.Future[None]] = []
-        try:
-            while True:
-                await self._is_wanted.wait()
-                self._is_wanted.clear()
-                waiting, self._waiting = self._waiting, []
-                await self._write(waiting)
-        finally:
-            self.has_ended = True
-            _fail(waiting + self._waiting, StorageFault(ENDED))
-
-    async def _write(self, waiting: list[asyncio.Future[None]]) -> None:
+    def _on_commit(self) -> Callable[[dict[str, Any]], object]:
         for second, ids in self._ends.items():
             for at in range(0, len(ids), LIST_MAX):
                 self._commits += 1
-                self._set(f"x/{second:012d}/{self._life}-{self._commits}", ids[at : at + LIST_MAX])
+                self.buffer.set(f"x/{second:012d}/{self._life}-{self._commits}", ids[at : at + LIST_MAX])
         self._ends.clear()
         changed, self._changed = self._changed, {}
-        self._under_way, self._next = self._next, {}
-        try:
-            await self._commit(self._under_way)
-        except StorageFault as fault:
-            log.warning("what was to be kept was lost: %s", fault)
-            await self._lose(fault, waiting)
-            return
-        written, self._under_way = self._under_way, {}
-        for each in waiting:
-            if not each.done():
-                each.set_result(None)
-        self._on_written(changed, written)
+        return partial(self._on_written, changed)
 
-    async def _commit(self, values: dict[str, Any]) -> None:
-        size, puts, removed = 0, dict[str, Any](), list[str]()
-        for key, value in values.items():
-            size += SPARE_BYTES + (len(value) if isinstance(value, bytes) else LIST_BYTES if value else 0)
-            if size > COMMIT_BYTES_MAX and (puts or removed):
-                await self._store.update(puts, removed)
-                size, puts, removed = 1 << 18, {}, []
-            if value is REMOVED:
-                removed.append(key)
-            else:
-                puts[key] = value
-        if puts or removed:
-            await self._store.update(puts, removed)
-
-    async def _lose(self, fault: StorageFault, waiting: list[asyncio.Future[None]]) -> None:
-        """The disk refused: what it did not take never happened, nor what followed from it."""
-        lost = waiting + self._waiting
-        self._waiting, self._next, self._under_way, self._changed, self._open = [], {}, {}, {}, {}
+    async def _on_lost(self, _: StorageFault) -> None:
+        """A commit failed: forget what it held, and what followed from it."""
+        self._changed, self._open = {}, {}
         self._small, self._small_read, self._is_loaded = {}, {}, False
         self._has_all_ids = False  # what was to be removed is still there: the disk is asked until the next start
         self._ends.clear()
-        _fail(lost, fault)
         await self.load()
-
-
-def _fail(waiting: list[asyncio.Future[None]], why: StorageFault) -> None:
-    for each in waiting:
-        if not each.done():
-            each.set_exception(why)
 
 
 def _key(id: str, seq: int) -> str:

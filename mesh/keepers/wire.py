@@ -157,7 +157,7 @@ class Offer(Struct, array_like=True, frozen=True, tag=8, gc=False):
 
 Question: TypeAlias = Create | Claim | Append | Note | Read | Changed | Extend | Offer
 
-DONE, MISSING, FENCED, BEHIND, CLOSED, DIFFERS, FULL, LATER = range(8)  # LATER: it did not fit into the message
+DONE, MISSING, FENCED, BEHIND, CLOSED, DIFFERS, FULL = range(7)  # 7 is ``batcher.LATER``
 
 
 class Answer(Struct, array_like=True, frozen=True, gc=False):

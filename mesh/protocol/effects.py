@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from mesh.messages import LinkMessage
 from mesh.protocol.facts import Fact
+from mesh.protocol.record import Status
 from mesh.transport.identity import NodeId, Origin, origin_of
 
 
@@ -185,13 +186,19 @@ class LoopLate(Struct, frozen=True):
     by_ns: int
 
 
+class Announce(Struct, frozen=True):
+    """This node has a new status, which all members should know."""
+
+    status: Status
+
+
 class Leave(Struct, frozen=True):
     """The application ends this node: tell the others before the links close."""
 
 
 Event: TypeAlias = (
     Started | LinkUp | LinkClosed | Wanted | DialRefused | Received | Heard | Arriving | Held | PushRefused | Served
-    | Repeated | Gap | Implied | Spent | Forked | Ended | TimerFired | LoopLate | Leave
+    | Repeated | Gap | Implied | Spent | Forked | Ended | TimerFired | LoopLate | Announce | Leave
 )  # fmt: skip
 
 # -- effects: what is to be done -------------------------------------------------------------------------------------

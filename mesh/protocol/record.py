@@ -1,6 +1,6 @@
 """The signed record of a member: name, addresses, incarnation.
 
-    record     MessagePack array (node key, name, incarnation, left, addresses, protocol version, durable, …)
+    record     MessagePack array (node key, name, incarnation, left, addresses, protocol version, durable, status, …)
     signature  Ed25519 over purpose "member", mesh id, record; 64 bytes, last
 
 Only the member can make one, so nobody else can raise its incarnation, move its address or say that it left. Fields
@@ -10,7 +10,7 @@ that a newer version appended are covered by the signature, kept and forwarded; 
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import Annotated
+from typing import Annotated, Any, Literal, TypeAlias
 
 import msgspec
 from msgspec import Meta
@@ -21,12 +21,15 @@ from mesh.transport.errors import PeerFault
 from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Suite, verify
 
 PURPOSE = b"member"
-PROTOCOL_VERSION = 1
+PROTOCOL_VERSION = 2  # 2: the member keeps records that name their keepers, and announces its status
 RECORD_BYTES_MAX = 4096  # as in ``messages.Records``
 NAME_BYTES_MAX = 64
 ADDRESSES_MAX = 32  # interfaces of one host: more are not advertised
 SHARED_MAX = 2048  # records that nodes in one process, as in a simulated world, read and check once; 8 MB at most
 INCARNATION_MAX = 1 << 62  # leaves room to refute; nobody lives that often
+
+Status: TypeAlias = Literal["", "stopping", "full"]
+"""Why a member that is alive takes no new records or blobs: it is about to stop, or writing to its disk fails."""
 
 
 class _Body(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -37,6 +40,7 @@ class _Body(msgspec.Struct, frozen=True, array_like=True, gc=False):
     addresses: Annotated[list[Annotated[str, Meta(max_length=280)]], Meta(max_length=ADDRESSES_MAX)]
     version: Annotated[int, Meta(ge=1, lt=1 << 16)]
     durable: bool
+    status: Any = ""  # a value of a newer version counts as none
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -53,6 +57,7 @@ class MemberRecord(msgspec.Struct, frozen=True):
     addresses: tuple[str, ...]
     version: int
     durable: bool  # it has a disk: it counts for quorum and all even while it is down
+    status: Status
     raw: bytes
     order: str  # sorts as name and key do, and several times as fast
     up: MemberUp  # the event that it is alive
@@ -83,7 +88,7 @@ def is_name(name: str) -> bool:
 
 def sign(
     identity: Identity, mesh: Mesh, *, name: str, incarnation: int, left: bool, addresses: tuple[str, ...],
-    durable: bool,
+    durable: bool, status: Status = "",
 ) -> MemberRecord:  # fmt: skip
     """This node's record. Raises ``ValueError`` on a name or an incarnation out of bounds; addresses past
     ``ADDRESSES_MAX`` are left out (the most useful come first)."""
@@ -92,7 +97,7 @@ def sign(
     if not 0 <= incarnation <= INCARNATION_MAX:
         raise ValueError(f"an incarnation is within 0..{INCARNATION_MAX}, got {incarnation}")
     kept = list(addresses[:ADDRESSES_MAX])
-    body = _encoder.encode(_Body(bytes(identity.id), name, incarnation, left, kept, PROTOCOL_VERSION, durable))
+    body = _encoder.encode(_Body(bytes(identity.id), name, incarnation, left, kept, PROTOCOL_VERSION, durable, status))
     return decode(identity.id, body + identity.sign(PURPOSE, mesh.id, body))
 
 
@@ -125,6 +130,7 @@ def _read(raw: bytes) -> MemberRecord:
         tuple(body.addresses),
         body.version,
         body.durable,
+        body.status if body.status in ("stopping", "full") else "",
         raw,
         f"{body.name}\0{body.node.hex()}",
         MemberUp(node, body.name, body.incarnation),

@@ -31,7 +31,7 @@ from mesh.protocol.members import (
     State,
 )
 from mesh.protocol.reasons import DropReason
-from mesh.protocol.record import INCARNATION_MAX, MemberRecord, decode, sign
+from mesh.protocol.record import INCARNATION_MAX, MemberRecord, Status, decode, sign
 from mesh.transport.base import MILLISECOND
 from mesh.transport.errors import PeerFault
 from mesh.transport.identity import Identity, Mesh, NodeId
@@ -62,6 +62,7 @@ class Roster:
         self, identity: Identity, mesh: Mesh, *, name: str, incarnation: int, durable: bool, members_max: int
     ) -> None:
         self._identity, self._mesh, self._name, self._durable = identity, mesh, name, durable
+        self._status: Status = ""
         self._record = self._sign(incarnation, left=False, addresses=())
         self.me = identity.id
         self.table = MemberTable(self._record, members_max, 0)
@@ -91,6 +92,7 @@ class Roster:
             left=left,
             addresses=addresses,
             durable=self._durable,
+            status=self._status,
         )
 
     def speak(
@@ -101,6 +103,13 @@ class Roster:
         self._record = self._sign(incarnation, left=left, addresses=where)
         self.table.own(self._record, now)
         return self._flood(Records([self._record.raw]))
+
+    def announce(self, status: Status, now: int) -> list[RosterEffect]:
+        """Send this node's new status to all members. Only a higher incarnation counts as news."""
+        if status == self._status:
+            return []
+        self._status = status
+        return self.speak(self.incarnation + 1, now)
 
     def _refute(self, incarnation: int, now: int) -> list[RosterEffect]:
         """Somebody doubts us, or holds another word of ours: outlive it."""

@@ -15,6 +15,7 @@ from mesh.dispatch import join
 from mesh.messages import Digest
 from mesh.protocol.antientropy import AntiEntropy, AntiEntropyConfig
 from mesh.protocol.effects import (
+    Announce,
     Arriving,
     DialRefused,
     Effect,
@@ -172,6 +173,9 @@ class Stack:
                 return [*self._swim(event, now), *self.repair.handle(event, now)]
             case Wanted():
                 return self.overlay.handle(event, now)
+            case Announce():
+                self.members_version += 1
+                return self._swim(event, now)
             case DialRefused():
                 return self._swim(event, now)
             case Arriving():

@@ -18,6 +18,7 @@ from typing import TypeAlias, assert_never, cast, get_args
 
 from mesh.messages import Probe, ProbeAck, ProbeFor, ProbeVerdict, Records, Rumour
 from mesh.protocol.effects import (
+    Announce,
     CancelTimer,
     CloseLink,
     DialRefused,
@@ -45,7 +46,7 @@ from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.identity import Identity, Mesh, NodeId
 
 Event: TypeAlias = (
-    Started | LinkUp | LinkClosed | DialRefused | Received | Heard | TimerFired | LoopLate | Leave
+    Started | LinkUp | LinkClosed | DialRefused | Received | Heard | TimerFired | LoopLate | Announce | Leave
 )  # fmt: skip
 SwimEffect: TypeAlias = Effect | MemberChanged | MemberForgotten
 
@@ -155,6 +156,8 @@ class Swim:
                 return self._on_dial_refused(member, refused, now)
             case LoopLate(by_ns):
                 return self._on_late(by_ns, now)
+            case Announce(status):
+                return self._settle(self._roster.announce(status, now), now)
             case Leave():
                 return self._on_leave(now)
             case _:

@@ -114,6 +114,10 @@ class Spaces:
                 retire(replica.state, node)
         self._decisions.retire(node)
 
+    def is_retired(self, node: NodeId) -> bool:
+        """Whether a member declared that ``node`` does not come back."""
+        return self._decisions.is_retired(node)
+
     def _stored(self) -> list[str]:
         """The names of all spaces on disk; one seek a table and space."""
         names: dict[str, None] = {}

@@ -50,7 +50,7 @@ class Site:
     async def __aenter__(self) -> Site:
         self.store = RecordStore(self.disk, lambda changed, written: None, 1)  # type: ignore[arg-type]
         self.keeper = Keeper(self.store, lambda: 1, lambda id, asker: None, lambda id, row: None)
-        self.writing = asyncio.create_task(self.store.write())
+        self.writing = asyncio.create_task(self.store.buffer.run())
         await self.store.load()
         await self.store.count()
         return self

@@ -6,7 +6,8 @@ import asyncio
 from types import SimpleNamespace
 
 from mesh import Busy, NodeId
-from mesh.keepers.questions import WAITING_BYTES_MAX, Questions
+from mesh.keepers.batcher import WAITING_BYTES_MAX
+from mesh.keepers.questions import Questions
 from mesh.keepers.wire import DONE, Answer
 from mesh.transport.tasks import start_later
 

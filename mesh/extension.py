@@ -1,0 +1,149 @@
+"""``Context``: what a feature that lives on a node may use beside the node's public methods."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Mapping
+from dataclasses import dataclass
+from random import Random
+from typing import Any, TypeAlias, TypeVar
+
+from mesh.protocol.effects import Announce
+from mesh.protocol.facts import Fact
+from mesh.protocol.members import MemberState
+from mesh.protocol.record import Status
+from mesh.runtime import Runtime
+from mesh.transport.base import MILLISECOND, SECOND
+from mesh.transport.identity import NodeId
+from mesh.transport.offload import offloaded
+
+T = TypeVar("T")
+
+Spawn: TypeAlias = Callable[[Coroutine[Any, Any, None], str], Any]
+"""Runs a coroutine under a name until it ends or the node stops. What it returns has ``cancel()``."""
+
+DISCOVERY_S = 1.0  # a new node waits this long for discovery to find a member; it takes 12 ms on a LAN
+JOIN_S = 10.0  # and this long for an address that it was given
+
+
+@dataclass(frozen=True, slots=True)
+class Peer:
+    """A member, this node included, with what decides whether it can keep data.
+
+    ``cause``: why it is down, as in ``MemberDown``. ``since``: when it got its state, by ``Context.clock``.
+    ``version``: of the protocol. ``has_ended``: it left in order, or this node saw its host close the link and refuse
+    a new one. A member that is only silent may still run.
+    """
+
+    id: NodeId
+    name: str
+    state: MemberState
+    cause: str
+    since: float
+    incarnation: int
+    has_disk: bool
+    version: int
+    status: Status
+    has_ended: bool
+
+    @property
+    def is_present(self) -> bool:
+        """Whether it is alive, or only suspected."""
+        return self.state in ("alive", "suspect")
+
+
+class Context:
+    """Clocks, tasks, random numbers, events and members of one run of a node, real or simulated.
+
+    ``discovers``: the node searches the LAN. ``joins``: it was given addresses of other nodes. ``remembers``: it has
+    such addresses on its disk.
+    """
+
+    def __init__(self, runtime: Runtime, *, discovers: bool, joins: bool, remembers: bool) -> None:
+        self._runtime, self._env = runtime, runtime.env
+        self.id = runtime.identity.id
+        self.spawn: Spawn = runtime.env.spawn
+        self.began = self.clock()
+        self.joins = joins
+        self._alone_at = self.began + (JOIN_S if joins else DISCOVERY_S if discovers or remembers else 0.0)
+        self._peers: dict[NodeId, Peer] | None = None
+        runtime.on_members.add(self._forget_peers)
+
+    def clock(self) -> float:
+        """Monotonic time in seconds."""
+        return self._env.mono() / SECOND
+
+    def now_ms(self) -> int:
+        """Wall time of this machine, which may be wrong and may jump."""
+        return self._env.now() // MILLISECOND
+
+    def rng(self, stream: str) -> Random:
+        """The random numbers of that name."""
+        return self._env.rng(stream)
+
+    async def offload(self, work: Callable[[], T]) -> T:
+        """The result of ``work``, which runs off the event loop and must be short."""
+        return await offloaded(self._env, work)
+
+    def emit(self, event: Fact) -> None:
+        """Log an event, and pass it to ``node.events()`` and the observers."""
+        self._runtime.tell(event)
+
+    # -- members -----------------------------------------------------------------------------------------------------
+
+    @property
+    def peers(self) -> Mapping[NodeId, Peer]:
+        """All known members. It is the same object until one of them changes."""
+        if self._peers is None:
+            refusing, self._peers = self._runtime.refusing, {}
+            for each in self._runtime.stack.swim.table.by_name():
+                record, state = each.record, each.state.word
+                has_ended = state == "left" or (state == "down" and each.cause == "closed" and record.node in refusing)
+                self._peers[record.node] = Peer(
+                    id=record.node,
+                    name=record.name,
+                    state=state,
+                    cause=each.cause,
+                    since=each.since / SECOND,
+                    incarnation=record.incarnation,
+                    has_disk=record.durable,
+                    version=record.version,
+                    status=record.status,
+                    has_ended=has_ended,
+                )
+        return self._peers
+
+    def _forget_peers(self) -> None:
+        self._peers = None
+
+    def is_present(self, member: NodeId) -> bool:
+        """Whether ``member`` is alive, or only suspected."""
+        return self._runtime.stack.is_present(member)
+
+    def is_retired(self, member: NodeId) -> bool:
+        """Whether ``member`` was retired, and has not returned."""
+        return self._runtime.spaces.is_retired(member) and not self.is_present(member)
+
+    def on_members(self, callback: Callable[[], object]) -> Callable[[], None]:
+        """Call ``callback`` when ``peers`` or ``is_retired`` may have changed. It runs inside a step of the node, so it
+        should only set a flag. Returns a function that ends this."""
+        return self._runtime.on_members.add(callback)
+
+    def announce(self, status: Status) -> None:
+        """Show ``status`` to all members, in ``Peer.status``. A node that is stopping stays so."""
+        if self.peers[self.id].status != "stopping":
+            self._runtime.feed(Announce(status))
+
+    async def wait_for_mesh(self) -> None:
+        """Return when this node has met another member since it started, or has looked for one long enough:
+        ``DISCOVERY_S`` by discovery, ``JOIN_S`` at addresses that it was given."""
+        while self.clock() < self._alone_at and len(self.peers) == 1:
+            changed = asyncio.Event()
+            end = self.on_members(changed.set)
+            try:
+                async with asyncio.timeout(self._alone_at - self.clock()):
+                    await changed.wait()
+            except TimeoutError:
+                return
+            finally:
+                end()

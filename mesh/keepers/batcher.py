@@ -1,0 +1,153 @@
+"""Queues the questions to each member. Those that wait are sent together in one request."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Generic, Protocol, TypeVar
+
+import msgspec
+
+from mesh import Busy, Closed, HandlerFailed, MeshError, Node, NodeId
+from mesh.extension import Spawn
+
+MESSAGE_BYTES_MAX = 255 << 10  # a body has 256 KiB
+WAITING_BYTES_MAX = 64 << 20  # for one member; past it a question is answered with ``Busy`` at once
+ANSWERED_S = 10.0
+LATER = 7  # the code of an answer that did not fit into the reply: its question is asked again
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class Coded(Protocol):
+    """An answer."""
+
+    @property
+    def code(self) -> int: ...
+
+
+Q = TypeVar("Q")
+A = TypeVar("A", bound=Coded)
+
+
+@dataclass(slots=True)
+class Queue:
+    """The questions to one member, each with its encoding and its future. ``since``: when the request that is under
+    way was sent, in loop time."""
+
+    waiting: deque[tuple[Any, bytes, asyncio.Future[Any]]] = field(default_factory=deque)
+    under_way: list[tuple[Any, bytes, asyncio.Future[Any]]] = field(default_factory=list)
+    since: float = 0.0
+    size: int = 0  # of what waits, in bytes
+
+    def add(self, each: tuple[Any, bytes, asyncio.Future[Any]]) -> None:
+        self.waiting.append(each)
+        self.size += len(each[1])
+
+    def take(self) -> tuple[Any, bytes, asyncio.Future[Any]]:
+        each = self.waiting.popleft()
+        self.size -= len(each[1])
+        return each
+
+    def fail(self, why: MeshError) -> None:
+        """Give ``why`` to all callers that still wait."""
+        for _, _, answer in [*self.under_way, *self.waiting]:
+            if not answer.done():
+                answer.set_result(why)
+
+
+class Batcher(Generic[Q, A]):
+    """One queue and at most one request under way for each member, so questions arrive in order.
+
+    ``name`` is the request that other members answer, ``here`` answers for this node, ``decode`` reads a reply. A
+    question may be delivered twice, so it must be idempotent.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        name: str,
+        spawn: Spawn,
+        here: Callable[[list[Q], NodeId], Awaitable[list[A]]],
+        decode: Callable[[bytes], list[A]],
+    ) -> None:
+        self._node, self._name, self._spawn, self._here, self._decode = node, name, spawn, here, decode
+        self._queues: dict[NodeId, Queue] = {}
+        self._answered = 0.0  # when the latest request was sent that has an answer
+
+    def ask(self, member: NodeId, question: Q, raw: bytes = b"") -> asyncio.Future[A | MeshError]:
+        """The answer of ``member`` to ``question`` (``raw``: encoded), or the error instead: nothing is raised."""
+        answer: asyncio.Future[A | MeshError] = asyncio.get_running_loop().create_future()
+        queue = self._queues.get(member)
+        if queue is None:
+            queue = self._queues[member] = Queue(since=answer.get_loop().time())
+            self._spawn(self._work(member, queue), "questions to a keeper")
+        raw = raw or _encode(question)
+        if queue.size + len(raw) > WAITING_BYTES_MAX:
+            answer.set_result(Busy(member, self._name))
+        else:
+            queue.add((question, raw, answer))
+        return answer
+
+    async def ask_beside(self, member: NodeId, question: Q) -> A | MeshError:
+        """As ``ask``, without waiting for what was asked before: for a question that changes nothing."""
+        outcomes = await self._outcomes(member, [question], [_encode(question)])
+        return outcomes[0]
+
+    def lag_s(self, member: NodeId) -> float:
+        """For how long ``member`` has owed a reply."""
+        queue = self._queues.get(member)
+        return 0.0 if queue is None else asyncio.get_running_loop().time() - queue.since
+
+    async def _work(self, member: NodeId, queue: Queue) -> None:
+        loop, waiting = asyncio.get_running_loop(), queue.waiting
+        try:
+            while waiting:
+                queue.since = loop.time()
+                batch = queue.under_way = [queue.take()]
+                size = len(batch[0][1])
+                while waiting and size + len(waiting[0][1]) < MESSAGE_BYTES_MAX:
+                    size += len(waiting[0][1])
+                    batch.append(queue.take())
+                questions, raws, _ = zip(*batch, strict=True)
+                outcomes = await self._outcomes(member, questions, raws)
+                if not isinstance(outcomes[0], MeshError):
+                    self._answered = max(self._answered, queue.since)
+                for each, outcome in zip(batch, outcomes, strict=True):
+                    if not isinstance(outcome, MeshError) and outcome.code == LATER and len(batch) > 1:
+                        queue.add(each)
+                    elif not each[2].done():
+                        each[2].set_result(outcome)
+        finally:
+            del self._queues[member]
+            if waiting or not all(answer.done() for _, _, answer in queue.under_way):
+                queue.fail(Closed("what was asked of keepers"))
+
+    async def _outcomes(self, member: NodeId, questions: Sequence[Q], raws: Sequence[bytes]) -> Sequence[A | MeshError]:
+        """The answers to ``questions``, in one request. ``raws``: their encodings."""
+        try:
+            if member == self._node.id:
+                return await self._here([*questions], member)
+            raw = _encode([*map(msgspec.Raw, raws)])
+            answers = self._decode(await self._node.request(member, self._name, raw, timeout=ANSWERED_S))
+            if len(answers) != len(questions):
+                raise msgspec.DecodeError(f"{len(answers)} answers to {len(questions)} questions")
+            return answers
+        except MeshError as wrong:
+            return [wrong] * len(questions)
+        except msgspec.MsgspecError as wrong:
+            return [HandlerFailed(member, self._name, f"its answer cannot be read: {wrong}")] * len(questions)
+
+
+def encode_reply(answers: Iterable[Coded]) -> bytes:
+    """The reply to one request. An answer that does not fit is replaced by ``LATER``."""
+    size, parts = 0, []
+    for each in answers:
+        raw = _encode(each)
+        if size + len(raw) >= MESSAGE_BYTES_MAX:
+            raw = _encode([LATER])
+        size += len(raw)
+        parts.append(msgspec.Raw(raw))
+    return _encode(parts)
