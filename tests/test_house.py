@@ -55,8 +55,9 @@ CORE_NEVER = frozenset(
 # The world beside ``Env``: clocks, randomness, threads. Only its two implementations hold the door.
 DOORS = (
     "transport/system.py", "transport/threads.py", "transport/host_names.py", "mesh/agents/runner.py", "sim/*",
-    "transport/switch_interval.py",
+    "transport/switch_interval.py", "mesh/agents/threads.py",
     "mesh/gateway/http/tls.py",  # whether a certificate has expired
+    "mesh/tasks/values.py", "mesh/tasks/failures.py",  # import the class UUID, and generate none
 )  # fmt: skip
 WORLD_MODULES = frozenset({"time", "uuid", "secrets", "threading", "concurrent", "multiprocessing"})
 WORLD_CALLS = ("os.urandom", "os.getrandom", "datetime.now", "datetime.utcnow", "date.today", "asyncio.to_thread")

@@ -9,20 +9,25 @@ from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import aclosing
 from functools import partial
-from typing import Any, Literal
+from typing import Any, Literal, cast
 
 import msgspec
 
-from mesh import Node, NodeId, Request
+from mesh import AnotherThread, Node, NodeId, Request
+from mesh.agents import threads
 from mesh.agents.agent import HERE, Agent, Function, Loop, Work
 from mesh.agents.call import Call
 from mesh.agents.parameters import ArgumentsRefused, plain
 from mesh.agents.provider_choice import LIMIT_USUAL
 from mesh.agents.records import Entry, may_call
 from mesh.agents.wire import FULL, INVALID, OK, Answer, Ask, as_body, handler_name
+from mesh.blocking import Blocking
 
 READY_EVERY_S = 5.0  # how often an agent is asked whether it is ready
 LOOP_WAIT_MAX_S = 60.0  # a loop that keeps raising is started again after at most so long
+START_WAIT_S = 5.0  # calls wait at most this long for a plain `on_start` function or first check; a guess
+
+_NO_LOOP = ("no running event loop", "There is no current event loop")  # how asyncio's errors in a thread begin
 
 log = logging.getLogger("gossamer.agents")
 
@@ -43,6 +48,10 @@ class Runner:
         self.on_release: Callable[[], object] = lambda: None
         self._idle = asyncio.Event()
         self._idle.set()
+        self._started = asyncio.Event()  # the plain `on_start` functions and the first plain checks have run
+        if all(map(threads.is_async, (*agent.starts, *agent.checks))):
+            self._started.set()
+        self._needs_loop: list[Work] = []  # plain functions that failed in a thread, and run on the loop instead
 
     def entry(self) -> Entry:
         """How the directory lists it."""
@@ -57,7 +66,7 @@ class Runner:
 
     def places(self, name: str, limit: int | None, usual: int) -> int:
         """How many tasks ``name`` may begin now; ``usual`` run at once where neither it nor the agent has a limit."""
-        if self.state != "active" or not (self._is_warm and self._is_well):
+        if self.state != "active" or not (self._is_warm and self._is_well and self._started.is_set()):
             return 0
         free = (usual if self.agent.max_concurrency is None else self.agent.max_concurrency) - self.running
         return max(0, free if limit is None else min(free, limit - self._running[name]))
@@ -89,8 +98,10 @@ class Runner:
         """What answers requests for ``function``."""
         return partial(self._stream if function.is_stream else self._answer, function)
 
-    def _refusal(self, function: Function, sender: NodeId) -> str | None:
+    async def _refusal(self, function: Function, sender: NodeId) -> str | None:
         """Why a call is not taken now."""
+        if self._is_warm and not self._started.is_set():
+            await self._started.wait()
         if self.agent.callers is not None and not may_call(self._agents_of(sender), self.entry()):
             return f"the agent {self.agent.name!r} may be called by {', '.join(self.agent.callers)} only"
         if self.state != "active":
@@ -104,26 +115,25 @@ class Runner:
         return None
 
     async def _answer(self, function: Function, request: Request[Any]) -> list[Any]:
-        if (refusal := self._refusal(function, request.sender)) is not None:
+        if (refusal := await self._refusal(function, request.sender)) is not None:
             return as_body(Answer(FULL, refusal, self.running))
         self._begin(function)
+        thread_ends: list[asyncio.Future[None]] = []
         try:
             try:
                 call, given = _read(function, request)
             except ArgumentsRefused as wrong:
                 return as_body(Answer(INVALID, str(wrong), self.running))
-            if inspect.iscoroutinefunction(function.call):
-                value = await function.call(**given)
-            else:
-                value = await asyncio.to_thread(function.call, **given)
-                if inspect.isawaitable(value):  # a plain function that returns a coroutine
-                    value = await value
+            value = await threads.call(function.call, (), given, thread_ends.append)
             return as_body(Answer(OK, plain(value), self.running, [plain(call.saved)] if call.is_new else None))
         finally:
-            self._end(function)
+            if thread_ends and not thread_ends[0].done():  # the caller gave up, and the thread still uses the slot
+                thread_ends[0].add_done_callback(lambda _: self._end(function))
+            else:
+                self._end(function)
 
     async def _stream(self, function: Function, request: Request[Any]) -> AsyncGenerator[Any, None]:
-        if (refusal := self._refusal(function, request.sender)) is not None:
+        if (refusal := await self._refusal(function, request.sender)) is not None:
             yield as_body(Answer(FULL, refusal, self.running))
             return
         self._begin(function)
@@ -139,6 +149,8 @@ class Runner:
                     yield [plain(item)] if call.conversation else plain(item)
             if call.conversation and call.is_new:
                 yield [None, plain(call.saved)]
+        except SystemExit as error:
+            raise threads.as_runtime_error(error) from error
         finally:
             self._end(function)
 
@@ -161,11 +173,19 @@ class Runner:
                 self._is_warm = True
                 self._changed()
             for work in self.agent.starts:
-                group.create_task(self._once(work))
+                started = group.create_task(self._once(work))
+                if not threads.is_async(work):
+                    await asyncio.wait([started], timeout=START_WAIT_S)
             for loop in self.agent.loops:
                 group.create_task(self._repeat(loop))
             if self.agent.checks:
-                group.create_task(self._look())
+                checked = group.create_task(self._check())
+                group.create_task(self._keep_checking(checked))
+                if not all(map(threads.is_async, self.agent.checks)):
+                    await asyncio.wait([checked], timeout=START_WAIT_S)
+            if not self._started.is_set():
+                self._started.set()
+                self.on_release()
 
     async def drain(self) -> None:
         """Take no further calls, and return when those under way have ended."""
@@ -186,7 +206,7 @@ class Runner:
     async def _once(self, work: Work) -> bool:
         """Run it; whether it ended well. What it raises is logged."""
         try:
-            await _call(work)
+            await self._call(work)
         except Exception:
             log.exception("%s of the agent %r failed", _name(work), self.agent.name)
             return False
@@ -205,20 +225,52 @@ class Runner:
             wait = loop.every_s if await self._once(loop.work) else min(2 * max(wait, 0.1), LOOP_WAIT_MAX_S)
             await asyncio.sleep(max(wait, loop.every_s))
 
-    async def _look(self) -> None:
-        """Ask the agent now and then whether it can take calls."""
+    async def _check(self) -> None:
+        """Ask the agent whether it can take calls."""
+        was, self._is_well = self._is_well, all([await self._is_ready(each) for each in self.agent.checks])
+        if was != self._is_well:
+            self._changed()
+
+    async def _keep_checking(self, first: Awaitable[None]) -> None:
+        await first
         while True:
-            was, self._is_well = self._is_well, all([await self._is_ready(each) for each in self.agent.checks])
-            if was != self._is_well:
-                self._changed()
             await asyncio.sleep(READY_EVERY_S)
+            await self._check()
 
     async def _is_ready(self, check: Callable[[], Any]) -> bool:
         try:
-            return await _call(check) is not False
+            return await self._call(check) is not False
         except Exception:
             log.exception("%s of the agent %r failed: it gets no calls", _name(check), self.agent.name)
             return False
+
+    async def _call(self, work: Callable[[], Any]) -> Any:
+        """Run a warm-up, start, loop or check. A plain one runs in a thread, where ``agent.node`` blocks.
+
+        Earlier releases ran plain ones on the loop. One that depends on that fails in a thread, and moves back.
+        """
+        if threads.is_async(work):
+            return await threads.call(work, (), {})
+        if work not in self._needs_loop:
+            try:
+                return await threads.call(_with_node, (self._node, threads.RunningLoop(), work), {})
+            except (AnotherThread, RuntimeError) as error:
+                if not isinstance(error, AnotherThread) and not str(error).startswith(_NO_LOOP):
+                    raise
+            self._needs_loop.append(work)
+            log.warning(
+                "%s of the agent %r needs the event loop, so it starts again there and blocks the node while it runs: "
+                "make it `async def`",
+                _name(work),
+                self.agent.name,
+            )
+        return await threads.call(_on_loop, (work,), {})
+
+
+def _with_node(node: Node, loop: threads.RunningLoop, work: Callable[[], Any]) -> Any:
+    if not loop.is_here():  # the simulator has one thread
+        HERE.set(cast(Node, Blocking(node, loop)))
+    return work()
 
 
 def _read(function: Function, request: Request[Any]) -> tuple[Call, dict[str, Any]]:
@@ -233,7 +285,7 @@ def _read(function: Function, request: Request[Any]) -> tuple[Call, dict[str, An
     return call, function.parameters.read(ask.arguments, call)
 
 
-async def _call(work: Callable[[], Any]) -> Any:
+async def _on_loop(work: Callable[[], Any]) -> Any:
     result = work()
     return await result if isinstance(result, Awaitable) else result
 
