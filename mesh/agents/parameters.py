@@ -18,7 +18,7 @@ from datetime import datetime, time
 from enum import Enum, Flag
 from functools import cached_property, lru_cache
 from pathlib import PurePath
-from types import NoneType, SimpleNamespace, UnionType
+from types import GenericAlias, NoneType, SimpleNamespace, UnionType
 from typing import (
     Annotated,
     Any,
@@ -205,11 +205,17 @@ def _simpler(value: Any) -> Any:
 
 def fields_of(value: Any) -> dict[str, Any] | None:
     """The fields of a dataclass, struct or model by attribute name; None for any other value."""
-    if not (keys := _keys(type(value))):
-        return {} if _is_structure(type(value)) else None
+    if not _has_fields(type(value)):
+        return None
+    keys = _keys(type(value))
     found = {name: getattr(value, name, UNSET) for name in keys.values() if name is not None}
     extra = getattr(value, "__pydantic_extra__", None) or {}
     return {name: each for name, each in found.items() if each is not UNSET} | extra
+
+
+@_cached
+def _has_fields(cls: type) -> bool:
+    return _is_structure(cls) or bool(_keys(cls))
 
 
 @_cached
@@ -339,25 +345,29 @@ class Converter:
 
     def __init__(self, wanted: Any) -> None:
         self._forms: dict[Any, _Form] = {}
-        self._root = self._form(wanted)
-        forms = {self._root, *self._forms.values()}
-        unions = [[part for part in each.parts if part.cls is not NoneType] for each in forms if each.kind == "union"]
+        self.root = self._form(wanted)
+        self.forms = list(self._forms.values())
+        unions = [
+            [part for part in each.parts if part.cls is not NoneType]
+            for each in self.forms
+            if each.kind == "union" and Any not in get_args(each.annotation)
+        ]
         members = {each.cls for options in unions if len(options) > 1 for each in options}
         self.union_members = tuple(members - {None, *SCALARS, *_COLLECTIONS, *_MAPPINGS})
-        structures = {each for each in forms if each.kind in ("structure", "model")}
-        self.has_nested_structures = bool(structures - {self._root})
+        structures = {each for each in self.forms if each.kind in ("structure", "model")}
+        self.has_nested_structures = bool(structures - {self.root})
         self.can_lose = bool(structures or self.union_members)
 
     def convert(self, value: Any) -> Any:
         """Raises ``Mismatch``, ``RecursionError``, and whatever else a validator of the application raises."""
-        return _build(self._root, value, {})
+        return _build(self.root, value, {})
 
     def schema(self, *, for_answers: bool = False) -> dict[str, Any]:
         """The JSON schema, with the type itself at the top. Raises ``TypeError``.
 
         ``for_answers``: with all that a node needs to check a value without having the type.
         """
-        return _Schema(for_answers).of(self._root)
+        return _Schema(for_answers).of(self.root)
 
     def _form(self, annotation: Any) -> _Form:
         try:
@@ -410,16 +420,17 @@ class Converter:
             form.is_foreign = cls in (Counter, OrderedDict, defaultdict)
         elif cls is abc.Iterable and arguments:
             form.kind, form.cls, form.is_foreign = "union", None, True
-            form.parts = [self._form(each) for each in (list[arguments[0]], str, bytes, dict)]  # type: ignore[valid-type]
+            options = GenericAlias(list, arguments), GenericAlias(dict, (*arguments, Any)), *{str} & {*arguments}
+            form.parts = [self._form(each) for each in options]
         elif issubclass(cls, Enum):
             form.kind, form.choices = "choice", tuple(cls)
         elif cls is msgspec.Struct or (cls.__name__, cls.__module__) == ("BaseModel", "pydantic.main"):
             form.cls = None  # says nothing about the fields
         elif _is_model(cls):
             form.kind = "model"
-            for field in _model_fields(cls).values():
-                self._form(field.annotation)  # for `union_members`; the model converts its fields itself
-        elif _is_structure(cls) or _keys(cls):
+            fields = _model_fields(cls).items()  # no `parts`: a model converts its fields itself
+            form.fields = [_Field(name, name, self._form(each.annotation), each.is_required()) for name, each in fields]
+        elif _has_fields(cls):
             form.kind, form.fields = "structure", list(self._fields(annotation, cls))
             form.cls = dict if _is_typed_dict(cls) else cls
         elif _is_text(cls):
@@ -682,9 +693,9 @@ def _build_custom(cls: Any, value: Any) -> Any:
     """msgspec asks for types that it does not know: models, and types that are stored as text."""
     if not _is_model(cls):
         return cls(msgspec.convert(value, str))
-    renamed, options = _reading(cls)
-    if renamed and isinstance(value, dict):
-        value = _by_alias(cls, value, renamed)
+    form, options = _reading(cls)
+    if form is not None:
+        value = _by_alias(form, value)
     try:
         return cls.model_validate(value, **options)
     except ValueError:
@@ -697,26 +708,68 @@ def _build_custom(cls: Any, value: Any) -> Any:
 
 
 @_cached
-def _reading(cls: Any) -> tuple[dict[str, str | None], dict[str, bool]]:
-    """How a model reads what ``model_dump()`` wrote: the keys to rename or to drop, and options for its validation."""
+def _reading(cls: Any) -> tuple[_Form | None, dict[str, bool]]:
+    """How a model reads what ``model_dump()`` wrote: its form if keys have to be renamed, and options for pydantic."""
+    converter = Converter(cls)
+    models = [each.cls for each in converter.forms if each.kind == "model"]
+    if not any(map(_renamed, models)):
+        return None, {}
+    # `by_name` (pydantic 2.11) finds what cannot be renamed. It would read one key twice where a name is also an alias.
+    is_safe = all(_keys(each)[name] == name for each in models for name in _model_fields(each))
+    has_option = "by_name" in inspect.signature(cls.model_validate).parameters
+    return converter.root, {"by_name": True} if is_safe and has_option else {}
+
+
+@_cached
+def _renamed(cls: Any) -> dict[str, str | None]:
+    """The keys that a model writes and does not read, each with the key that it reads. None: a computed field."""
     config = getattr(cls, "model_config", {})
     renamed: dict[str, str | None] = {key: None for key, name in _keys(cls).items() if name is None}
     for name, field in _model_fields(cls).items():
         written = (config.get("serialize_by_alias") and field.serialization_alias) or name
-        read = [path[0] for path in _alias_paths(field) if len(path) == 1 and config.get("validate_by_alias", True)]
-        if written not in (read or [name]):
+        paths = _alias_paths(field) if config.get("validate_by_alias", True) else []
+        read = [path[0] for path in paths if len(path) == 1]
+        if not paths or config.get("populate_by_name") or config.get("validate_by_name"):
+            read.append(name)
+        if written not in read:
             renamed[written] = (*read, name)[0]
-    takes_names = "by_name" in inspect.signature(cls.model_validate).parameters  # for nested models; pydantic 2.11
-    return renamed, {"by_name": True} if takes_names else {}
+    return renamed
 
 
-def _by_alias(cls: Any, value: dict[Any, Any], renamed: dict[str, str | None]) -> dict[Any, Any]:
-    """``value`` with the keys that ``cls`` reads. A key that is the name of one field and the alias of another is a
-    name only if no key is clearly an alias."""
-    aliases = {each for each in renamed.values() if each is not None}
-    if any(key in aliases and key not in renamed for key in value) or value.keys() & renamed.keys() <= aliases:
+def _by_alias(form: _Form, value: Any) -> Any:
+    """``value`` with the keys that the models in it read."""
+    if type(value) in SCALARS:
+        return value
+    if form.kind == "union":
+        options = [each for each in form.parts if _may_hold(each, value)]
+        return _by_alias(options[0], value) if len(options) == 1 else value
+    if getattr(form.cls, "__pydantic_root_model__", False):
+        return _by_alias(form.fields[0].form, value)
+    if isinstance(value, list | tuple) and form.kind in ("list", "tuple", "structure"):
+        parts = form.parts * len(value) if form.kind == "list" else form.parts
+        return type(value)(map(_by_alias, parts, value)) if len(parts) == len(value) else value
+    if isinstance(value, dict) and form.kind == "dict":
+        return {key: _by_alias(form.parts[1], each) for key, each in value.items()}
+    if not isinstance(value, dict) or form.kind not in ("model", "structure"):
+        return value
+    renamed, keys = _renamed(form.cls) if form.kind == "model" else {}, _keys(form.cls)
+    # A key that is the name of one field and the alias of another is a name only beside names, and no clear alias.
+    aliases = {to for key, to in renamed.items() if to != key}
+    if (value.keys() & aliases) - renamed.keys() or value.keys() & renamed.keys() <= aliases:
         renamed = {key: to for key, to in renamed.items() if key not in aliases and to not in value}
-    return {to: each for key, each in value.items() if (to := renamed.get(key, key)) is not None}
+    forms = {each.name: each.form for each in form.fields}
+    found = {}
+    for key, each in value.items():
+        if (to := renamed.get(key, key)) is not None or key not in renamed:
+            part = forms.get(keys.get(to, to))
+            found[to] = each if part is None else _by_alias(part, each)
+    return found
+
+
+def _may_hold(form: _Form, value: Any) -> bool:
+    if form.kind == "model" and isinstance(value, dict):
+        return value.keys() <= _keys(form.cls).keys()
+    return form.kind not in ("leaf", "choice", "text", "dict" if isinstance(value, list | tuple) else "list")
 
 
 def _as_json(value: Any) -> bytes | None:
@@ -820,10 +873,10 @@ def _origin(cls: type) -> type:
 def _is_changed(given: Any, built: Any) -> bool:
     if type(given) is not type(built):
         return given is None or built is None
-    try:
+    with suppress(TypeError):
         return repr(plain(given)) != repr(plain(built))  # NaN is not equal to itself, nor is an ambiguous local time
-    except TypeError:  # a field that its model leaves out
-        return any("__eq__" in vars(each) for each in type(given).__mro__[:-1]) and bool(given != built)
+    # The field is one that its model leaves out, or converts itself. Arrays and most objects cannot be compared.
+    return any("__eq__" in vars(each) for each in type(given).__mro__[:-1]) and (given != built) is True
 
 
 # -- JSON schemas ----------------------------------------------------------------------------------------------------
@@ -854,7 +907,8 @@ class _Schema:
 
     def _describe(self, form: _Form) -> dict[str, Any]:
         if form.is_native and not self._for_answers:
-            return self._from_msgspec(form.annotation)
+            with suppress(TypeError):  # some versions convert types that they cannot describe
+                return self._from_msgspec(form.annotation)
         if form not in self._names and (form.kind == "structure" or form in self._open):
             name = self._names[form] = self._free_name(re.sub(r"\W", "_", type_name(form.annotation)))
             self._defs[name] = {}

@@ -340,7 +340,7 @@ class _Builder:
         if len(found[0]) == 1:
             with suppress(Exception):
                 own = _instance(found[0][0], args, attributes, message)
-                if (text := str(own)) == message or (message.endswith(CUT) and text[:20] == message[:20]):
+                if str(own) == message or message.endswith(CUT):
                     return own
         for bases in _choices_of_bases(found):
             with suppress(Exception):

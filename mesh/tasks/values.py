@@ -217,6 +217,8 @@ def _opened(value: Any) -> Any:
     fields = fields_of(value)
     if fields is None:
         return plain(value)
+    if hasattr(value, "__attrs_attrs__"):
+        return {name: each for name, each in fields.items() if not name.startswith("_")}  # as msgspec stores them
     if not isinstance(value, msgspec.Struct):
         return fields
     config, keys = value.__struct_config__, zip(value.__struct_fields__, value.__struct_encode_fields__, strict=True)
@@ -307,12 +309,14 @@ def check_answer(schema: dict[str, Any] | None, value: Any) -> None:
 
     try:
         validator = _validator_class()(_with_definitions_at_top(schema), registry=Registry())  # which fetches nothing
-        error = best_match(validator.iter_errors(value))
+        error = next(validator.iter_errors(value), None)
     except RecursionError:
         raise _unfit("the answer is nested too deeply to be checked", remedy="flatten it") from None
     except Exception:  # noqa: BLE001 - a schema that cannot be read must not keep its question open for ever
         return
     if error is not None:
+        with suppress(TypeError):  # it sorts paths, whose keys may have different types
+            error = best_match([error])
         reason = " and ".join(dict.fromkeys(each.message for each in error.context or ())) or error.message
         path = "".join(f".{each}" if isinstance(each, str) else f"[{each!r}]" for each in error.absolute_path)
         raise _unfit(reason, path, "give an answer of the type that the question asks for")
@@ -357,7 +361,7 @@ _JSON_TYPES: dict[str, tuple[type, ...]] = {
     "object": (dict,),
     "string": (str,),
 }
-_BOUNDS = frozenset({"minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum"})
+_BOUNDS = frozenset({"minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf"})
 
 
 @cache

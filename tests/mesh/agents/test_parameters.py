@@ -117,3 +117,43 @@ def test_results_become_plain_values() -> None:
     assert plain([Order("tea"), Price(3), b"x", None]) == [{"item": "tea", "count": 1}, {"cents": 3}, b"x", None]
     with pytest.raises(TypeError, match="return plain values"):
         plain(object())
+
+
+@dataclass
+class Gift(Order):
+    note: str = ""
+
+
+@dataclass
+class Category:
+    children: list[Category]
+
+
+def either(sent: Order | Price | None = None, items: list[object] | None = None) -> Order | Price: ...
+def categories(top: Category) -> None: ...
+
+
+def test_unions_of_structures_and_object_are_accepted() -> None:
+    parameters = Parameters(either)
+    assert parameters.read({"sent": {"cents": 3}, "items": [1]}, CALL) == {"sent": Price(3), "items": [1]}
+    assert parameters.read({"sent": {"item": "tea"}}, CALL) == {"sent": Order("tea")}
+    assert parameters.read({}, CALL) == {}
+    assert len(parameters.result["anyOf"]) == 2 and parameters.schema["additionalProperties"] is False
+    with pytest.raises(ArgumentsRefused, match=r"\$\.sent\.cents"):
+        parameters.read({"sent": {"cents": "3"}}, CALL)
+    with pytest.raises(ArgumentsRefused, match="`snet`"):
+        parameters.read({"snet": None}, CALL)
+
+
+def test_a_subclass_does_not_arrive_as_its_base() -> None:
+    with pytest.raises(ArgumentsRefused, match=r"without `note`: annotate `Order \| Gift`"):
+        Parameters(order).read(plain(Gift("tea")), CALL)
+    with pytest.raises(ArgumentsRefused, match=r"\$\.orders\[1\]"):
+        Parameters(orders).read(plain([Order("tea"), Gift("tea")]), CALL)
+    assert Parameters(order).read({"item": "tea", "from_a_newer_caller": 1}, CALL) == {"order": Order("tea")}
+
+
+def test_the_schema_of_a_recursive_type_has_its_definition() -> None:
+    schema = Parameters(categories).schema
+    assert schema["type"] == "object" and schema["properties"]["children"]["items"] == {"$ref": "#/$defs/Category"}
+    assert "Category" in schema["$defs"]
