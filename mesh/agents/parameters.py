@@ -47,6 +47,7 @@ SCALARS = frozenset({NoneType, bool, int, float, str, bytes})
 LIMITS = "x-limits"  # arguments of `msgspec.Meta` that JSON Schema cannot express
 KEYS = "x-keys"  # further keys that a model accepts, each with the property that it stands for, or None
 LAX = "x-lax"  # the properties of a model that also accept a number or a boolean as text
+FIELDS = "x-fields"  # how many fields an option of a union has; of those that fit, the one with the fewest is taken
 
 T = TypeVar("T")
 
@@ -807,6 +808,9 @@ def differences(
     cls = type(built)
     if given is built:
         return
+    is_complete = type(given) is dict and given and given.keys() == _keys(cls).keys()
+    if is_complete and SCALARS.issuperset(map(type, given.values())):  # the usual case, which has to be fast
+        return
     old, new = fields_of(given), fields_of(built)
     pairs: list[tuple[str, Any, Any]] = []
     if new is not None and old is not None:
@@ -939,9 +943,13 @@ class _Schema:
             case "choice":
                 return {"enum": plain(list(form.choices))}
             case "union":
-                if len(tagged := [each for each in form.parts if each.config("tag_field")]) > 1:
-                    for each in tagged:
-                        parts[form.parts.index(each)]["required"] = [each.config("tag_field")]
+                needs_tags = form.is_native and sum(bool(each.config("tag_field")) for each in form.parts) > 1
+                classes = [each for each in form.parts if each.fields and each.cls is not dict]
+                for option, part in zip(form.parts, parts, strict=True):
+                    if needs_tags and option.config("tag_field"):
+                        part["required"] = [option.config("tag_field")]
+                    if self._for_answers and option in classes and len(classes) > 1:
+                        part[FIELDS] = len(option.fields)
                 return parts[0] if len(parts) == 1 else {"anyOf": parts}
             case "dict":
                 found = msgspec.json.schema(form.constrained(dict))

@@ -27,6 +27,7 @@ from uuid import UUID
 import msgspec
 
 from mesh.agents.parameters import (
+    FIELDS,
     KEYS,
     LAX,
     LIMITS,
@@ -79,7 +80,7 @@ def encode(value: Any, wanted: Any = Any) -> bytes:
         raw = _encoded(value)
     except Exception as error:  # noqa: BLE001 - serializers of the application raise anything
         raise _locate(value, error) from None
-    if wanted is Any or (wanted is type(value) and wanted in SCALARS):
+    if _is_as_wanted(value, wanted):
         return raw
     built = decode(raw, wanted)
     converter = converter_of(wanted)
@@ -92,6 +93,10 @@ def encode(value: Any, wanted: Any = Any) -> bytes:
         if loss is not None:
             raise _explain_loss(loss)
     return raw
+
+
+def _is_as_wanted(value: Any, wanted: Any) -> bool:
+    return wanted is Any or (wanted is type(value) and wanted in SCALARS) or (wanted is None and value is None)
 
 
 def _encoded(value: Any) -> bytes:
@@ -174,7 +179,7 @@ def decode(raw: bytes, wanted: Any = Any) -> Any:
     """
     try:
         value = _unpack(raw)
-        if wanted is Any or (wanted is type(value) and wanted in SCALARS):
+        if _is_as_wanted(value, wanted):
             return value
         return converter_of(wanted).convert(value)
     except Mismatch as error:
@@ -386,12 +391,23 @@ def _validator_class() -> Any:
             if keyword == "properties" and not schema.keys() & {"additionalProperties", "patternProperties"}:
                 for key in (each for each in value if each not in argument):
                     yield ValidationError(f"{key!r:.200} is not one of the fields {list(argument)}")
+            if keyword == "properties":  # scalars first: a wrong tag ends the check of an option at once
+                argument = dict(sorted(argument.items(), key=lambda each: type(value.get(each[0])) not in SCALARS))
             yield from standard[keyword](validator, argument, value, schema)
 
         return check
 
+    def any_of(validator: Any, options: list[Any], value: Any, _: dict[str, Any]) -> Iterator[Exception]:
+        errors = [next(validator.descend(value, each, schema_path=at), None) for at, each in enumerate(options)]
+        sizes = [each.get(FIELDS) for each, error in zip(options, errors, strict=True) if error is None]
+        if not sizes:
+            yield ValidationError(f"{value!r:.200} fits no member of the union", context=errors)
+        elif None not in sizes and sizes.count(min(sizes)) > 1:
+            yield ValidationError(f"{value!r:.200} fits several members of the union, and lacks a field that decides")
+
     keywords = {name: on_fields(name) for name in ("properties", "required", "additionalProperties")}
     keywords |= {"type": rule(_type_fault), "enum": rule(_enum_fault), "pattern": rule(_pattern_fault)}
+    keywords["anyOf"] = any_of
     keywords["const"] = rule(lambda only, value, schema: _enum_fault([only], value, schema))
     checker = Draft202012Validator.TYPE_CHECKER.redefine("array", lambda _, value: isinstance(value, list | tuple))
     return validators.extend(Draft202012Validator, keywords, type_checker=checker)

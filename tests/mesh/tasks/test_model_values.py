@@ -1,5 +1,7 @@
 """pydantic's models as values, arguments and answers, and its error as a recorded failure."""
 
+# ruff: noqa: RUF012 - pydantic copies the defaults of a model
+
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path

@@ -97,6 +97,10 @@ class Dog(msgspec.Struct, tag=True):
     paid: Payment | Options | None = None
 
 
+class Bird(msgspec.Struct, tag=True):
+    wings: int = 2
+
+
 class Row(msgspec.Struct, array_like=True, tag="row"):
     paid: Payment | Options
     count: int = 0
@@ -181,6 +185,7 @@ LEAVES = [
     (Options, options),
     (Payment | Declined | Options, payments | options | st.builds(Declined, integers, st.text(max_size=3))),
     (Cat | Dog, st.builds(Cat, st.text(max_size=3)) | st.builds(Dog, st.none() | payments | options)),
+    (Cat | Bird, st.builds(Cat, st.text(max_size=3)) | st.builds(Bird, integers)),
     (Row, st.builds(Row, payments | options, integers)),
     (Point, st.builds(Point, integers, integers | st.just(Path("a")))),
     (Page, st.fixed_dictionaries({"number": integers}, optional={"paid": payments})),
@@ -393,6 +398,13 @@ def test_a_local_class_with_undefined_names_comes_back() -> None:
 def test_a_recursive_union_takes_no_exponential_time() -> None:
     value = nested(60, lambda inner: Add(inner, 1))
     assert decode(encode(value, Add | Multiply), Add | Multiply) == value
+    check_answer(answer_schema(Add | Multiply), plain(value))
+    assert not fits(check_answer, answer_schema(Add | Multiply), plain(nested(60, lambda inner: Add(inner, "x"))))
+
+
+def test_an_answer_that_fits_two_members_of_a_union_is_refused() -> None:
+    with pytest.raises(ValueUnfit, match="several members"):
+        check_answer(answer_schema(Add | Multiply), {"left": 1, "right": 2})
 
 
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="the statement `type`")
