@@ -73,10 +73,24 @@ def links_of(node: SimNode) -> list[Any]:
     return list(node.inside.dialer.links.values())
 
 
-def swap(owner: Any, name: str, twin: Any, had: Any = None) -> Callable[[], None]:
-    """Put ``twin`` in the place of a method of this one object, or of what it ``had`` there."""
-    setattr(owner, name, twin)
-    return lambda: delattr(owner, name) if had is None else setattr(owner, name, had)
+def swap(owner: Any, name: str, twin: Callable[..., Any]) -> Callable[[], None]:
+    """Replace a method or a callable attribute of this one object with ``twin``. Returns a function that undoes this.
+
+    Several swaps of one name may be undone in any order.
+    """
+    original, current = getattr(owner, name), twin
+
+    def forward(*args: Any, **options: Any) -> Any:
+        return current(*args, **options)
+
+    def undo() -> None:
+        nonlocal current
+        current = original  # a later swap, or a callback that was registered meanwhile, still calls ``forward``
+        if getattr(owner, name) is forward:
+            setattr(owner, name, original)
+
+    setattr(owner, name, forward)
+    return undo
 
 
 def flipped(raw: bytes, at: int) -> bytes:
@@ -250,7 +264,7 @@ def _insult(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
 
     for link in links_of(node):
         link.close("closed")
-    return swap(runtime.dialer, "_on_link", rude, had=greet)
+    return swap(runtime.dialer, "_on_link", rude)
 
 
 def _future(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
