@@ -13,13 +13,13 @@ from mesh import MemberDown, MemberUp, Node
 
 async def main(secret: str) -> None:
     async with Node(secret=secret) as node:
-        print(f"{node.name} at {', '.join(node.addresses)}; others join by the secret alone")
+        print(f"{node.name} at {', '.join(node.addresses)}; others join by the secret alone", flush=True)
         node.set("seen").add(node.name)
         async for fact in node.events():
             if isinstance(fact, MemberUp):
-                print("+", fact.member_name, "of", sorted(node.set("seen")))
+                print("+", fact.member_name, "of", sorted(node.set("seen")), flush=True)
             elif isinstance(fact, MemberDown):
-                print("-", fact.member_name, fact.cause)
+                print("-", fact.member_name, fact.cause, flush=True)
 
 
 if len(sys.argv) != 2:

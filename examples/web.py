@@ -60,4 +60,5 @@ app = web.Application()
 app.add_routes([web.get("/", page), web.post("/guests", greet), web.get("/live", live)])
 app.on_startup.append(lambda app: node.start())
 app.on_shutdown.append(lambda app: node.stop())  # which ends every watch, so that no open page holds up the end
-web.run_app(app, host="localhost", port=port, handler_cancellation=True)  # a page that was closed is watched no more
+# handler_cancellation: a page that was closed is watched no more
+web.run_app(app, host="localhost", port=port, handler_cancellation=True, print=lambda text: print(text, flush=True))

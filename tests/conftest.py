@@ -30,6 +30,9 @@ settings.load_profile("any machine")
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
+# Many containers set it. It would hide a program that does not flush what it prints into a pipe.
+os.environ.pop("PYTHONUNBUFFERED", None)
+
 # Tests bind sockets in their folders, and the path of a socket has a hundred bytes at most.
 if len(os.fsencode(tempfile.gettempdir())) > 20 and os.access("/tmp", os.W_OK):
     tempfile.tempdir = os.environ["TMPDIR"] = "/tmp"

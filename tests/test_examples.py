@@ -60,7 +60,7 @@ def test_the_readmes_ten_lines(processes: list[subprocess.Popen[str]], tmp_path:
     text = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.S)[0]
     (tmp_path / "ten.py").write_text(text.replace("pick a long one", uuid.uuid4().hex))
     for _ in range(2):
-        processes.append(start(str(tmp_path / "ten.py")))
+        processes.append(start("-u", str(tmp_path / "ten.py")))  # the README runs it in a terminal, not in a pipe
     for each in processes:
         lines_until(each, "2 visits, 2 members")
 
@@ -117,7 +117,7 @@ def test_the_sensors_are_all_read(processes: list[subprocess.Popen[str]]) -> Non
 
 def test_the_web_apps_pages_show_the_same_and_none_holds_up_the_end(processes: list[subprocess.Popen[str]]) -> None:
     """A page that watched held the server up for a minute after Ctrl-C."""
-    around = {"WEB_SECRET": uuid.uuid4().hex, "PYTHONUNBUFFERED": "1"}
+    around = {"WEB_SECRET": uuid.uuid4().hex}
     ports = free_ports(2)
     for port in ports:
         processes.append(start("examples/web.py", str(port), **around))

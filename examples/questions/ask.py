@@ -18,7 +18,7 @@ async def answers_to(questions: list[str]) -> list[str]:
     async with Node("asker", mesh=os.environ.get("QUESTIONS_MESH", "default")) as node:
         while not node.agents("answer"):  # noqa: ASYNC110
             await asyncio.sleep(0.1)  # the first worker may still start
-        return await node.map("answer", questions, progress=lambda done, total: print(f"{done} of {total}"))
+        return await node.map("answer", questions, progress=lambda done, total: print(done, "of", total, flush=True))
 
 
 questions_file, answers_file = map(Path, sys.argv[1:])
