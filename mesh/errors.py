@@ -149,6 +149,24 @@ class DataOfAnotherMesh(MeshError):
         self.data, self.owner, self.mesh = data, owner, mesh
 
 
+class UnknownDataFormat(StorageFault):
+    """The file ``path`` says that its data directory has the format ``found``, and this version reads formats up to
+    ``supported``. ``found`` is None if the file is damaged. Nothing was changed."""
+
+    def __init__(self, path: str, found: int | None, supported: int) -> None:
+        if found is None:
+            self.trouble = f"{path} is damaged: it should hold the format number of its data directory"
+            self.remedy = f"delete that file if no gossamer with a format above {supported} has used the directory"
+        else:
+            self.trouble = (
+                f"{path}: a newer gossamer wrote this data directory in format {found}, "
+                f"and this one reads formats up to {supported}"
+            )
+            self.remedy = "upgrade gossamer, or use another data directory"
+        super().__init__(f"{self.trouble}; nothing was changed. {self.remedy.capitalize()}")
+        self.path, self.found, self.supported = path, found, supported
+
+
 class AnotherLoop(MeshError):
     """``what`` was called on an event loop other than the one on which the node was started. Nothing was done.
 
@@ -376,6 +394,7 @@ __all__ = [
     "StorageInUse",
     "TooManySpaces",
     "TransactionSpansAwait",
+    "UnknownDataFormat",
     "UnknownMember",
     "ValueRefused",
 ]

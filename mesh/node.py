@@ -61,8 +61,8 @@ class Node(Hosting, Outside, SharedState, Messenger, Membership):
     the one that ``data`` belongs to.
 
     Raises ``ValueError`` for arguments that contradict each other. Starting it raises ``StorageFault``
-    (``StorageInUse`` if another node uses ``data``), ``DataOfAnotherMesh``, and ``CannotListen`` (an ``OSError``).
-    After an error, nothing is left running.
+    (``StorageInUse`` if another node uses ``data``, ``UnknownDataFormat`` if a newer version wrote it),
+    ``DataOfAnotherMesh``, and ``CannotListen`` (an ``OSError``). After an error, nothing is left running.
     """
 
     def __init__(

@@ -28,7 +28,7 @@ from mesh.cli.output import EventLines, complain
 from mesh.cli.server import ControlServer
 from mesh.cli.values import escape, show
 from mesh.cli.version import own_version
-from mesh.errors import DataOfAnotherMesh, MeshError
+from mesh.errors import DataOfAnotherMesh, MeshError, UnknownDataFormat
 from mesh.transport.base import StorageFault, StorageInUse
 from mesh.transport.errors import KeyFileUnsafe, TransportError
 from mesh.transport.keyfile import KEY_FILE
@@ -139,6 +139,8 @@ async def start_node(wish: Wish) -> tuple[Node, Path]:
             raise ControlError(f"data directory {data} belongs to another mesh than {wish.mesh}", remedy) from failed
         except KeyFileUnsafe as failed:
             raise ControlError(f"{failed.path}: {failed.trouble}", failed.remedy) from failed
+        except UnknownDataFormat as failed:
+            raise ControlError(f"{failed.trouble}; nothing was changed", failed.remedy) from failed
         except StorageFault as failed:
             raise ControlError(
                 f"data directory {data}: {failed}", "free disk space, correct its owner, or use --data"

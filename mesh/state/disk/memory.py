@@ -67,7 +67,8 @@ class MemoryStorage:
 def open_storage(data: str | None) -> Storage:
     """The records under directory ``data`` for this process alone, or in memory for ``None``.
 
-    Raises ``StorageInUse`` when another node holds the directory, ``StorageFault`` when it cannot be used.
+    Raises ``StorageInUse`` when another node holds the directory, ``UnknownDataFormat`` when a newer version wrote it,
+    and ``StorageFault`` when it cannot be used.
     """
     if data is None:
         return MemoryStorage()

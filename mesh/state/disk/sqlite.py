@@ -15,6 +15,7 @@ from itertools import chain
 from pathlib import Path
 from typing import IO
 
+from mesh.state.disk.data_format import FORMAT, read_format, write_format
 from mesh.transport.base import Cut, Put, StorageFault, StorageInUse
 from mesh.transport.process_forks import hold, keep
 
@@ -94,6 +95,9 @@ class SqliteStorage:
 
     A file can be written to after it was removed or replaced, and nobody would ever read that again. So each commit
     looks whether the files are still those that were opened.
+
+    Raises ``UnknownDataFormat`` before it changes anything. The first commit stores the format number, so a start that
+    is refused for another reason leaves an older number as it is.
     """
 
     def __init__(self, directory: str) -> None:
@@ -104,7 +108,11 @@ class SqliteStorage:
         self._damaged: dict[tuple[str, bytes], None] = {}
         try:
             Path(directory).mkdir(mode=0o700, parents=True, exist_ok=True)
-            self._opened.callback(_unlock, _lock(Path(directory) / LOCK))
+            read_format(Path(directory))  # taking the lock may create a file
+            with contextlib.ExitStack() as locked:
+                locked.callback(_unlock, _lock(Path(directory) / LOCK))
+                self._format = read_format(Path(directory))  # a newer node may have held the lock until now
+                self._opened.push(locked.pop_all())
         except OSError as refused:
             raise StorageFault(f"the data directory {directory} cannot be used: {refused}") from refused
         try:
@@ -210,6 +218,9 @@ class SqliteStorage:
                 for table in dict.fromkeys(put[0] for put in puts):
                     self._insert(table, [(key, value) for each, key, value in puts if each == table])
                 self._check_place()
+                if self._format != FORMAT:
+                    write_format(self._path.parent)
+                    self._format = FORMAT
                 writer.execute("COMMIT")
             except BaseException:
                 with contextlib.suppress(sqlite3.Error):  # SQLite has rolled back by itself on a full disk

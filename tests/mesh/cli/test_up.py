@@ -236,6 +236,18 @@ def test_a_data_directory_that_cannot_be_used_is_named_in_one_line(home: dict[st
         assert str(data) in told and "--data" in told, told
 
 
+@pytest.mark.parametrize(("number", "words"), [("99\n", "format 99, and this one reads"), ("\0\0", "is damaged")])
+def test_an_unknown_data_format_is_named_in_one_line(
+    home: dict[str, str], tmp_path: Path, number: str, words: str
+) -> None:
+    data = tmp_path / "data"
+    data.mkdir()
+    (data / "state.format").write_text(number)
+    line = refused(home, "a", "--data", str(data))
+    assert words in line and "disk space" not in line, line
+    assert [each.name for each in data.iterdir()] == ["state.format"]
+
+
 def test_a_key_that_others_can_read_is_not_used(home: dict[str, str], tmp_path: Path) -> None:
     with up(home, "ann") as (_, ready):
         key = Path(ready["data"]) / "node.key"

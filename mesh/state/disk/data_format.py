@@ -1,0 +1,61 @@
+"""The format number of a data directory.
+
+    1  release 0.1.0
+    2  snapshots in pieces, marked frames after a change of the secret, records of tasks and blobs
+    3  task records that name their keepers
+
+Formats 1 and 2 stored no number. Raise ``FORMAT`` when a node may store something that the last release would misread.
+
+The number is one line of text in a file of its own, and every later format must keep it so. It is not in the database,
+because opening that already changes it: SQLite recovers its log, and a file that looks broken is salvaged.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+from pathlib import Path
+
+from mesh.errors import UnknownDataFormat
+
+FORMAT = 3
+FILE = "state.format"
+_BYTES_MAX = 64
+_NUMBER = re.compile(rb"\s*([1-9][0-9]*)\s*")
+
+
+def read_format(directory: Path) -> int | None:
+    """The number in ``directory``, or None if it has none. Raises ``UnknownDataFormat`` if it is newer than ``FORMAT``
+    or damaged, and ``OSError``."""
+    path, raw = directory / FILE, b""
+    try:
+        if stat.S_ISREG(path.stat().st_mode):  # reading a pipe would block
+            with path.open("rb") as file:
+                raw = file.read(_BYTES_MAX + 1)
+    except FileNotFoundError:
+        return None
+    match = _NUMBER.fullmatch(raw) if len(raw) <= _BYTES_MAX else None
+    found = int(match[1]) if match else None
+    if found is None or found > FORMAT:
+        raise UnknownDataFormat(str(path), found, FORMAT)
+    return found
+
+
+def write_format(directory: Path) -> None:
+    """Store ``FORMAT`` atomically and durably. The caller holds the lock of the directory. Raises ``OSError``."""
+    draft = directory / f".{FILE}.new"
+    try:
+        with draft.open("wb") as file:
+            file.write(b"%d\n" % FORMAT)
+            file.flush()
+            os.fsync(file.fileno())
+        draft.replace(directory / FILE)
+    finally:
+        draft.unlink(missing_ok=True)
+    if os.name == "posix":
+        folder = os.open(directory, os.O_RDONLY)
+        try:
+            os.fsync(folder)
+        finally:
+            os.close(folder)
