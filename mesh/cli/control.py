@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import socket
 import struct
 from collections.abc import Iterator
@@ -24,8 +25,9 @@ from typing import TYPE_CHECKING, Any
 import msgpack
 
 from mesh.cli import data_directories
-from mesh.cli.errors import ControlError, NoNode, Refused, Unanswered, WentAway
+from mesh.cli.errors import ControlError, NoNode, Refused, Unanswered, UnknownRequest, WentAway
 from mesh.cli.values import escape
+from mesh.cli.version import own_version
 
 if TYPE_CHECKING:
     from typing import Self
@@ -42,6 +44,8 @@ READS = frozenset((
 ANSWER_WAIT_S = 30.0  # for a node that is busy; beyond it the node hangs, and the user is told
 
 
+# How a node of any version refuses a request, or a choice in one, that it does not know. The words are msgspec's.
+_UNKNOWN = re.compile(r"Invalid (?:enum )?value ('.*') - at `\$\.(\w+)`")
 _LOOK = "the command may or may not have taken effect; check the node's output, and restart it with gossamer up"
 
 
@@ -75,6 +79,15 @@ def result(answer: Any) -> Any:
             raise Unanswered(
                 "the node sent an answer that this version cannot read", "check whether it has another version"
             )
+
+
+def unknown_to_node(answer: Any) -> str | None:
+    """The part of a request that the node does not know, if that is why ``answer`` refuses it."""
+    match answer:
+        case {"error": "Malformed", "text": str(text)} if found := _UNKNOWN.search(text):
+            return f"the request {found[1]}" if found[2] == "do" else f"the value {found[1]} for {found[2]}"
+        case _:
+            return None
 
 
 class Client:
@@ -120,14 +133,28 @@ class Client:
     def _ask_once(self, do: str, fields: dict[str, Any], wait: float) -> Any:
         self._socket.settimeout(wait)
         self._send({"do": do, **fields})
-        return result(self._receive())
+        return self._result(self._receive())
+
+    def _result(self, answer: Any) -> Any:
+        if what := unknown_to_node(answer):
+            raise UnknownRequest(what, self._version(), own_version())
+        return result(answer)
+
+    def _version(self) -> str | None:
+        """The version of gossamer that the node runs, if it reports one."""
+        with suppress(ControlError):
+            self._send({"do": "status"})
+            match self._receive():
+                case {"ok": {"version": str(version)}}:
+                    return version
+        return None
 
     def stream(self, do: str, /, **fields: Any) -> Iterator[Any]:
         """Ask for a stream; returns once it has begun. Its items follow, however long they take."""
         self._send({"do": do, **fields})
         first = self._receive()
         if not (isinstance(first, dict) and first.get("started")):
-            result(first)
+            self._result(first)
         self._socket.settimeout(None)
         return self._items()
 

@@ -45,6 +45,18 @@ class Refused(ControlError):
         self.kind = kind
 
 
+class UnknownRequest(Refused):
+    """The node runs another version, which does not know ``what``. Nothing was done. ``theirs``: None if unknown."""
+
+    def __init__(self, what: str, theirs: str | None, ours: str) -> None:
+        if theirs == ours:
+            versions = f"it and this command are different builds of gossamer {ours}"
+        else:
+            versions = f"it runs {f'gossamer {theirs}' if theirs else 'another version'}, and this command is {ours}"
+        super().__init__("UnknownRequest", f"the running node does not know {what}: {versions}")
+        self.remedy = "restart the node with this gossamer, or use the gossamer that started it"
+
+
 class Unanswered(ControlError):
     """The connection ended, or nothing came in time: what was asked may have happened, or not."""
 

@@ -15,8 +15,9 @@ import msgspec
 from mesh.agents.directory import SPACE
 from mesh.agents.records import Capability
 from mesh.cli import data_directories
-from mesh.cli.control import ANSWER_BYTES_MAX, LENGTH, REQUEST_BYTES_MAX, pack, result, unpack
-from mesh.cli.errors import ControlError, NoNode, Unanswered
+from mesh.cli.control import ANSWER_BYTES_MAX, LENGTH, REQUEST_BYTES_MAX, pack, result, unknown_to_node, unpack
+from mesh.cli.errors import ControlError, NoNode, Unanswered, UnknownRequest
+from mesh.cli.version import own_version
 from mesh.gateway.mesh_access import CALL_S, Described, Event, Offer, offers_of
 
 
@@ -83,7 +84,10 @@ class ControlAccess:
                 size = LENGTH.unpack(await reader.readexactly(LENGTH.size))[0]
                 if size > ANSWER_BYTES_MAX:
                     raise Unanswered("the node's answer is too large", "is it of another version?")
-                yield unpack(await reader.readexactly(size))
+                answer = unpack(await reader.readexactly(size))
+                if do != "status" and (what := unknown_to_node(answer)):
+                    raise UnknownRequest(what, (await self._ask("status")).get("version"), own_version())
+                yield answer
         except (asyncio.IncompleteReadError, ConnectionError):
             raise ControlError("the node went away while it was asked", "start it again: gossamer up") from None
         finally:

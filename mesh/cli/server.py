@@ -49,7 +49,7 @@ class ControlServer:
         self, node: Node, data: Path, *, leave: Callable[[], None], errors: tuple[type[Exception], ...], version: str,
         chaos: bool = False, invitation: Mapping[str, Any] | None = None,
     ) -> None:  # fmt: skip
-        self._data, self._leave = data, leave
+        self._data, self._leave, self._version = data, leave, version
         self._answers = Answers(node, data, version=version, chaos=chaos, invitation=invitation)
         self.notice = self._answers.notice  # what the node tells, for those who ask later
         self.diagnosis = self._answers.diagnosis
@@ -122,7 +122,7 @@ class ControlServer:
         try:
             request = ask.decode(await reader.readexactly(size))
         except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, ValueError) as wrong:
-            await self._tell(writer, _error("Malformed", f"the request is not valid: {wrong}"))
+            await self._tell(writer, _error("Malformed", self._refusal(wrong)))
             return True
         try:
             if isinstance(request, ask.AnyStream):
@@ -141,6 +141,15 @@ class ControlServer:
             self._leave()
             return False
         return True
+
+    def _refusal(self, wrong: Exception) -> str:
+        """Why a request cannot be decoded. Older commands print this text, and later ones look for ``wrong`` in it."""
+        if str(wrong).endswith("`$.do`"):
+            return (
+                f"the running node (gossamer {self._version}) does not know this request; "
+                f"use the gossamer that started it ({wrong})"
+            )
+        return f"the request is not valid: {wrong}"
 
     async def _answer(self, request: ask.AnyRequest, reader: asyncio.StreamReader) -> Any:
         """What the node answers. A command that goes away calls it off: a question may take a day."""

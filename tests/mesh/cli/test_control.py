@@ -11,6 +11,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -18,7 +19,9 @@ from hypothesis import strategies as st
 from mesh.cli import requests
 from mesh.cli.control import LENGTH, REQUEST_BYTES_MAX, Client, Names, pack, unpack
 from mesh.cli.data_directories import SOCKET, socket_of
-from mesh.cli.errors import ControlError, NoNode, Refused
+from mesh.cli.errors import ControlError, NoNode, Refused, UnknownRequest
+from mesh.cli.node_access import ControlAccess
+from mesh.cli.version import own_version
 from mesh.transport.identity import NodeId, Origin
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake import ME, OTHER, FakeNode, eventually, served
@@ -242,6 +245,48 @@ async def test_requests_out_of_bounds_are_refused_and_the_conversation_goes_on(t
         assert refused["error"] == "Malformed"
         assert answered == {"ok": "d1"}
         writer.close()
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+async def test_a_request_that_the_node_does_not_know_names_both_versions(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_released: bool
+) -> None:
+    """It was "Invalid value 'task-list' - at `$.do`". Released nodes still answer with only these words."""
+    monkeypatch.setattr(requests, "decode", msgspec.msgpack.Decoder(requests.Status | requests.TaskWish).decode)
+    if is_released:
+        monkeypatch.setattr(
+            "mesh.cli.server.ControlServer._refusal", lambda _, wrong: f"the request is not valid: {wrong}"
+        )
+
+    def watch() -> None:
+        with Client(tmp_path, timeout=NEVER_S) as client:
+            client.stream("task-watch", id="1")
+
+    async with served(tmp_path):
+        for what, asking in (
+            ("the request 'task-list'", lambda: ask(tmp_path, "task-list")),
+            ("the request 'task-watch'", lambda: asyncio.to_thread(watch)),
+            ("the value 'later' for want", lambda: ask(tmp_path, "task-wish", id="1", want="later")),
+            ("the request 'agents'", ControlAccess(tmp_path).offers),
+            ("the request 'watch'", lambda: anext(ControlAccess(tmp_path).changes())),
+        ):
+            with pytest.raises(UnknownRequest) as refused:
+                await asking()
+            assert refused.value.text.endswith(f"{what}: it runs gossamer 0, and this command is {own_version()}")
+            assert "restart the node" in refused.value.remedy
+
+
+async def test_an_older_command_can_print_why_its_request_is_unknown(tmp_path: Path) -> None:
+    async with served(tmp_path):
+        reader, writer = await asyncio.open_unix_connection(tmp_path / SOCKET)
+        writer.write(pack({"do": "former"}, REQUEST_BYTES_MAX))
+        refused = unpack(await reader.readexactly(LENGTH.unpack(await reader.readexactly(4))[0]))
+        assert refused["text"].startswith("the running node (gossamer 0) does not know this request; use the")
+        writer.close()
+
+
+def test_two_builds_of_one_version_are_not_called_different_versions() -> None:
+    assert UnknownRequest("it", "0.1.0", "0.1.0").text.endswith("different builds of gossamer 0.1.0")
 
 
 async def test_a_giant_is_refused_before_it_is_read(tmp_path: Path) -> None:
