@@ -124,6 +124,10 @@ class Context:
         """Whether ``member`` was retired, and has not returned."""
         return self._runtime.spaces.is_retired(member) and not self.is_present(member)
 
+    def voters(self) -> list[NodeId]:
+        """The other members that count for ``space.confirm``, also those that this node knows only from its disk."""
+        return self._runtime.spaces.counted()
+
     def on_members(self, callback: Callable[[], object]) -> Callable[[], None]:
         """Call ``callback`` when ``peers`` or ``is_retired`` may have changed. It runs inside a step of the node, so it
         should only set a flag. Returns a function that ends this."""

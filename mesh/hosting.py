@@ -13,6 +13,7 @@ from mesh.errors import Closed
 from mesh.extension import Context
 from mesh.handles import SharedState
 from mesh.messaging.content.received import Request
+from mesh.quota_service import QuotaService
 from mesh.runtime import Runtime
 from mesh.transport.base import MILLISECOND
 from mesh.transport.offload import offloaded
@@ -41,12 +42,12 @@ class Hosting(SharedState):
 
     _runtime: Runtime | None
     _context: Context
+    _quota_service: QuotaService
 
     def __init__(self) -> None:
         self._added: builtins.list[Agent] = []
         self._host: Host | None = None
         self._keepers: Keeping | None = None
-        self._began = 0.0  # monotonic time of the start
 
     def add(self, agent: Agent) -> Agent:
         """Let ``agent`` live on this node, from now on or from its start. Every member can call it."""
@@ -167,7 +168,8 @@ class Hosting(SharedState):
         """Agents, topics, spaces and quotas of one team or purpose, apart from all others."""
         from mesh.agents.namespace import Namespace
 
-        return Namespace(self, name, self._hosting("node.namespace()").quotas)  # type: ignore[arg-type]
+        self._running("node.namespace()")
+        return Namespace(self, name, self._quota_service.quotas)  # type: ignore[arg-type]
 
     def explain_call(
         self, capability: str, *, version: str | None = None, tags: Sequence[str] = (), namespace: str = "default"
@@ -183,7 +185,7 @@ class Hosting(SharedState):
 
             env = runtime.env
             self._host = Host(
-                self, env.spawn, env.rng("agents"), lambda: env.mono() / 1e9, self._began,  # type: ignore[arg-type]
+                self, env.spawn, env.rng("agents"), lambda: env.mono() / 1e9,  # type: ignore[arg-type]
                 lambda: env.now() // MILLISECOND, self._keeping(what).records,
             )  # fmt: skip
         return self._host
@@ -215,11 +217,11 @@ class Hosting(SharedState):
     def _begin_hosting(self, context: Context) -> None:
         """The node runs: its agents start, and it keeps what it kept before."""
         self._context = context
+        self._quota_service = QuotaService(cast("Node", self), context)
         for name in ARCHIVES:
             cast("Node", self).on(f"mesh/{name}")(self._keeper_of(name))
             if not self.store(f"mesh.{name}").is_empty:
                 self._keeping("node.start()").archive(name)
-        self._began = self._running("node.start()").env.mono() / 1e9
         for agent in self._added:
             self._hosting("node.add()").add(agent)
 
@@ -237,9 +239,11 @@ class Hosting(SharedState):
         """The node is about to stop, and still answers: give what it holds to the members that stay."""
         if self._host is not None or self._keepers is not None:
             self._context.announce("stopping")
+        await self._quota_service.hand_over()
 
     def _end_hosting(self) -> None:
         """The node is about to stop."""
+        self._quota_service.close()
         host, self._host = self._host, None
         if host is not None:
             host.close()

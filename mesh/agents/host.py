@@ -11,7 +11,6 @@ from mesh import Node, Request
 from mesh.agents.agent import Agent
 from mesh.agents.caller import Caller
 from mesh.agents.directory import SPACE, Directory
-from mesh.agents.quota import Quotas
 from mesh.agents.runner import Runner
 from mesh.agents.tasks.tasks import Tasks
 from mesh.agents.wire import DRAIN, LOAD, handler_name
@@ -26,13 +25,12 @@ class Host:
     """Made when a node first has to do with agents. ``spawn`` runs a task beside the others and returns its handle."""
 
     def __init__(
-        self, node: Node, spawn: Spawn, rng: Random, clock: Callable[[], float], began: float,
+        self, node: Node, spawn: Spawn, rng: Random, clock: Callable[[], float],
         now_ms: Callable[[], int], records: Records,
     ) -> None:  # fmt: skip
         self._node, self._spawn = node, spawn
         self.directory = Directory(node.id, node.space(SPACE), node.members, clock)
         self.caller = Caller(node, self.directory, rng, clock)
-        self.quotas = Quotas(node, clock, began)
         self.tasks = Tasks(node, records, self.directory, rng, now_ms, clock, spawn)
         self.runners: dict[Agent, Runner] = {}
         node.observe(self.directory.on_fact)

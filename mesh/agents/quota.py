@@ -3,21 +3,27 @@
 Each node holds a part of the limit, as the rights of a bounded counter, and uses no more than that. Where its part does
 not suffice it asks the node that holds most for some. Nobody has to be reached to keep within the limit; a node that is
 cut off refuses what it has no rights for, though others may have some left.
+
+A node that stops hands its rights over (``quota_hand_over.py``), and those of a retired node are reclaimed
+(``quota_reclaim.py``). ``quota_ledger.py`` has the accounts.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections import Counter
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
-from crdt import Bounded
-from mesh import MeshError, Node, NodeId, QuotaExceeded, Request, Space
-from mesh.agents.provider_choice import SECOND
+from mesh import MeshError, Node, NodeId, QuotaExceeded, QuotaOverdrawn, QuotaRevoked, Space
+from mesh.agents.quota_hand_over import HandOver
+from mesh.agents.quota_ledger import UNITS_MAX, Ledger
+from mesh.agents.quota_reclaim import Reclaimer
 from mesh.agents.usage import Usage
+from mesh.extension import Context
+from mesh.quota_service import LEDGERS, SHARE, SPACE, keys_in, node_of, period_of
+from mesh.transport.base import SECOND
 
-SPACE = "mesh.quotas"
-SHARE = "mesh/share"  # a request to a node: hand over some of your rights
 ASK_S = 1.0  # how long one holder may take to answer, and the rights to arrive
 HOLDERS_ASKED = 3
 FOREVER_NS = 1 << 62
@@ -31,43 +37,46 @@ class Quota:
 
     def __init__(self, quotas: Quotas, key: str, per: float | None) -> None:
         self.key, self.per = key, per
-        self._quotas = quotas
+        self._quotas, self._context = quotas, quotas.context
+        self.ledger = Ledger(quotas.space, key)
+        self.reclaimer = Reclaimer(quotas.node, quotas.context, key, self.ledger, self._count_as_used)
         self._usage = Usage(FOREVER_NS if per is None else int(per * SECOND))
-        if per is not None and (rights := self._rights.rights):
-            self._usage.use(rights, quotas.began)  # what this node used before it was started is not known
+        self._overdraft = 0  # as last seen
+        if per is not None and (rights := self.ledger.counter.rights):
+            self._usage.use(rights, int(self._context.began * SECOND))  # what it used before its start is not known
 
     @property
     def limit(self) -> int:
         """What all nodes together may still use, as far as this one knows: for a rate limit in any ``per`` seconds."""
-        return self._rights.value
+        return self.ledger.limit
 
     @property
     def free(self) -> int:
         """What this node may use now, without asking anybody."""
-        return self._usage.free(self._rights.rights, self._quotas.now())
+        return self._usage.free(self.ledger.usable, self._now())
 
     def grant(self, units: int) -> None:
         """Raise the limit. The units are this node's at first; others ask for what they need."""
-        self._rights.increment(units)
+        self.ledger.counter.increment(units)
 
     async def take(self, units: int = 1) -> None:
         """Use ``units``. Raises ``QuotaExceeded``, which says who holds the rest; nothing was used then."""
         await self._need(units)
         if self.per is None:
-            self._rights.decrement(units)
+            self.ledger.counter.decrement(units)
             await self._quotas.space.flush()  # else a power cut would give them back
         else:
-            self._usage.use(units, self._quotas.now())
+            self._usage.use(units, self._now())
 
     def give_back(self, units: int) -> None:
         """Return units that were taken and not needed. Those of a rate limit come back by themselves."""
         if self.per is None:
-            self._rights.increment(units)
+            self.ledger.counter.increment(units)
 
     @asynccontextmanager
     async def hold(self, units: int = 1) -> AsyncIterator[None]:
         """``async with quota.hold():`` uses ``units`` for the block, for example to limit how many calls run at once.
-        If this node fails they are free again when it returns. Raises ``QuotaExceeded``."""
+        If this node fails they are free again when it returns or is retired. Raises ``QuotaExceeded``."""
         await self._need(units)
         self._usage.held += units
         try:
@@ -75,36 +84,126 @@ class Quota:
         finally:
             self._usage.held -= units
 
-    @property
-    def _rights(self) -> Bounded:
-        return self._quotas.space.bounded_counter(self.key)
+    def _now(self) -> int:
+        return int(self._context.clock() * SECOND)
+
+    # -- getting rights ----------------------------------------------------------------------------------------------
 
     async def _need(self, units: int) -> None:
         """Return when this node has ``units`` free. There is no await between that and their use."""
         if not isinstance(units, int) or units < 0:
             raise ValueError(f"a quota counts whole units from 0, not {units!r}")
-        if self.free < units:
-            await self._quotas.gather(self, units)
+        if self.free >= units:
+            return
+        self.settle()
+        if not self._quotas.hand_over.has_begun:
+            with self._quotas.hand_over.expecting_rights():
+                await self._ask_holders(units)
+                if self.free < units and await self.reclaimer.run():
+                    await self._ask_holders(units)
         if (free := self.free) < units:
-            raise QuotaExceeded(self.key, units, free, self._quotas.holders(self))
+            raise QuotaExceeded(self.key, units, free, self._holders())
 
-    def share(self, units: int) -> int:
-        """How many free units this node can hand over when another one needs ``units``."""
-        return min(self.free, units)
+    def _holders(self) -> dict[NodeId, int]:
+        """Which other nodes hold rights, the one with most first."""
+        by_node = Counter[NodeId]()
+        for actor, units in self.ledger.holders.items():
+            by_node[node_of(actor)] += units
+        del by_node[self._context.id]
+        return dict(sorted(by_node.items(), key=lambda each: (-each[1], each[0])))
+
+    async def _ask_holders(self, units: int) -> None:
+        """Ask the nodes that hold most for what is missing. Those that are down come last."""
+        context, space, asked = self._context, self._quotas.space, set[NodeId]()
+        while len(asked) < HOLDERS_ASKED and (missing := units - self.free) > 0:
+            holders = [node for node in self._holders() if node not in asked and not context.is_retired(node)]
+            if not holders:
+                return
+            node = next(filter(context.is_present, holders), holders[0])
+            asked.add(node)
+            changes = space.watch(self.key)
+            with suppress(MeshError, TimeoutError):
+                async with asyncio.timeout(ASK_S):
+                    given = await self._quotas.node.request(
+                        node, SHARE, [self.key, missing, space.actor], timeout=ASK_S
+                    )
+                    while given and self.free < units:
+                        await anext(changes)
+            await changes.aclose()
+
+    # -- giving rights away ------------------------------------------------------------------------------------------
+
+    async def share(self, wanted: int, actor: str) -> int:
+        """Transfer at most ``wanted`` free units to ``actor``. Returns how many."""
+        balance = self.ledger.balance
+        self.settle()
+        if self.ledger.balance > max(0, balance):  # the caller can reclaim those of a former log, once it has seen this
+            with suppress(MeshError):
+                await self._quotas.space.confirm("all", timeout=ASK_S / 2)
+        units = max(0, min(self.free, wanted))
+        if units:
+            self.ledger.counter.transfer(units, to=actor)
+        return units
+
+    @property
+    def movable(self) -> int:
+        """The rights that a hand-over can move: all but those of running ``hold()`` blocks."""
+        return max(0, self.ledger.counter.rights - self._usage.held)
+
+    def release(self, heir: str) -> None:
+        """Transfer the movable rights to the actor ``heir``, which counts those that are not free as used."""
+        if units := min(self.movable, UNITS_MAX):
+            self.ledger.transfer(units, 0 if self.per is None else max(0, units - self.free), heir)
+
+    # -- keeping the accounts ----------------------------------------------------------------------------------------
+
+    def settle(self) -> None:
+        """Write what the ledger needs from this node. If the space takes no writes now, the next call does it."""
+        with suppress(MeshError):
+            self._count_as_used(self.ledger.take_used())
+            self._settle_own_actors()
+            if self.ledger.outdated_charges:
+                self.ledger.charge(self._quotas.space.rejected_writes())
+            self._settle_overdraft()
+
+    def _count_as_used(self, units: int) -> None:
+        """Another node may have used these rights of a rate limit until now."""
+        if self.per is not None and units:
+            self._usage.use(units, self._now())
+
+    def _settle_own_actors(self) -> None:
+        ledger, me = self.ledger, self._context.id
+        for actor in ledger.revoked:
+            if node_of(actor) == me:
+                units = ledger.counter.holders.get(actor, 0)
+                ledger.acknowledge(actor)
+                self._context.emit(QuotaRevoked(self.key, units))
+        for actor in ledger.claimants:
+            if node_of(actor) == me and not self.reclaimer.is_running:
+                ledger.claim(False, actor)  # left over from a crash
+        # A node gets a new log after a disk fault or a retirement. It may still be using the rights of its former one.
+        former = [actor for actor in ledger.holders if node_of(actor) == me and actor != self._quotas.space.actor]
+        if former and self._usage.held <= ledger.counter.rights:
+            ledger.abandon(former, revoke=False)
+
+    def _settle_overdraft(self) -> None:
+        before, self._overdraft = self._overdraft, max(0, -self.ledger.balance)
+        if self._overdraft > before:
+            self._context.emit(QuotaOverdrawn(self.key, self._overdraft))
+        if units := min(self._overdraft, self._usage.free(self.ledger.counter.rights, self._now())):
+            self.ledger.repay(units)
+            self._overdraft -= units
 
 
 class Quotas:
     """All quotas of one node."""
 
-    def __init__(self, node: Node, clock: Callable[[], float], began: float) -> None:
-        self._node, self._clock, self.began = node, clock, int(began * SECOND)
+    def __init__(self, node: Node, context: Context) -> None:
+        self.node, self.context = node, context
         self.space: Space = node.space(SPACE)
         self._quotas: dict[str, Quota] = {}
-        node.on(SHARE)(self._share)
-
-    def now(self) -> int:
-        """Monotonic time in ns."""
-        return int(self._clock() * SECOND)
+        self.hand_over = HandOver(node, context, lambda: [self.by_key(key) for key in keys_in(self.space)])
+        self._following = context.spawn(self._follow(), "quotas")
 
     def quota(self, name: str, per: float | None) -> Quota:
         """The quota ``name``; with another ``per`` it is another one."""
@@ -116,39 +215,22 @@ class Quotas:
             found = self._quotas[key] = Quota(self, key, per)
         return found
 
-    def holders(self, quota: Quota) -> dict[NodeId, int]:
-        """Which other nodes hold rights, the one with most first."""
-        rights = self.space.bounded_counter(quota.key).holders
-        by_node: dict[NodeId, int] = {}
-        for actor, units in rights.items():
-            with suppress(ValueError):
-                node = NodeId.parse(actor[: len(str(self._node.id))])
-                if node != self._node.id:
-                    by_node[node] = by_node.get(node, 0) + units
-        return dict(sorted(by_node.items(), key=lambda each: (-each[1], each[0])))
+    def by_key(self, key: str) -> Quota:
+        """The quota that is stored under ``key``."""
+        return self.quota("/".join(key.split("/")[:2]), period_of(key))
 
-    async def gather(self, quota: Quota, units: int) -> None:
-        """Ask the nodes that hold most for what is missing."""
-        for node in list(self.holders(quota))[:HOLDERS_ASKED]:
-            missing = units - quota.free
-            if missing <= 0:
-                return
-            changes = self.space.watch(quota.key)
-            with suppress(MeshError, TimeoutError):
-                async with asyncio.timeout(ASK_S):
-                    given = await self._node.request(node, SHARE, [quota.key, missing, self.space.actor], timeout=ASK_S)
-                    while given and quota.free < units:
-                        await anext(changes)
-            await changes.aclose()
+    async def _follow(self) -> None:
+        """Settle the quotas that have a ledger whenever they change."""
+        with suppress(MeshError):  # the node has stopped, or the space was dropped
+            changes, ledgers = self.space.watch(), self.space.map(LEDGERS)
+            for key in ledgers.keys():  # noqa: SIM118 - a copy, as settling writes
+                self.by_key(key).settle()
+            async for first in changes:
+                changed = {first.key, *(event.key for event in changes.take_all())}
+                for key in ledgers.keys() if LEDGERS in changed else sorted(changed):
+                    if key in ledgers:
+                        self.by_key(key).settle()
 
-    async def _share(self, request: Request[tuple[str, int, str]]) -> int:
-        """Another node needs some of the rights that this one holds."""
-        key, wanted, asker = request.body
-        if key not in self.space.live_keys() or not asker.startswith(str(request.sender)):
-            return 0
-        namespace, name, *per = key.split("/")
-        seconds = float(per[0].split()[1]) if per else None
-        units = self.quota(f"{namespace}/{name}", seconds).share(wanted)
-        if units > 0:
-            self.space.bounded_counter(key).transfer(units, to=asker)
-        return units
+    def close(self) -> None:
+        """The node ends."""
+        self._following.cancel()

@@ -2,12 +2,72 @@
 
 from __future__ import annotations
 
+import asyncio
+import subprocess
+import sys
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any
+
 import pytest
 
-from mesh import (
-    QuotaExceeded,
-)  # fmt: skip
+from mesh import Fact, Node, QuotaExceeded, QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
+from mesh.agents.quota import Quota
+from mesh.agents.quota_hand_over import HAND_OVER_S, HOLDS_S
+from mesh.quota_service import CLOCK, INHERIT
 from sim import World
+from sim.node import SimNode
+
+KEY = "default/q"
+
+
+def quota(node: SimNode, per: float | None = None) -> Quota:
+    return node.node.namespace().quota("q", per=per)
+
+
+def available(world: World, node: SimNode, per: float | None = None) -> int:
+    """How many units ``node`` can hold at once. They are its part afterwards."""
+
+    async def hold_all() -> int:
+        async with AsyncExitStack() as held:
+            for count in range(100):
+                try:
+                    await held.enter_async_context(quota(node, per).hold())
+                except QuotaExceeded:
+                    return count
+        raise AssertionError("there is no limit")
+
+    return world.run_in(node, hold_all())
+
+
+def give(world: World, node: SimNode, units: int, per: float | None = None) -> None:
+    """Let ``node`` grant ``units``, and wait until all members have that."""
+    quota(node, per).grant(units)
+    world.run_for(0.5)
+
+
+def events_of(*nodes: SimNode) -> list[Fact]:
+    found: list[Fact] = []
+    for each in nodes:
+        each.node.observe(lambda event: found.append(event) if event.name.startswith("quota.") else None)
+    return found
+
+
+def stop(world: World, node: SimNode) -> float:
+    """Stop it in order. Returns the seconds that this took."""
+    began = world.now
+    world.run_in(node, node.node.stop())
+    took = world.now - began
+    node.stop()
+    return took
+
+
+def kill(world: World, node: SimNode) -> Any:
+    """Returns its id, when the others have seen it fail."""
+    id = node.node.id
+    node.kill()
+    world.run_for(10.0)
+    return id
 
 
 def test_quotas_hold_in_a_cut_and_a_refusal_names_the_holder(world: World, mesh) -> None:
@@ -32,9 +92,9 @@ def test_quotas_hold_in_a_cut_and_a_refusal_names_the_holder(world: World, mesh)
 
 
 def test_a_rate_limit_holds_over_a_restart(world: World, mesh) -> None:
-    quota = mesh[0].node.namespace().quota("model", per=60)
-    quota.grant(10)
-    world.run(quota.take(10))
+    model = mesh[0].node.namespace().quota("model", per=60)
+    model.grant(10)
+    world.run(model.take(10))
     world.run_for(1.0)
     mesh[0].crash()
     mesh[0].restart()
@@ -53,3 +113,280 @@ def test_a_quota_is_shared_whatever_its_name(world: World, mesh, per: float | No
     world.run_for(0.5)
     world.run_in(mesh[1], there.take(3))
     assert there.limit == (7 if per is None else 10)
+
+
+def test_a_restarted_node_shares_without_using_quotas_itself(world: World, mesh) -> None:
+    give(world, mesh[0], 5)
+    mesh[0].kill()
+    mesh[0].restart()
+    world.run_for(2.0)
+    assert available(world, mesh[1]) == 5
+
+
+def test_a_node_with_rights_on_its_disk_starts_without_importing_agents(tmp_path: Path) -> None:
+    start = (
+        f"import sys, mesh\nwith mesh.Node('a', data={str(tmp_path)!r}, listen='127.0.0.1:0', discovery=False) as n:"
+    )
+    for body in (
+        "n.run(lambda n: n.namespace().quota('q').grant(1))",
+        "assert n.spaces() and 'mesh.agents' not in sys.modules",
+    ):
+        subprocess.run([sys.executable, "-c", f"{start} {body}"], check=True)
+
+
+# -- an orderly stop ---------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("was_restarted", [False, True])
+def test_a_node_that_stops_hands_its_part_over(world: World, mesh, was_restarted: bool) -> None:
+    give(world, mesh[0], 5)
+    if was_restarted:
+        mesh[0].kill()
+        mesh[0].restart()
+        world.run_for(2.0)
+    assert stop(world, mesh[0]) < 0.5
+    assert available(world, mesh[1]) == 5
+    mesh[0].restart()
+    world.run_for(2.0)
+    assert quota(mesh[0]).free == 0 and quota(mesh[0]).limit == 5
+
+
+@pytest.mark.parametrize("heir_restarts", [False, True])
+def test_used_units_of_a_rate_limit_stay_used_after_a_hand_over(world: World, heir_restarts: bool) -> None:
+    one, other = world.spawn(2)
+    world.run_for(100.0)
+    give(world, one, 10, per=60)
+    world.run_in(one, quota(one, 60).take(7))
+    stop(world, one)
+    if heir_restarts:
+        other.crash()
+        other.restart()
+    world.run_for(58.0)
+    assert available(world, other, 60) == (0 if heir_restarts else 3)
+    world.run_for(5.0)
+    assert available(world, other, 60) == 10
+
+
+@pytest.mark.parametrize(("seconds", "handed"), [(HOLDS_S / 2, 5), (3600.0, 3)])
+def test_a_stop_waits_for_held_units_and_keeps_those_still_held(
+    world: World, mesh, seconds: float, handed: int
+) -> None:
+    async def job() -> None:
+        async with quota(mesh[0]).hold(2):
+            await asyncio.sleep(seconds)
+
+    give(world, mesh[0], 5)
+    id = mesh[0].node.id
+    world.start_in(mesh[0], job())
+    world.run_for(0.1)
+    assert stop(world, mesh[0]) < min(seconds, HOLDS_S) + 0.5
+    assert available(world, mesh[1]) == handed
+    mesh[1].node.retire(id)
+    assert available(world, mesh[1]) == 5
+
+
+def test_when_all_stop_at_once_they_keep_their_parts_and_are_quick(world: World, mesh) -> None:
+    for each in mesh:
+        give(world, each, 2)
+    stops = [world.start_in(each, each.node.stop()) for each in mesh]
+    world.run_until(lambda: all(each.done() for each in stops), within=0.5)
+    for each in mesh:
+        each.stop()
+    for each in mesh:
+        each.restart()
+    world.run_for(2.0)
+    assert available(world, mesh[0]) == 6
+
+
+def test_a_stop_is_bounded_when_no_member_answers(world: World) -> None:
+    first, *others = world.spawn(6)
+    world.run_for(2.0)
+    give(world, first, 5)
+    with world.partition([first], others):
+        assert stop(world, first) < HAND_OVER_S + 1.5
+    first.restart()
+    world.run_for(5.0)
+    assert available(world, others[0]) == 5
+
+
+def test_an_older_member_is_passed_over(world: World, mesh) -> None:
+    for each in mesh[1:]:
+        each.node.on(INHERIT)(unknown)
+    (newest,) = world.spawn(1)
+    world.run_for(2.0)
+    give(world, mesh[0], 5)
+    assert stop(world, mesh[0]) < 0.5
+    assert quota(newest).free == 5
+
+
+async def unknown(_: Any) -> None:
+    raise LookupError("as in a version that does not know this request")
+
+
+async def test_a_hand_over_between_real_nodes() -> None:
+    local: dict[str, Any] = {"listen": "127.0.0.1:0", "discovery": False}
+    async with Node("stays", **local) as stays:
+        async with Node("leaves", bootstrap=stays.addresses, **local) as leaves:
+            await leaves.wait_for_members(2, timeout=None)
+            leaves.namespace().quota("q").grant(3)
+            await leaves.space("mesh.quotas").confirm("all", timeout=None)
+        assert stays.namespace().quota("q").free == 3
+
+
+# -- retirement --------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+def test_the_part_of_a_retired_node_is_reclaimed_and_not_its_own_when_it_returns(
+    world: World, mesh, has_written: bool
+) -> None:
+    """Retiring closes only a log that has writes. A node that was just handed rights has none."""
+    give(world, mesh[0 if has_written else 1], 5)
+    assert available(world, mesh[0]) == 5
+    world.run_for(1.0)
+    id, events = kill(world, mesh[0]), events_of(*mesh[1:])
+    assert available(world, mesh[1]) == 0
+    mesh[2].node.retire(id)
+    world.run_for(1.0)
+    assert available(world, mesh[1]) == 5
+    mesh[0].restart()
+    returned = events_of(mesh[0])
+    world.run_for(3.0)
+    assert quota(mesh[0]).free == 0
+    assert [available(world, each) for each in mesh] == [5, 5, 5] == [quota(each).limit for each in mesh]
+    assert (events, returned) == ([QuotaReclaimed(KEY, 5)], [QuotaRevoked(KEY, 5)])
+
+
+def test_members_that_need_the_part_at_the_same_moment_reclaim_it_once(world: World) -> None:
+    dead, *others = world.spawn(5)
+    world.run_for(2.0)
+    give(world, dead, 8)
+    id, events = kill(world, dead), events_of(*others)
+    for each in others:
+        each.node.retire(id)
+    takes = [world.start_in(each, quota(each).take(2)) for each in others]
+    world.run_until(lambda: all(each.done() for each in takes), within=5.0)
+    world.run_for(1.0)
+    assert events == [QuotaReclaimed(KEY, 8)] and quota(others[0]).limit == 0
+
+
+def test_only_the_side_with_a_majority_reclaims(world: World) -> None:
+    dead, alone, *others = world.spawn(4)
+    world.run_for(2.0)
+    give(world, dead, 5)
+    id = kill(world, dead)
+    with world.partition([alone], others):
+        for each in (alone, *others):
+            each.node.retire(id)
+        assert available(world, alone) == 0  # it has not noticed the cut
+        alone.crash()
+        alone.restart()  # and now it knows the others only from its disk
+        world.run_for(20.0)
+        assert (available(world, alone), available(world, others[0])) == (0, 5)
+    world.run_for(20.0)
+    assert available(world, alone) == 5
+
+
+@pytest.mark.parametrize("returns", [False, True])
+def test_the_claim_of_a_node_that_failed_ends_when_it_is_retired_or_returns(world: World, returns: bool) -> None:
+    dead, claimant, other, *slow = world.spawn(5)
+    world.run_for(2.0)
+    give(world, dead, 5)
+    other.node.retire(kill(world, dead))
+    world.run_for(1.0)
+    for each in slow:
+        each.pause(0.5)
+    world.start_in(claimant, quota(claimant).take())
+    world.run_until(lambda: quota(other).ledger.claimants, within=0.5)
+    id = kill(world, claimant)
+    assert available(world, other) == 0
+    if returns:
+        claimant.restart()
+    else:
+        other.node.retire(id)
+    world.run_for(3.0)
+    assert available(world, other) == 5
+
+
+def test_older_members_do_not_count_towards_the_majority(world: World, mesh) -> None:
+    give(world, mesh[0], 5)
+    mesh[2].node.on(CLOCK)(unknown)
+    mesh[1].node.retire(kill(world, mesh[0]))
+    assert available(world, mesh[1]) == 0
+    mesh[2].stop()
+    mesh[2].restart()
+    world.run_for(2.0)
+    assert available(world, mesh[1]) == 5
+
+
+def test_a_rate_limit_is_whole_one_period_after_a_retirement(world: World, mesh) -> None:
+    """The other members have not used any quota."""
+    give(world, mesh[0], 10, per=60)
+    mesh[1].node.retire(kill(world, mesh[0]))
+    world.run_for(59.0)
+    assert available(world, mesh[2], 60) == 0
+    world.run_for(5.0)
+    assert available(world, mesh[2], 60) == 10
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_what_a_retired_node_used_up_behind_a_cut_is_reported_and_deducted(world: World, mesh, restarts: bool) -> None:
+    away, one, _ = mesh
+    give(world, away, 10)
+    events = events_of(one)
+    with world.partition([away], mesh[1:]):
+        world.run_in(away, quota(away).take(4))
+        world.run_for(20.0)
+        one.node.retire(away.node.id)
+        world.run_in(one, quota(one).take(9))
+        if restarts:
+            away.kill()
+    if restarts:
+        away.restart()
+    world.run_for(20.0)
+    assert events == [QuotaReclaimed(KEY, 10), QuotaOverdrawn(KEY, 4)]
+    assert [available(world, each) for each in mesh] == [0, 0, 0]
+    away.kill()
+    away.restart()  # it is not charged again
+    world.run_for(5.0)
+    give(world, one, 10)
+    assert available(world, away) == quota(away).limit == 7
+
+
+def test_a_part_that_both_sides_of_a_long_cut_reclaimed_is_reported_and_repaid(world: World) -> None:
+    """A member without a disk no longer counts after a minute, so each side has a majority."""
+    dead, one, other = world.spawn(3, data=None)
+    world.run_for(2.0)
+    give(world, dead, 5)
+    one.node.retire(kill(world, dead))
+    world.run_for(1.0)
+    events = events_of(one, other)
+    with world.partition([one], [other]):
+        world.run_for(90.0)
+        assert available(world, one) == available(world, other) == 5
+    world.run_for(90.0)
+    assert QuotaOverdrawn(KEY, 5) in events
+    assert available(world, one) == available(world, other) == quota(one).limit == 5
+
+
+@pytest.mark.parametrize("fault", ["refused write", "wiped"])
+def test_rights_of_a_former_log_return_but_not_while_they_are_held(world: World, mesh, fault: str) -> None:
+    async def job() -> None:
+        async with quota(mesh[0]).hold(5):
+            await asyncio.sleep(30.0)
+
+    give(world, mesh[0], 5)
+    actor = mesh[0].node.space("mesh.quotas").actor
+    if fault == "wiped":
+        mesh[0].crash("wiped")
+        mesh[0].restart()
+    else:
+        world.start_in(mesh[0], job())
+        with mesh[0].failing_disk():
+            quota(mesh[0]).grant(1)
+            world.run_for(1.0)
+        world.run_for(10.0)
+        assert available(world, mesh[1]) == available(world, mesh[1]) == 0
+    world.run_for(30.0)
+    assert mesh[0].node.space("mesh.quotas").actor != actor
+    assert available(world, mesh[1]) == 5

@@ -1,0 +1,116 @@
+"""Moves the rights of a node that stops to a member that stays.
+
+The stopping node sends ``INHERIT``. The heir fetches the rights with ``RELEASE``, and answers when they are on its
+disk. So the heir knows that rights are on their way. If it begins to stop meanwhile, it waits and passes them on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING
+
+from mesh import MeshError, Node, NodeId, Space
+from mesh.extension import Context
+from mesh.quota_service import INHERIT, RELEASE, SPACE
+
+if TYPE_CHECKING:
+    from mesh.agents.quota import Quota
+
+HAND_OVER_S = 5.0  # in all. Docker allows a stop 10 s
+HEIR_S = 2.0  # for one member to take the rights: two commits and two round trips
+HOLDS_S = 2.0  # guess: for running ``hold()`` blocks to end
+POLL_S = 0.01
+
+
+async def until(condition: Callable[[], object]) -> None:
+    """Return when ``condition()`` is true; the caller limits the time. A space has no event for its clock."""
+    while not condition():  # noqa: ASYNC110
+        await asyncio.sleep(POLL_S)
+
+
+def covers(space: Space, clock: Mapping[str, int]) -> bool:
+    """Whether this node has all writes up to ``clock``."""
+    own = space.clock
+    return all(own.get(actor, 0) >= seq for actor, seq in clock.items())
+
+
+class HandOver:
+    """Both ends of a hand-over, on one node. ``quotas`` lists all quotas of the mesh."""
+
+    def __init__(self, node: Node, context: Context, quotas: Callable[[], list[Quota]]) -> None:
+        self._node, self._context, self._quotas = node, context, quotas
+        self._space = node.space(SPACE)
+        self._incoming = 0
+        self.has_begun = False
+
+    @contextmanager
+    def expecting_rights(self) -> Iterator[None]:
+        """Rights may arrive during this block, so a hand-over waits for its end."""
+        self._incoming += 1
+        try:
+            yield
+        finally:
+            self._incoming -= 1
+
+    async def run(self) -> None:
+        """Hand over all rights but those of ``hold()`` blocks that do not end in time."""
+        self.has_begun = True
+        self._context.announce("stopping")
+        holds_end, failed = self._context.clock() + HOLDS_S, set[NodeId]()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(HAND_OVER_S):
+                while (heir := self._choose_heir(failed)) is not None:
+                    quotas = self._settled()
+                    if any(each.movable for each in quotas):
+                        if not await self._offer(heir):
+                            failed.add(heir)
+                    elif (
+                        self._incoming
+                        or any(each.reclaimer.is_running for each in quotas)
+                        or (self._context.clock() < holds_end and any(each.ledger.counter.rights for each in quotas))
+                    ):
+                        await asyncio.sleep(POLL_S)
+                    else:
+                        return
+
+    def _settled(self) -> list[Quota]:
+        quotas = self._quotas()
+        for each in quotas:
+            each.settle()
+        return quotas
+
+    def _choose_heir(self, failed: set[NodeId]) -> NodeId | None:
+        """The member that is most likely to stay: one with a disk, and of those the one that has been alive longest."""
+        others = (peer for peer in self._context.peers.values() if peer.id != self._context.id)
+        able = [peer for peer in others if peer.is_present and peer.status == "" and peer.id not in failed]
+        able.sort(key=lambda peer: (peer.state != "alive", not peer.has_disk, peer.since, peer.id))
+        return able[0].id if able else None
+
+    async def _offer(self, heir: NodeId) -> bool:
+        """Whether ``heir`` took the rights. An older version has no handler for this."""
+        with suppress(MeshError):
+            return bool(await self._node.request(heir, INHERIT, None, timeout=HEIR_S))
+        return False
+
+    async def release(self, heir: str) -> dict[str, int]:
+        """Transfer what is movable to the actor ``heir``. Returns the clock that includes the transfers."""
+        for each in self._settled():
+            each.release(heir)
+        actor = self._space.actor
+        clock = {actor: self._space.clock.get(actor, 0)}
+        await self._space.flush()
+        return clock
+
+    async def inherit(self, sender: NodeId) -> None:
+        """Fetch the rights of ``sender``. Raises ``MeshError`` and ``TimeoutError``."""
+        self._settled()  # a quota that is first opened after they arrived would count them as used before the start
+        with self.expecting_rights():
+            async with asyncio.timeout(HEIR_S):
+                clock = await self._node.request(sender, RELEASE, self._space.actor, timeout=HEIR_S)
+                if not clock:
+                    raise TimeoutError
+                await until(lambda: covers(self._space, clock))
+                self._settled()
+                await self._node.store(SPACE).update({})  # an empty commit: what arrived is on disk after it

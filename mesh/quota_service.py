@@ -1,0 +1,146 @@
+"""The part of quotas that every node runs. It imports ``mesh.agents.quota`` only when there is work for it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import lru_cache
+from typing import TYPE_CHECKING
+
+from mesh.errors import MeshError
+from mesh.extension import Context
+from mesh.messaging.content.received import Request
+from mesh.protocol.facts import Fact, WritesLost
+from mesh.state.space import Space
+from mesh.transport.identity import NodeId, Origin
+
+if TYPE_CHECKING:
+    from mesh.agents.quota import Quotas
+    from mesh.node import Node
+
+SPACE = "mesh.quotas"  # a bounded counter for each quota, under "NAMESPACE/NAME" or "NAMESPACE/NAME/per SECONDS s"
+LEDGERS = "ledgers"  # beside them, a map by the same keys: see ``mesh.agents.quota_ledger``
+SHARE = "mesh/share"  # a request: transfer some of your free rights to me
+INHERIT = "mesh/quota-inherit"  # I am stopping: fetch my rights with RELEASE
+RELEASE = "mesh/quota-release"  # transfer all rights that you can to me
+CLOCK = "mesh/quota-clock"  # how much do you have of the logs that decide who may reclaim rights?
+
+
+def keys_in(space: Space) -> Iterator[str]:
+    """The keys of all quotas."""
+    return (key for key in space.live_keys() if "/" in key)
+
+
+def period_of(key: str) -> float | None:
+    """The seconds of a rate limit, or None for another quota."""
+    _, _, *per = key.split("/")
+    return float(per[0].split()[1]) if per else None
+
+
+@lru_cache(4096)  # as many as a node remembers members
+def node_of(actor: str) -> NodeId:
+    """The node that writes as ``actor``."""
+    return Origin.parse(actor).node
+
+
+class QuotaService:
+    """Answers other members' requests about quotas, from the start of a node to its stop."""
+
+    def __init__(self, node: Node, context: Context) -> None:
+        self._node, self._context = node, context
+        self._quotas: Quotas | None = None
+        self._is_stopping = False
+        node.on(SHARE)(self._on_share)
+        node.on(INHERIT)(self._on_inherit)
+        node.on(RELEASE)(self._on_release)
+        node.on(CLOCK)(self._on_clock)
+        self._ends = [context.on_members(self._on_members), node.observe(self._on_fact)]
+        if SPACE in node.spaces() and node.space(SPACE).retired:
+            context.spawn(self._charge_rejected(), "quotas")  # writes may have been rejected during the start
+
+    @property
+    def quotas(self) -> Quotas:
+        """All quotas of this node. Raises ``Closed``."""
+        if self._quotas is None:
+            from mesh.agents.quota import Quotas
+
+            self._quotas = Quotas(self._node, self._context)
+        return self._quotas
+
+    async def hand_over(self) -> None:
+        """Give this node's rights to a member that is not stopping. Takes at most ``HAND_OVER_S``, and does not suspend
+        if there are no rights or no such member. What it cannot hand over stays with this node."""
+        self._is_stopping = True
+        with suppress(MeshError):
+            if self._quotas is not None or any(self._has_rights(key) for key in self._keys()):
+                await self.quotas.hand_over.run()
+
+    def close(self) -> None:
+        """The node ends."""
+        self._is_stopping = True
+        for end in self._ends:
+            end()
+        if self._quotas is not None:
+            self._quotas.close()
+
+    def _keys(self) -> Iterator[str]:
+        return keys_in(self._node.space(SPACE)) if SPACE in self._node.spaces() else iter(())
+
+    def _has_rights(self, key: str) -> bool:
+        return self._context.id in map(node_of, self._node.space(SPACE).bounded_counter(key).holders)
+
+    async def _on_share(self, request: Request[tuple[str, int, str]]) -> int:
+        key, wanted, actor = request.body
+        with suppress(MeshError):
+            if key in self._keys() and actor.startswith(str(request.sender)):
+                return await self.quotas.by_key(key).share(wanted, actor)
+        return 0
+
+    async def _on_inherit(self, request: Request[None]) -> bool:
+        with suppress(MeshError, TimeoutError):
+            if not self._is_stopping and self._context.peers[self._context.id].status == "":
+                await self.quotas.hand_over.inherit(request.sender)
+                return True
+        return False
+
+    async def _on_release(self, request: Request[str]) -> dict[str, int]:
+        with suppress(MeshError):
+            if self._is_stopping and request.body.startswith(str(request.sender)):
+                return await self.quotas.hand_over.release(request.body)
+        return {}
+
+    async def _on_clock(self, request: Request[tuple[str, list[str]]]) -> dict[str, int] | None:
+        key, actors = request.body
+        with suppress(MeshError):
+            if key not in self._keys():
+                return {}
+            quota = self.quotas.by_key(key)
+            quota.settle()
+            return quota.ledger.clock(actors)
+        return None
+
+    def _on_members(self) -> None:
+        """Units of a rate limit are free one period after they were reclaimed, so that does not wait for demand."""
+        for key in filter(period_of, self._keys()):
+            space = self._node.space(SPACE)
+            retired = [each for each in space.bounded_counter(key).holders if self._context.is_retired(node_of(each))]
+            if any(each not in space.map(LEDGERS).map(key).set("abandoned") for each in retired):
+                self._context.spawn(self._reclaim(key), "quotas")
+
+    async def _reclaim(self, key: str) -> None:
+        with suppress(MeshError):
+            if not self._is_stopping:
+                await self.quotas.by_key(key).reclaimer.run_soon()
+
+    def _on_fact(self, fact: Fact) -> None:
+        if isinstance(fact, WritesLost) and fact.stream == SPACE:
+            self._context.spawn(self._charge_rejected(), "quotas")
+
+    async def _charge_rejected(self) -> None:
+        with suppress(MeshError):
+            await self._node.store(SPACE).update({})  # an empty commit: the rejected writes are on disk after it
+            if writes := self._node.space(SPACE).rejected_writes():
+                for key in self._keys():
+                    quota = self.quotas.by_key(key)
+                    quota.ledger.charge(writes)
+                    quota.settle()
