@@ -762,7 +762,7 @@ def _by_alias(form: _Form, value: Any) -> Any:
     found = {}
     for key, each in value.items():
         if (to := renamed.get(key, key)) is not None or key not in renamed:
-            part = forms.get(keys.get(to, to))
+            part = forms.get(keys.get(to or key, key))
             found[to] = each if part is None else _by_alias(part, each)
     return found
 
@@ -911,7 +911,7 @@ class _Schema:
 
     def _describe(self, form: _Form) -> dict[str, Any]:
         if form.is_native and not self._for_answers:
-            with suppress(TypeError):  # some versions convert types that they cannot describe
+            with suppress(TypeError, KeyError):  # some versions convert types that they cannot describe
                 return self._from_msgspec(form.annotation)
         if form not in self._names and (form.kind == "structure" or form in self._open):
             name = self._names[form] = self._free_name(re.sub(r"\W", "_", type_name(form.annotation)))
