@@ -50,6 +50,10 @@ RENAMED["transport.discovery"] = {
     "multicast": "multicast_sockets", "scout": "lan_multicast", "scoutcore": "lan_multicast_core",
 }  # fmt: skip
 RENAMED |= {f"mesh.{package}": RENAMED[package] for package in ("transport", "transport.discovery")}
+MOVED = {  # modules that are in another package now
+    f"mesh.agents.tasks.{name}": f"mesh.{'agents' if name == 'cron' else 'tasks'}.{name}"
+    for name in ("context", "cron", "errors", "handle", "listing", "status")
+}
 INSIDE = frozenset({"gossamer", "mesh", "crdt", "sim", "dataclasses"})  # where no program is warned
 
 
@@ -66,6 +70,10 @@ class _Moved(MetaPathFinder):
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
+        if fullname in MOVED:
+            return ModuleSpec(fullname, _Old(MOVED[fullname]))
+        if any(each.startswith(f"{fullname}.") for each in MOVED):
+            return ModuleSpec(fullname, None, is_package=True)
         package, _, name = fullname.rpartition(".")
         new = RENAMED.get(package, {}).get(name)
         if new is not None:

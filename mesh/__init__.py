@@ -53,10 +53,11 @@ __all__ = [
 
 if TYPE_CHECKING:
     import mesh.agents.errors
-    import mesh.agents.tasks.errors
     import mesh.errors
     import mesh.keepers.errors
     import mesh.protocol.facts
+    import mesh.records.errors
+    import mesh.tasks.errors
     from crdt.core.errors import (
         BoundExceeded,
         ChangeTooLarge,
@@ -71,11 +72,6 @@ if TYPE_CHECKING:
     from mesh.agents.conversation import Conversation
     from mesh.agents.errors import *  # noqa: F403
     from mesh.agents.records import AgentRecord
-    from mesh.agents.tasks.context import TaskContext
-    from mesh.agents.tasks.errors import *  # noqa: F403
-    from mesh.agents.tasks.handle import TaskHandle
-    from mesh.agents.tasks.listing import TaskSummary
-    from mesh.agents.tasks.status import TaskEvent
     from mesh.config import NodeConfig
     from mesh.errors import *  # noqa: F403
     from mesh.keepers.errors import *  # noqa: F403
@@ -91,9 +87,15 @@ if TYPE_CHECKING:
     from mesh.protocol.facts import *  # noqa: F403
     from mesh.protocol.reasons import DropReason
     from mesh.protocol.stack import StackConfig
+    from mesh.records.errors import *  # noqa: F403
     from mesh.state.config import StateConfig
     from mesh.state.space import Space
     from mesh.state.store import Store
+    from mesh.tasks.context import TaskContext
+    from mesh.tasks.errors import *  # noqa: F403
+    from mesh.tasks.handle import TaskHandle
+    from mesh.tasks.listing import TaskSummary
+    from mesh.tasks.status import TaskEvent
     from mesh.transport.config import DialerConfig
     from mesh.transport.errors import Misuse
     from mesh.transport.identity import NodeId
@@ -101,8 +103,9 @@ if TYPE_CHECKING:
 
     __all__ += mesh.errors.__all__
     __all__ += mesh.agents.errors.__all__
-    __all__ += mesh.agents.tasks.errors.__all__
+    __all__ += mesh.tasks.errors.__all__
     __all__ += mesh.keepers.errors.__all__
+    __all__ += mesh.records.errors.__all__
     __all__ += mesh.protocol.facts.__all__
 else:
     _HOMES = {
@@ -129,16 +132,17 @@ else:
         "StackConfig": "mesh.protocol.stack",
         "StateConfig": "mesh.state.config",
         "Store": "mesh.state.store",
-        "TaskContext": "mesh.agents.tasks.context",
-        "TaskEvent": "mesh.agents.tasks.status",
-        "TaskHandle": "mesh.agents.tasks.handle",
-        "TaskSummary": "mesh.agents.tasks.listing",
+        "TaskContext": "mesh.tasks.context",
+        "TaskEvent": "mesh.tasks.status",
+        "TaskHandle": "mesh.tasks.handle",
+        "TaskSummary": "mesh.tasks.listing",
         "TopicMessage": "mesh.messaging.topics.subscription",
         "Trace": "mesh.messaging.content.metadata",
     }
     _HOMES |= {name: "crdt.core.errors" for name in __all__ if name not in _HOMES}
     _MODULES = (  # all that their ``__all__`` names
-        "mesh.errors", "mesh.protocol.facts", "mesh.agents.errors", "mesh.agents.tasks.errors", "mesh.keepers.errors",
+        "mesh.errors", "mesh.protocol.facts", "mesh.agents.errors", "mesh.tasks.errors", "mesh.keepers.errors",
+        "mesh.records.errors",
     )  # fmt: skip
     del __all__  # ``import *`` asks ``__getattr__`` for it, and gets all that type checkers see
 

@@ -28,15 +28,17 @@ class NodeConfig:
     startup_peer_wait_s: float = (
         0.15  # a start waits so long for a peer's word on our own log: this disk may be an old backup
     )
+    grace_s: float = 10.0  # how long running steps of tasks may take to finish when the node stops
     events_max: int = 1024  # events that may wait for one reader of node.events(); then the oldest are dropped
 
     def __post_init__(self) -> None:
         if (
             not 0 <= self.port < 65536
             or self.events_max < 1
+            or not self.grace_s >= 0
             or min(self.addresses_interval_s, self.startup_peer_wait_s) <= 0
         ):
-            raise ValueError(f"need 0 <= port < 65536, events_max >= 1 and positive waits, got {self}")
+            raise ValueError(f"need 0 <= port < 65536, events_max >= 1, grace_s >= 0 and positive waits, got {self}")
 
 
 DEFAULT = NodeConfig()  # one for all nodes of a process: a simulated world then finds it in the processor's cache

@@ -11,7 +11,7 @@ from typing import Any, TypeAlias, TypeVar
 from mesh.protocol.effects import Announce
 from mesh.protocol.facts import Fact
 from mesh.protocol.members import MemberState
-from mesh.protocol.record import Status
+from mesh.protocol.record import PROTOCOL_VERSION, Status
 from mesh.runtime import Runtime
 from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.identity import NodeId
@@ -67,6 +67,7 @@ class Context:
         self.joins = joins
         self._alone_at = self.began + (JOIN_S if joins else DISCOVERY_S if discovers or remembers else 0.0)
         self._peers: dict[NodeId, Peer] | None = None
+        self._has_older: bool | None = None
         runtime.on_members.add(self._forget_peers)
 
     def clock(self) -> float:
@@ -113,8 +114,15 @@ class Context:
                 )
         return self._peers
 
+    @property
+    def has_older_members(self) -> bool:
+        """Whether any known member, present or not, speaks an earlier version of the protocol."""
+        if self._has_older is None:
+            self._has_older = any(each.version < PROTOCOL_VERSION for each in self.peers.values())
+        return self._has_older
+
     def _forget_peers(self) -> None:
-        self._peers = None
+        self._peers = self._has_older = None
 
     def is_present(self, member: NodeId) -> bool:
         """Whether ``member`` is alive, or only suspected."""

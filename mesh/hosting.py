@@ -25,15 +25,18 @@ if TYPE_CHECKING:
     from mesh.agents.host import Host
     from mesh.agents.namespace import Namespace
     from mesh.agents.records import AgentRecord
-    from mesh.agents.tasks.entries import Priority
-    from mesh.agents.tasks.handle import TaskHandle
-    from mesh.agents.tasks.listing import TaskList
-    from mesh.agents.tasks.tasks import Tasks
     from mesh.keepers.blobs import Blobs
     from mesh.keepers.lazy import Keeping
     from mesh.node import Node
+    from mesh.records.records import Records
+    from mesh.tasks.entries import Priority
+    from mesh.tasks.handle import TaskHandle
+    from mesh.tasks.listing import TaskList
+    from mesh.tasks.tasks import Tasks
 
 CALL_S = 30.0
+HAND_OVER_S = 60.0  # at most, after the grace period; it ends sooner when nothing moves
+RECORDS, RECORDS_STORE = "mesh/records/3", "mesh.records.3"  # as in ``mesh.records.wire``, which is imported late
 ARCHIVES = ("records", "blobs")  # what some members keep for all
 
 
@@ -43,11 +46,13 @@ class Hosting(SharedState):
     _runtime: Runtime | None
     _context: Context
     _quota_service: QuotaService
+    _task_engine: Tasks
 
     def __init__(self) -> None:
         self._added: builtins.list[Agent] = []
         self._host: Host | None = None
         self._keepers: Keeping | None = None
+        self._records: Records | None = None
 
     def add(self, agent: Agent) -> Agent:
         """Let ``agent`` live on this node, from now on or from its start. Every member can call it."""
@@ -142,12 +147,12 @@ class Hosting(SharedState):
         self, name: str, arguments: Any = None, *, key: str | None = None, namespace: str = "default",
         priority: Priority = "normal", ttl: float | None = None, version: str | int | None = None, about: Any = None,
     ) -> TaskHandle:  # fmt: skip
-        """Have a task done: it is on disk when this returns, and ends whatever dies meanwhile, this node included.
+        """Submit a task. When this returns, a majority of its keepers has it on disk; ``task.copies`` counts them.
 
-        ``key``: submitted again under the same key, also elsewhere, it is the same task. ``ttl``: seconds in which an
-        agent has to begin it; else it has failed. ``version``: only agents with that one. ``about``: a small value that
-        is kept with the task, for programs that find it later. Raises ``KeyTaken``, ``TasksFull`` and
-        ``KeepersUnreachable``.
+        A node that has just started first waits for the mesh. ``key``: submitted again under the same key, also on
+        another node, it is the same task. ``ttl``: seconds in which an agent must start it, or it fails. ``version``:
+        only agents with that one. ``about``: a small value that is stored with the task. Raises ``KeyTaken``,
+        ``TasksFull``, ``UnfitValue`` and ``KeepersUnreachable``.
         """
         return await self._tasks("node.submit()").submit(
             name, arguments, key=key, namespace=namespace, priority=priority, ttl=ttl, version=version, about=about
@@ -162,7 +167,8 @@ class Hosting(SharedState):
         return await self._tasks("node.tasks()").list()
 
     def _tasks(self, what: str) -> Tasks:
-        return self._hosting(what).tasks
+        self._hosting(what)
+        return self._task_engine
 
     def namespace(self, name: str = "default") -> Namespace:
         """Agents, topics, spaces and quotas of one team or purpose, apart from all others."""
@@ -179,16 +185,28 @@ class Hosting(SharedState):
         return self._hosting("node.explain_call()").caller.explain(wish)
 
     def _hosting(self, what: str) -> Host:
-        runtime = self._running(what)
+        self._running(what)
         if self._host is None:
             from mesh.agents.host import Host
+            from mesh.tasks.tasks import Tasks
 
-            env = runtime.env
-            self._host = Host(
-                self, env.spawn, env.rng("agents"), lambda: env.mono() / 1e9,  # type: ignore[arg-type]
-                lambda: env.now() // MILLISECOND, self._keeping(what).records,
-            )  # fmt: skip
+            node, context = cast("Node", self), self._context
+            host = self._host = Host(node, context)
+            host.tasks = self._task_engine = Tasks(
+                node, context, self._recording(what), host.directory, lambda: self._keeping(what).records
+            )
         return self._host
+
+    def _recording(self, what: str) -> Records:
+        """The records of tasks."""
+        self._running(what)
+        if self._records is None:
+            from mesh.records.records import Records
+
+            old = self.store("mesh.records")
+            self._records = Records(cast("Node", self), self._context, lambda: not old.is_empty)
+            self._records.on_change.add(self._on_task)
+        return self._records
 
     def _keeping(self, what: str) -> Keeping:
         """Records and blobs that some members keep for all."""
@@ -201,7 +219,7 @@ class Hosting(SharedState):
                 cast("Node", self), env.spawn, lambda: env.now() // MILLISECOND, env.rng("keepers"),
                 partial(offloaded, env), config.state.blob_bytes_max,
             )  # fmt: skip
-            self._keepers.records.on_first("task", self._on_task)
+            self._keepers.records.on_first("task", self._on_old_task)
         return self._keepers
 
     @property
@@ -209,10 +227,15 @@ class Hosting(SharedState):
         """Large values that some members keep, and any member gets: ``ref = await node.blobs.put(data)``."""
         return self._keeping("node.blobs").blobs
 
-    def _on_task(self) -> None:
+    def _on_task(self, _: str) -> None:
         """This node keeps a task: it may have to find an agent for it."""
         if self._host is None and self._runtime is not None:
             self._hosting("a task")
+
+    def _on_old_task(self) -> None:
+        """The same for a task in a record of format 2."""
+        if self._runtime is not None:
+            self._tasks("a task").assigner.watch_old(self._keeping("a task").records)
 
     def _begin_hosting(self, context: Context) -> None:
         """The node runs: its agents start, and it keeps what it kept before."""
@@ -222,8 +245,16 @@ class Hosting(SharedState):
             cast("Node", self).on(f"mesh/{name}")(self._keeper_of(name))
             if not self.store(f"mesh.{name}").is_empty:
                 self._keeping("node.start()").archive(name)
+        cast("Node", self).on(RECORDS)(self._answer_for_records)
+        if not self.store(RECORDS_STORE).is_empty:
+            self._recording("node.start()")
         for agent in self._added:
             self._hosting("node.add()").add(agent)
+
+    async def _answer_for_records(self, request: Request[bytes]) -> bytes:
+        with suppress(Closed):
+            return await self._recording("a keeper").answer(request)
+        return b""  # this node stops, as the asker sees soon
 
     def _keeper_of(self, name: str) -> Callable[[Request[bytes]], Awaitable[bytes]]:
         """What answers others about what is kept here. It loads the rest when somebody asks."""
@@ -235,10 +266,15 @@ class Hosting(SharedState):
 
         return answer
 
-    async def _hand_over(self) -> None:
-        """The node is about to stop, and still answers: give what it holds to the members that stay."""
-        if self._host is not None or self._keepers is not None:
+    async def _hand_over(self, grace_s: float) -> None:
+        """The node is about to stop, and still answers: let running steps finish, and give what it holds to the members
+        that stay."""
+        if self._records is not None or self._keepers is not None:
             self._context.announce("stopping")
+        if self._host is not None:
+            await self._task_engine.stop(grace_s)
+        if self._records is not None:
+            await self._records.repair.hand_over(self._context.clock() + HAND_OVER_S)
         await self._quota_service.hand_over()
 
     def _end_hosting(self) -> None:
@@ -246,7 +282,11 @@ class Hosting(SharedState):
         self._quota_service.close()
         host, self._host = self._host, None
         if host is not None:
+            self._task_engine.close()
             host.close()
+        records, self._records = self._records, None
+        if records is not None:
+            records.close()
         keepers, self._keepers = self._keepers, None
         if keepers is not None:
             keepers.close()

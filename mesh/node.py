@@ -232,9 +232,12 @@ class Node(Hosting, Outside, SharedState, Messenger, Membership):
         self._runtime = self._listener = None
         self._end_readers()
 
-    async def stop(self) -> None:
+    async def stop(self, grace: float | None = None) -> None:
         """Leave the mesh: other members see ``left``, all writes are on disk, and links, port and data directory are
         released.
+
+        Running steps of tasks first get ``grace`` seconds to finish (default: ``config.grace_s``, 10). Then tasks,
+        blobs and quota rights are handed over to the members that stay.
 
         Everyone who calls this waits until that is done; repeated calls are safe. A handler of the node may call it,
         and continues afterwards: its caller gets ``AnswerLost``, and a durable message counts as handled. A start that
@@ -262,7 +265,7 @@ class Node(Hosting, Outside, SharedState, Messenger, Membership):
         self._under_way = asyncio.Event()
         try:
             async with opened:
-                await self._hand_over()
+                await self._hand_over(self._config.grace_s if grace is None else grace)
         finally:
             self._settle()
 

@@ -156,6 +156,11 @@ def records(node: Any) -> Any:
     return node._keeping("a test").records
 
 
+def keepers_of(node: Any, id: str) -> tuple[bytes, ...]:
+    """Where a new task of that id would be kept."""
+    return node._recording("a test").members.place(id)
+
+
 def record_readers(node: Any) -> Any:
     """Who waits for changes of kept records, by record."""
     return node._keeping("a test").archive("records")._following._readers

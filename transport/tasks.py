@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
+from contextvars import Context
 from typing import Any, TypeVar
 
 T = TypeVar("T")
 
 
 def start_later(
-    work: Coroutine[Any, Any, T], name: str, loop: asyncio.AbstractEventLoop | None = None
+    work: Coroutine[Any, Any, T],
+    name: str,
+    loop: asyncio.AbstractEventLoop | None = None,
+    context: Context | None = None,
 ) -> asyncio.Task[T]:
     """Run ``work`` beside the caller on ``loop`` (None: the running one), from its next turn on.
 
@@ -19,5 +23,5 @@ def start_later(
     """
     loop = loop or asyncio.get_running_loop()
     if loop.get_task_factory() is None:
-        return loop.create_task(work, name=name)  # the simulator's loop keeps account of its tasks
-    return asyncio.Task(work, loop=loop, name=name)
+        return loop.create_task(work, name=name, context=context)  # the simulator's loop keeps account of its tasks
+    return asyncio.Task(work, loop=loop, name=name, context=context)

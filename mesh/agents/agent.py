@@ -7,12 +7,13 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Any, TypeVar
 
 from mesh import Node
 from mesh.agents.parameters import Parameters
 from mesh.agents.records import Capability, check_word
-from mesh.agents.tasks.task_function import RETRIES, TaskFunction, declared
+from mesh.agents.task_function import RETRIES, TaskFunction, declare
 
 F = TypeVar("F", bound=Callable[..., Any])
 Work = Callable[[], Awaitable[None] | None]
@@ -99,7 +100,7 @@ class Agent:
     def task(
         self, name: str, *, version: str | int | None = None, timeout: float | None = None,
         stalled: float | None = None, cron: str | None = None, retries: int = RETRIES,
-        max_concurrency: int | None = None,
+        max_concurrency: int | None = None, exclusive: bool = False, keep: float | timedelta | None = None,
     ) -> Callable[[F], F]:  # fmt: skip
         """Decorator: long work that ends even if its node does not: ``await node.submit("report", {"topic": …})``.
 
@@ -107,11 +108,24 @@ class Agent:
         they began with, so keep the old function beside the new one until none is left. ``timeout``: seconds for one
         attempt; ``stalled``: the longest time without a sign of progress; neither counts while the task waits.
         ``retries``: attempts after the first one. ``cron``: submit it at these times, in UTC: "0 2 * * *".
+        ``exclusive``: in a network cut only a side with a majority of its keepers runs it, and ``ctx.epoch`` is a
+        fencing token. ``keep``: seconds for which it stays after its end; by default an hour, or 7 days if it failed.
         """
         limit = _limit(max_concurrency)
 
         def register(function: F) -> F:
-            made = declared(check_word("task", name), function, version, timeout, stalled, retries, limit, cron)
+            made = declare(
+                check_word("task", name),
+                function,
+                version=version,
+                timeout=timeout,
+                stalled=stalled,
+                retries=retries,
+                limit=limit,
+                cron=cron,
+                exclusive=exclusive,
+                keep=keep,
+            )
             if any((each.name, each.version) == (made.name, made.version) for each in self.tasks):
                 raise ValueError(f"the agent {self.name!r} has a task {name!r} already: give this one another version")
             self.tasks.append(made)

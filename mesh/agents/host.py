@@ -3,35 +3,39 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from random import Random
-from typing import Any
+from typing import Protocol
 
 from mesh import Node, Request
 from mesh.agents.agent import Agent
 from mesh.agents.caller import Caller
 from mesh.agents.directory import SPACE, Directory
 from mesh.agents.runner import Runner
-from mesh.agents.tasks.tasks import Tasks
 from mesh.agents.wire import DRAIN, LOAD, handler_name
-from mesh.keepers.base import Records
+from mesh.extension import Context
 
 DRAIN_S = 86_400.0  # as long as whoever asked waits
 
-Spawn = Callable[[Coroutine[Any, Any, None], str], Any]
+
+class TaskEngine(Protocol):
+    """What runs the tasks of agents."""
+
+    def add(self, runner: Runner) -> None:
+        """Run the tasks of this agent."""
+
+    def drain(self) -> None:
+        """Let other nodes continue the tasks that run here."""
 
 
 class Host:
-    """Made when a node first has to do with agents. ``spawn`` runs a task beside the others and returns its handle."""
+    """Made when a node first has to do with agents. Its maker sets ``tasks``."""
 
-    def __init__(
-        self, node: Node, spawn: Spawn, rng: Random, clock: Callable[[], float],
-        now_ms: Callable[[], int], records: Records,
-    ) -> None:  # fmt: skip
-        self._node, self._spawn = node, spawn
-        self.directory = Directory(node.id, node.space(SPACE), node.members, clock)
-        self.caller = Caller(node, self.directory, rng, clock)
-        self.tasks = Tasks(node, records, self.directory, rng, now_ms, clock, spawn)
+    tasks: TaskEngine
+
+    def __init__(self, node: Node, context: Context) -> None:
+        spawn = self._spawn = context.spawn
+        self._node = node
+        self.directory = Directory(node.id, node.space(SPACE), node.members, context.clock)
+        self.caller = Caller(node, self.directory, context.rng("agents"), context.clock)
         self.runners: dict[Agent, Runner] = {}
         node.observe(self.directory.on_fact)
         node.on(DRAIN, timeout=DRAIN_S)(self._drain)
@@ -55,11 +59,13 @@ class Host:
     def publish(self) -> None:
         """Tell the others what is offered here."""
         self.directory.publish([each.entry() for each in self.runners.values()])
+        for each in self.runners.values():
+            each.on_release()  # it may have become ready
 
     async def _drain(self, request: Request[bool]) -> bool:
         """Take no further calls, and answer when those under way have ended; or take calls again."""
         if request.body:
-            self.tasks.worker.drain()
+            self.tasks.drain()
             await asyncio.gather(*(each.drain() for each in self.runners.values()))
         else:
             for each in self.runners.values():
@@ -71,7 +77,6 @@ class Host:
 
     def close(self) -> None:
         """The node ends: so do its agents, and the others are told."""
-        self.tasks.close()
         for each in self._tasks:
             each.cancel()
         self.directory.publish([])

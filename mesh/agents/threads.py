@@ -12,7 +12,7 @@ import inspect
 import os
 import threading
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from concurrent.futures import Executor, Future
+from concurrent.futures import CancelledError, Executor, Future
 from contextlib import suppress
 from functools import partial
 from queue import Empty, SimpleQueue
@@ -49,6 +49,26 @@ async def call(
         return await value if inspect.isawaitable(value) else value
     except SystemExit as error:
         raise as_runtime_error(error) from error
+
+
+def run_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any]) -> Any:
+    """From a function's thread: the result of ``work``, which runs on ``loop``. If it is cancelled there, this raises
+    ``asyncio.CancelledError``, which ``except Exception`` lets pass."""
+
+    async def outcome() -> _Outcome:
+        try:
+            return await work, None
+        except Exception as error:  # noqa: BLE001 - a future between threads would replace some errors by copies
+            return None, error
+
+    try:
+        value, error = asyncio.run_coroutine_threadsafe(outcome(), loop).result()
+    except CancelledError:
+        work.close()
+        raise asyncio.CancelledError("the attempt has ended") from None
+    if error is not None:
+        raise error
+    return value
 
 
 def is_async(function: Callable[..., Any]) -> bool:

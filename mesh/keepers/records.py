@@ -234,7 +234,7 @@ def _record(header: Header, after: int, lines: Sequence[Line] = ()) -> Record:
 
 
 def _encoded(value: Any, bytes_max: int) -> bytes:
-    raw = encode_value(value)
+    raw = bytes(value) if isinstance(value, msgspec.Raw) else encode_value(value)
     if len(raw) > bytes_max:
         raise ValueRefused(f"this part of a record has at most {bytes_max} bytes, not {len(raw)}: make it a blob")
     return raw

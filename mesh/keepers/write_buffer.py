@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, ItemsView
 from typing import Any
 
 from mesh import StorageFault, Store
@@ -39,10 +39,18 @@ class WriteBuffer:
         self._is_wanted = asyncio.Event()
         self.has_ended = False
 
-    def set(self, key: str, value: Any) -> None:
-        """Write ``value`` under ``key`` with the next commit; ``REMOVED`` deletes the key."""
-        self._next.pop(key, None)  # it moves to the end, should the changes need two commits
-        self._next[key] = value
+    def set(self, key: str, value: Any, *, first: bool = False) -> None:
+        """Write ``value`` under ``key`` with the next commit; ``REMOVED`` deletes the key. Should the changes need
+        several commits, it follows all that wait, or with ``first`` precedes them."""
+        self._next.pop(key, None)
+        if first:
+            self._next = {key: value, **self._next}
+        else:
+            self._next[key] = value
+
+    def unwritten(self) -> ItemsView[str, Any]:
+        """The changes that are not on disk yet."""
+        return (self._under_way | self._next).items()
 
     async def get(self, key: str) -> Any:
         """The value under ``key``, or None. Raises ``StorageFault`` if the disk has damaged it."""

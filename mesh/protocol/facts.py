@@ -296,6 +296,26 @@ class QuotaOverdrawn(Fact):
     units: int
 
 
+@dataclass(frozen=True, slots=True)
+class TaskDuplicated(Fact):
+    """One ``key`` was submitted on both sides of a network cut, so two tasks have the id ``task``. Both run."""
+
+    name: ClassVar[str] = "task.duplicated"
+    level: ClassVar[str] = "warning"
+    task: str
+
+
+@dataclass(frozen=True, slots=True)
+class MajorityOverridden(Fact):
+    """``task`` continues without its keepers ``retired``, which were needed for a majority. What only they knew is
+    lost, so a ``once`` may run again."""
+
+    name: ClassVar[str] = "task.majority_overridden"
+    level: ClassVar[str] = "warning"
+    task: str
+    retired: tuple[NodeId, ...]
+
+
 RENAMED = {"LoopHeld": "EventLoopBlocked", "LetterDied": "MessageDeadLettered"}
 
 
@@ -316,6 +336,7 @@ __all__ = [
     "LinkOpened",
     "LogForked",
     "LogRenewed",
+    "MajorityOverridden",
     "MemberDown",
     "MemberSuspect",
     "MemberUp",
@@ -331,6 +352,7 @@ __all__ = [
     "SpaceStalled",
     "StateDamaged",
     "StateLost",
+    "TaskDuplicated",
     "WritesLost",
     "WritesRefused",
 ]

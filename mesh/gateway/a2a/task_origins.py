@@ -11,7 +11,7 @@ from a2a.types import Message
 from mesh.gateway.http.callers import Caller
 
 if TYPE_CHECKING:
-    from mesh.agents.tasks.handle import TaskHandle
+    from mesh.tasks.handle import TaskHandle
 
 SPACE = "mesh.a2a"  # what all gateways share beside that
 USED = "a2a/used"  # a note in a task's record: its caller has named it by its id, so the answer with it has arrived

@@ -26,7 +26,7 @@ from mesh.gateway.a2a.task_view import CONTROL, View
 from mesh.gateway.mesh_access import Offer
 
 if TYPE_CHECKING:
-    from mesh.agents.tasks.handle import TaskHandle
+    from mesh.tasks.handle import TaskHandle
 
 CANCEL_S = 5.0  # a task that is called off has ended after so long, or it is reported as it is
 SAME_MAX = 100  # tasks that one message may begin

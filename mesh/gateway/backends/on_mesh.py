@@ -12,7 +12,7 @@ from mesh.gateway.mesh_access import NodeAccess, Offer, the_one
 from mesh.gateway.values import to_arguments, to_parts
 
 if TYPE_CHECKING:
-    from mesh.agents.tasks.handle import TaskHandle
+    from mesh.tasks.handle import TaskHandle
 
 
 class MeshBackend:

@@ -1,0 +1,92 @@
+"""The settings of a function that is declared with ``@agent.task``."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any
+
+from mesh.agents.parameters import Parameters
+from mesh.agents.records import Capability
+
+if TYPE_CHECKING:
+    from mesh.agents.cron import Cron
+
+RETRIES = 2  # attempts after the first one, unless the task says otherwise
+KEEP_MAX_S = 1e11  # 3,000 years: a longer time is as long
+
+
+@dataclass(frozen=True, slots=True)
+class TaskFunction:
+    """A function that runs as a task. ``limit``: how many run at once on one node. ``offer``: how others see it."""
+
+    name: str
+    call: Callable[..., Any]
+    parameters: Parameters
+    offer: Capability
+    version: str | None = None
+    timeout: float | None = None
+    stalled: float | None = None
+    retries: int = RETRIES
+    limit: int | None = None
+    cron: Cron | None = None
+    exclusive: bool = False
+    keep_ms: int = 0  # 0: the default
+
+
+def declare(
+    name: str,
+    function: Callable[..., Any],
+    *,
+    version: str | int | None,
+    timeout: float | None,
+    stalled: float | None,
+    retries: int,
+    limit: int | None,
+    cron: str | None,
+    exclusive: bool,
+    keep: float | timedelta | None,
+) -> TaskFunction:
+    """``function`` as a task. Raises ``ValueError`` and ``TypeError`` for what cannot be one."""
+    from mesh import TaskContext
+    from mesh.agents.cron import Cron
+
+    keep_s = keep.total_seconds() if isinstance(keep, timedelta) else keep
+    for what, seconds in (("timeout", timeout), ("stalled", stalled), ("keep", keep_s)):
+        if seconds is not None and not (isinstance(seconds, int | float) and seconds > 0):
+            raise ValueError(f"{what} is a number of seconds above 0, or None, not {seconds!r}")
+    if not isinstance(retries, int) or retries < 0:
+        raise ValueError(f"retries is a number of attempts from 0, not {retries!r}")
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise TypeError(f"{function!r} is a generator: a task returns its result, and sends parts of it by `ctx.emit`")
+    parameters, text = Parameters(function, TaskContext), None if version is None else str(version) or None
+    return TaskFunction(
+        name=name,
+        call=function,
+        parameters=parameters,
+        offer=Capability(name, version=text or "").described(function, parameters),
+        version=text,
+        timeout=timeout,
+        stalled=stalled,
+        retries=retries,
+        limit=limit,
+        cron=None if cron is None else Cron(cron),
+        exclusive=bool(exclusive),
+        keep_ms=0 if keep_s is None else max(1, round(min(keep_s, KEEP_MAX_S) * 1000)),
+    )
+
+
+def choose(functions: Sequence[TaskFunction], version: str | None, *, has_started: bool) -> TaskFunction | None:
+    """The function that runs a task. One that has started stays with its version, also with none. A new one without a
+    version gets the highest: "10" is above "9", and any is above none."""
+    if version is not None or has_started:
+        return next((each for each in functions if each.version == version), None)
+    return functions[0] if len(functions) == 1 else max(functions, key=_order, default=None)
+
+
+def _order(function: TaskFunction) -> list[tuple[int, str]]:
+    parts = re.findall(r"[0-9]+|[^0-9]+", function.version or "")
+    return [(int(each), "") if each.isascii() and each.isdecimal() else (-1, each) for each in parts]

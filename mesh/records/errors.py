@@ -1,0 +1,31 @@
+"""Errors of records."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from mesh.errors import MeshError
+from mesh.keepers.errors import KeepersUnreachable
+from mesh.transport.identity import NodeId
+
+__all__ = ["NoQuorum"]
+
+
+class NoQuorum(KeepersUnreachable):
+    """``what`` needs a majority of the keepers of ``record``, and ``nodes`` did not take part. ``may_take_effect``:
+    some keeper may have stored it, so it can still count. Repeating it is harmless."""
+
+    def __init__(self, record: str, missing: Mapping[NodeId, str], what: str, *, may_take_effect: bool) -> None:
+        """``missing``: a few words for each node, beginning with its name."""
+        outcome = "It may still take effect" if may_take_effect else "Nothing changed"
+        cause = ", ".join(missing.values()) or "they are busy with other writers"
+        MeshError.__init__(
+            self,
+            f"{what} needs a majority of the keepers of {record}: {cause}. {outcome}. Try again when they are back, "
+            "or run `gossamer retire NAME` for a member that is lost for good",
+        )
+        self.record, self.nodes, self.may_take_effect = record, tuple(missing), may_take_effect
+
+
+class NotWritten(MeshError):
+    """A claim or a write has found no majority. The writer reads the record, and claims it again."""

@@ -1,0 +1,192 @@
+"""What the state of the members means for a record: who keeps it, who acts for it, and who is waited for."""
+
+from __future__ import annotations
+
+import asyncio
+from math import inf
+
+from mesh import NodeId
+from mesh.extension import Context, Peer
+from mesh.keepers.placement import ranked
+from mesh.records.log import is_majority
+from mesh.records.wire import Config
+
+COPIES = 3
+VERSION = 2  # of the protocol: members below it cannot store these records
+MINORITY_S = 30.0  # a minority continues after the other keepers were silent for this long
+UNKNOWN_S = 10.0  # or this long after the start of its node, for keepers that it has not heard of since
+REPLACE_S = 60.0  # a keeper that is silent, or cannot write, is replaced after this long
+RESTART_S = 5.0  # one whose process ended after this long, if another member can take its place
+
+
+class Members:
+    """The members as this node sees them. Members are plain bytes here, as in a record."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self.me = bytes(context.id)
+        self._peers: object = None
+        self._usable: list[NodeId] = []
+        self._full_since: dict[NodeId, float] = {}
+        self._waiting: dict[asyncio.Future[None], None] = {}
+        self.close = context.on_members(self._on_members)
+
+    def _on_members(self) -> None:
+        for each in self._waiting:
+            _wake(each)
+
+    async def changed(self, timeout: float, woken: asyncio.Future[None] | None = None) -> None:
+        """Return when a member has changed, after ``timeout`` seconds, or when the future ``woken`` is done."""
+        loop = asyncio.get_running_loop()
+        woken = woken or loop.create_future()
+        self._waiting[woken], timer = None, loop.call_later(timeout, _wake, woken)
+        try:
+            await woken
+        finally:
+            timer.cancel()
+            del self._waiting[woken]
+
+    def peer(self, member: bytes) -> Peer | None:
+        """The member, unless this node has not heard of it since it started."""
+        return self._context.peers.get(member)  # type: ignore[call-overload, no-any-return]
+
+    def is_present(self, member: bytes) -> bool:
+        """Whether it is worth asking."""
+        return self._context.is_present(member)  # type: ignore[arg-type]
+
+    def is_retired(self, member: bytes) -> bool:
+        return self._context.is_retired(member)  # type: ignore[arg-type]
+
+    def is_able(self, member: bytes) -> bool:
+        """Whether it is present, and can write."""
+        peer = self.peer(member)
+        return peer is not None and peer.is_present and peer.status != "full"
+
+    def is_stopping(self, member: bytes) -> bool:
+        peer = self.peer(member)
+        return peer is not None and peer.is_present and peer.status == "stopping"
+
+    def name(self, member: bytes) -> str:
+        """What people call it."""
+        peer = self.peer(member)
+        return NodeId(member).short if peer is None else peer.name
+
+    def trouble(self, member: bytes) -> str:
+        """Its name, and why it does not vote."""
+        peer = self.peer(member)
+        if peer is not None and peer.is_present and peer.status:
+            return f"{peer.name} {'cannot write to its disk' if peer.status == 'full' else 'is stopping'}"
+        return f"{self.name(member)} {'has left' if peer is not None and peer.state == 'left' else 'does not answer'}"
+
+    def present(self) -> list[bytes]:
+        """All members that are present, and can hold records."""
+        return [bytes(id) for id, each in self._context.peers.items() if each.is_present and each.version >= VERSION]
+
+    def away(self) -> list[bytes]:
+        """Members that may return with records that no present member has."""
+        peers = self._context.peers.values()
+        only_disks = any(each.has_disk for each in peers)
+        return [
+            bytes(each.id)
+            for each in peers
+            if each.state in ("suspect", "down")
+            and (each.has_disk or not (only_disks or each.has_ended))
+            and not self.is_retired(each.id)
+        ]
+
+    # -- placement ---------------------------------------------------------------------------------------------------
+
+    @property
+    def usable(self) -> list[NodeId]:
+        """The members that take new records. Those without a disk do so only if no member with a disk stays."""
+        peers = self._context.peers
+        if peers is not self._peers:
+            self._peers, now = peers, self._context.clock()
+            self._full_since = {
+                id: self._full_since.get(id, now) for id, each in peers.items() if each.status == "full"
+            }
+            staying = [each for each in peers.values() if each.is_present and each.version >= VERSION]
+            staying = [each for each in staying if each.status != "stopping"]
+            staying = [each for each in staying if each.has_disk] or staying
+            self._usable = [each.id for each in staying if each.status != "full" and each.state == "alive"]
+        return self._usable
+
+    def place(self, id: str) -> tuple[bytes, ...]:
+        """The keepers of a new record: the best usable members by rendezvous hash. None if all disks are full."""
+        usable = self.usable
+        if not usable and self.is_stopping(self.me):
+            return (self.me,)
+        return tuple(map(bytes, ranked(id, [(each, True) for each in usable], COPIES)))
+
+    def target(self, id: str, keepers: tuple[bytes, ...], *, is_urgent: bool = False) -> tuple[bytes, ...]:
+        """The keepers that a record should have now. ``is_urgent``: do not wait for a process that may restart."""
+        usable = self.usable
+        spares = [each for each in self.place_all(id) if each not in keepers] if self.may_change(keepers) else []
+        kept = [each for each in keepers if each in usable or self._stays(each, bool(spares), is_urgent)]
+        target = (*kept, *spares[: COPIES - len(kept)])
+        if target == keepers:
+            return keepers
+        present = tuple(each for each in target if self.is_able(each))
+        return target if 2 * len(present) > len(target) else present or keepers
+
+    def may_change(self, keepers: tuple[bytes, ...]) -> bool:
+        """False if all records with these keepers should keep them."""
+        usable = self.usable
+        return len(keepers) < min(COPIES, len(usable)) or not all(each in usable for each in keepers)
+
+    def place_all(self, id: str) -> list[bytes]:
+        """All usable members, in the order in which they would keep ``id``."""
+        return [*map(bytes, ranked(id, [(each, True) for each in self.usable], len(self.usable)))]
+
+    def _stays(self, keeper: bytes, has_spare: bool, is_urgent: bool) -> bool:
+        """Whether a keeper that takes no new records keeps this one for now."""
+        peer, now = self.peer(keeper), self._context.clock()
+        if self.is_retired(keeper):
+            return False
+        if peer is None:
+            return now - self._context.began < REPLACE_S
+        if peer.state == "left" or peer.status == "stopping":
+            return False
+        if peer.state == "alive":  # its disk is full, or it has none and a member with one has come
+            return peer.status == "full" and now - self._full_since[peer.id] < REPLACE_S
+        if peer.has_ended and not peer.has_disk:
+            return False
+        if peer.cause == "closed" and has_spare:
+            return not is_urgent and now - peer.since < RESTART_S
+        return now - peer.since < REPLACE_S
+
+    def coordinator(self, config: Config) -> bytes | None:
+        """The keeper that acts for a record: it changes its keepers, and finds a node for its task."""
+        members = config.members
+        able = next((each for each in members if self.is_able(each)), None)
+        return able or next((each for each in members if self.is_present(each)), None)
+
+    # -- majorities --------------------------------------------------------------------------------------------------
+
+    def missing(self, config: Config) -> list[bytes]:
+        """The keepers that cannot vote, if the others are no majority; else none."""
+        able = [each for each in config.members if self.is_able(each)]
+        return [] if is_majority(config, able) else [each for each in config.members if each not in able]
+
+    def minority_wait_s(self, config: Config) -> float:
+        """For how long the keepers that can vote still wait before they continue as a minority; infinite while they
+        are a majority. A keeper whose process ended is not waited for: it cannot be at work behind a cut."""
+        return max(map(self._wait_s, self.missing(config)), default=inf)
+
+    def _wait_s(self, keeper: bytes) -> float:
+        peer, now = self.peer(keeper), self._context.clock()
+        if peer is None:
+            return max(0.0, self._context.began + UNKNOWN_S - now)
+        if peer.is_present or peer.cause in ("closed", "left"):  # a present one has a full disk
+            return 0.0
+        return max(0.0, peer.since + MINORITY_S - now)
+
+    def standing(self, config: Config) -> list[int]:
+        """A value that changes when one of the keepers comes, goes, restarts or gets another status."""
+        peers = map(self.peer, config.members)
+        return [each.incarnation if each is not None and each.is_present else 0 for each in peers]
+
+
+def _wake(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)

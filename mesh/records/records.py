@@ -1,0 +1,314 @@
+"""``Records``: creates, finds and lists records from any node, and keeps this node's share of them."""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from mesh import Closed, KeepersUnreachable, MeshError, Node, NodeId, Request, StorageFault, ValueRefused
+from mesh.callbacks import Callbacks
+from mesh.extension import JOIN_S, Context
+from mesh.keepers.batcher import Batcher, encode_reply
+from mesh.records.client import Answers, Client
+from mesh.records.clock import SharedClock
+from mesh.records.errors import NoQuorum, NotWritten
+from mesh.records.keeper import Keeper
+from mesh.records.log import LACKING, NONCE_BITS, birth_of, copies_in, extended, is_majority, pages, rank
+from mesh.records.members import Members
+from mesh.records.reader import Reader
+from mesh.records.repair import Repair
+from mesh.records.watches import Watches
+from mesh.records.wire import (
+    ASK,
+    CREATED,
+    LIST,
+    NOTES_BYTES_MAX,
+    STORE,
+    Answer,
+    Append,
+    Code,
+    Config,
+    Create,
+    Fetch,
+    Find,
+    Header,
+    Kind,
+    Line,
+    Note,
+    Question,
+    Row,
+    Withdraw,
+    decode_answers,
+    decode_headers,
+    decode_questions,
+    encode,
+)
+from mesh.records.writer import Writer
+
+CREATE_S = 15.0  # how long a creation is tried without progress
+AGAIN_S, AGAIN_MAX_S = 0.01, 0.5
+LIST_BYTES = 64 << 10  # of headers in one message
+LIST_SILENT_S = 5.0  # a member that sends nothing of its list for this long counts as silent
+
+
+@dataclass(frozen=True, slots=True)
+class Found:
+    """What a search for an id came to. ``has_old``: one of the members that were asked stores records of format 2.
+    ``silent``: members that may have the record, and did not answer."""
+
+    header: Header | None
+    has_old: bool
+    silent: list[bytes]
+
+
+class Records:
+    """The records of the mesh, from one node. ``has_old`` says whether this node stores records of format 2."""
+
+    def __init__(self, node: Node, context: Context, has_old: Callable[[], bool]) -> None:
+        self._node, self._context, self._rng = node, context, context.rng("records")
+        self.members = Members(context)
+        batcher = Batcher(node, ASK, context.spawn, self._ask, decode_answers)
+        self._client = Client(batcher, self.members)
+        self._watches = Watches(self._client)
+        self.keeper = Keeper(context, node.store(STORE), self.members, self._watches, has_old)
+        self.repair = Repair(context, self._client, self.keeper, self._watches, self.writer)
+        self.clock = SharedClock(context, self._client)
+        self.on_change = Callbacks[Callable[[str], object]]()  # the copy under a key changed, was verified or removed
+        self.keeper.on_change, self.keeper.on_verified = self._on_change, self.on_change
+        node.on(LIST)(self._on_list)
+        self._tasks = [
+            context.spawn(self.keeper.store.buffer.run(), "disk of records"),
+            context.spawn(self.repair.run(), "records"),
+        ]
+
+    def close(self) -> None:
+        """The node stops."""
+        self._client.is_closed = True
+        self._watches.wake_all()
+        self.members.close()
+        self.repair.close()
+        for each in self._tasks:
+            each.cancel()
+
+    def _on_change(self, key: str) -> None:
+        self.repair.note_change(key)
+        self.on_change(key)
+
+    async def answer(self, request: Request[bytes]) -> bytes:
+        """Answer another node. Raises ``Closed``."""
+        return encode_reply(await self._ask(decode_questions(request.body), request.sender))
+
+    async def _ask(self, questions: builtins.list[Question], asker: NodeId) -> builtins.list[Answer]:
+        try:
+            return await self.keeper.ask(questions, asker)
+        except StorageFault:
+            if self.keeper.store.buffer.has_ended:
+                raise Closed("the records of this node") from None
+            return [Answer(Code.REFUSED)] * len(questions)
+
+    def reader(self, header: Header) -> Reader:
+        """A reader at the beginning of that record."""
+        return Reader(self._client, self.keeper, self._watches, header)
+
+    def writer(self, header: Header) -> Writer:
+        """A writer at the beginning of that record, without a ballot."""
+        return Writer(self._client, self.keeper, self._watches, header, self._rng)
+
+    def no_quorum(self, id: str, missing: Collection[bytes], what: str, *, may_take_effect: bool) -> NoQuorum:
+        """The error for a write that has found no majority without these keepers."""
+        words = {NodeId(each): self.members.trouble(each) for each in missing}
+        return NoQuorum(id, words, what, may_take_effect=may_take_effect)
+
+    # -- finding -----------------------------------------------------------------------------------------------------
+
+    async def find(self, id: str, *, everywhere: bool = False) -> Found:
+        """Look for a record where a new one would be placed, then on all members. Of several under one id an open one
+        is preferred, then the newest. ``everywhere``: ask all members at once."""
+        await self._context.wait_for_mesh()
+        members, question = self.members, Find(id)
+        answers: Answers = {}
+        if not everywhere:
+            answers = await self._client.poll(members.place(id), question, _has_found)
+        if not _has_found(answers):
+            others = [each for each in members.present() if each not in answers]
+            answers |= await self._client.poll(others, question, _has_found, patient=everywhere)
+        best: dict[str, Header] = {}
+        for header in sorted((each for answer in answers.values() for each in answer.found), key=rank):
+            best[header.key] = header
+        silent = [each for each in members.present() if each not in answers or answers[each].code is not Code.DONE]
+        return Found(
+            max(best.values(), key=lambda each: (not each.is_sealed, birth_of(each.key)), default=None),
+            any(each.has_old for each in answers.values()),
+            [*dict.fromkeys([*silent, *members.away()])],
+        )
+
+    async def list(self) -> tuple[builtins.list[Header], builtins.list[NodeId], bool]:
+        """The headers of all records, the members that did not answer, and whether any stores records of format 2."""
+        await self._context.wait_for_mesh()
+        found: dict[str, Header] = {}
+        answers: Answers = {}
+
+        async def ask(member: bytes) -> bool:
+            try:
+                async with asyncio.timeout(LIST_SILENT_S) as limit:
+                    answers.update(await self._client.poll((member,), Find("-")))  # it opens its records for that
+                    async with aclosing(self._node.stream(NodeId(member), LIST)) as lists:
+                        async for raw in lists:
+                            for each in decode_headers(raw):
+                                if each.key not in found or rank(each) > rank(found[each.key]):
+                                    found[each.key] = each
+                            limit.reschedule(asyncio.get_running_loop().time() + LIST_SILENT_S)
+            except (MeshError, TimeoutError):
+                return False
+            return True
+
+        present = self.members.present()
+        answered = await asyncio.gather(*map(ask, present))
+        silent = [member for member, has_answered in zip(present, answered, strict=True) if not has_answered]
+        headers, has_old = (
+            [each for each in found.values() if each.head],
+            any(each.has_old for each in answers.values()),
+        )
+        return headers, [*map(NodeId, dict.fromkeys([*silent, *self.members.away()]))], has_old
+
+    async def _on_list(self, _: Request[None]) -> AsyncIterator[bytes]:
+        page, size = builtins.list[Header](), 0
+        async for row in self._rows():
+            page.append(replace(row.header, notes={}))
+            size += len(row.header.head) + 256
+            if size > LIST_BYTES:
+                yield encode(page)
+                page, size = [], 0
+        yield encode(page)
+
+    async def _rows(self) -> AsyncIterator[Row]:
+        store = self.keeper.store
+        await self.keeper.loaded.wait()
+        for row in [*store.open.values()]:
+            if row.header.key not in self.keeper.doubted:
+                yield row
+        with suppress(StorageFault):
+            await store.buffer.written()
+        async for row in store.sealed_rows():
+            yield row
+
+    # -- creating ----------------------------------------------------------------------------------------------------
+
+    async def create(
+        self, id: str, bodies: Sequence[tuple[Kind, bytes]], head: bytes, *, is_unique: bool = False
+    ) -> tuple[Header, int] | None:
+        """A new record on a majority of its keepers, and how many have it. Raises ``NoQuorum``.
+
+        ``is_unique``: return None if a keeper holds another record under this id; the caller then looks for that one.
+        """
+        await self._context.wait_for_mesh()
+        deadline, pause = self._context.clock() + CREATE_S, AGAIN_S
+        while True:
+            keepers = self.members.place(id)
+            self._check_placement(id, keepers)
+            key = f"{id}/{max(0, self._context.now_ms()) << NONCE_BITS | self._rng.getrandbits(NONCE_BITS):x}"
+            try:
+                return await self._create(Header(key, Config(keepers)), bodies, head, is_unique=is_unique)
+            except NotWritten:  # no majority has it, for certain: so other keepers can be tried
+                if self._context.clock() > deadline:
+                    raise self.no_quorum(id, keepers, "a new task", may_take_effect=True) from None
+            await self.members.changed(pause)
+            pause = min(2 * pause, AGAIN_MAX_S)
+
+    def _check_placement(self, id: str, keepers: tuple[bytes, ...]) -> None:
+        members = self.members
+        if not keepers:
+            raise self.no_quorum(id, members.present(), "a new task", may_take_effect=False)
+        if (
+            self._context.joins
+            and not self._context.peers[self._context.id].has_disk
+            and members.present() == [members.me]
+        ):
+            unreached = KeepersUnreachable(id, [*map(NodeId, members.away())])
+            unreached.args = (
+                f"the task was not submitted: this node has no disk, and has reached no other member (it waits "
+                f"{JOIN_S:g} s after its start). Check the addresses that it joins and its secret, or give it `data=`",
+            )
+            raise unreached
+
+    async def _create(
+        self, header: Header, bodies: Sequence[tuple[Kind, bytes]], head: bytes, *, is_unique: bool
+    ) -> tuple[Header, int] | None:
+        *others, last = pages([Line(CREATED, kind, body) for kind, body in bodies])
+        done: builtins.list[bytes] = []
+        for lines in (*others, last):
+            shown = head if lines is last else b""
+            question: Create | Append = Append(header.key, header.seq, CREATED, lines, shown)
+            if not header.seq:
+                question = Create(header.key, header.config, lines, shown, is_unique)
+                # Creators of one id agree on the first keeper, which lets only one of them continue.
+                first = await self._client.ask(header.config.keepers[0], question) if is_unique else None
+                if first is not None and first.code is Code.OTHER:
+                    return None
+            if not (done := await self._send(header, question)):
+                return None
+            header = extended(header, lines, shown)
+        return header, len(done)
+
+    async def _send(self, header: Header, question: Create | Append) -> builtins.list[bytes]:
+        """The keepers that have taken one page; none if another record has the id. Raises ``NoQuorum``, and
+        ``NotWritten`` if no majority can have taken it."""
+        config, deadline, pause = header.config, self._context.clock() + CREATE_S, AGAIN_S
+        unsure = set[bytes]()  # keepers that may have stored it
+
+        def done_in(answers: Answers) -> builtins.list[bytes]:
+            codes = (Code.DONE, Code.FENCED)  # a writer that fences this page has read it
+            return [member for member, each in answers.items() if each.code in codes]
+
+        while True:
+            asked = [*filter(self.members.is_present, config.keepers)]
+            answers = await self._client.poll(
+                asked, question, lambda got: is_majority(config, done_in(got)), patient=True
+            )
+            if is_majority(config, done := done_in(answers)):
+                return done
+            unsure.update(each for each in asked if each in done or each not in answers)
+            if not is_majority(config, unsure) and not any(each.code is Code.BEHIND for each in answers.values()):
+                await self._client.poll(asked, Withdraw(header.key))
+                if any(each.code is Code.OTHER for each in answers.values()):
+                    return []
+                raise NotWritten
+            if self._context.clock() > deadline:
+                missing = [each for each in config.keepers if each not in done]
+                raise self.no_quorum(header.id, missing, "a new task", may_take_effect=True)
+            await self.members.changed(pause)
+            pause = min(2 * pause, AGAIN_MAX_S)
+
+    async def copies_of(self, header: Header) -> int:
+        """How many keepers have a record that another node has created; 0 until that is certain to stay."""
+        answers = await self._client.survey(header.key, header.config.members)
+        copies = {member: each for member, each in copies_in(answers).items() if each.head}
+        best = next(iter(copies.values()), None)
+        if best is not None and (best.is_sealed or best.term != CREATED or is_majority(best.config, copies)):
+            return len(copies)
+        for member in header.config.keepers if best is not None else ():
+            if member in answers and answers[member].code in LACKING:
+                self._client.send(member, Fetch(header.key, header.config.keepers))
+        return 0
+
+    async def note(self, header: Header, name: str, body: bytes) -> bytes:
+        """Leave a note in the header, and return what is under that name: an earlier one stays. This is no decision
+        of a majority: in a cut each side may keep its own."""
+        keepers = [*header.config.members]
+        while keepers:
+            answer = await self._client.ask(keepers.pop(0), Note(header.key, name, body))
+            if answer is not None and answer.header is not None:
+                if (kept := answer.header.notes.get(name)) is None:
+                    raise ValueRefused(f"the notes of a task have at most {NOTES_BYTES_MAX} bytes together")
+                await self._client.poll(keepers, Note(header.key, name, kept))
+                return kept
+        raise KeepersUnreachable(header.id, [*map(NodeId, header.config.members)])
+
+
+def _has_found(answers: Answers) -> bool:
+    return any(each.found for each in answers.values())

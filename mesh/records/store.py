@@ -1,0 +1,284 @@
+"""The copies of records on this node's disk. Open ones are also in memory.
+
+o/KEY, c/KEY   an open, a sealed record: its header, and its lines while they are few and small
+e/KEY/SEQ      a line of a larger one
+x/SECOND/…     the keys of sealed records that may be forgotten then
+removed        what ``was_removed`` knows
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any
+from zlib import crc32
+
+from mesh import StorageFault, Store
+from mesh.keepers.id_filter import IdFilter
+from mesh.keepers.write_buffer import REMOVED, WriteBuffer
+from mesh.records.log import birth_of
+from mesh.records.wire import Header, Line, Row, decode_line, decode_row, encode
+
+SMALL_LINES, SMALL_BYTES = 8, 1024  # up to both a record is one value on disk, which each change writes anew
+RECENT_MAX = 1000  # sealed records that stay in memory after they were used
+LIST_MAX = 400  # keys in one value below ``x/``: 64 KiB at most
+PROBE_BYTES = 200 << 10  # a disk works again if it takes as much as one message
+BUCKETS = 1024
+_births = struct.Struct(f">{BUCKETS}Q")
+
+
+class RecordStore:
+    """``on_written`` is called with the keys that changed, once that is on disk. ``on_fault`` is called when a commit
+    failed; the store then is as on disk again. ``life`` is another number at each start."""
+
+    def __init__(
+        self,
+        store: Store,
+        life: int,
+        on_written: Callable[[list[str]], object],
+        on_fault: Callable[[StorageFault], object],
+    ) -> None:
+        self._store, self._life, self._on_written, self._on_fault = store, life, on_written, on_fault
+        self.buffer = WriteBuffer(store, self._on_commit, self._on_lost)
+        self.open: dict[str, Row] = {}
+        self._open_ids: dict[str, tuple[str, ...]] = {}
+        self._recent: dict[str, Row] = {}
+        self._changed: dict[str, None] = {}  # since the last commit began
+        self._ends: defaultdict[int, list[str]] = defaultdict(list)  # sealed since then, by the second when they may go
+        self._commits = 0
+        self._removed, self._has_removed = [0] * BUCKETS, False
+        self.sealed = Counter[tuple[bytes, ...]]()  # sealed records, by their keepers
+        self._sealed_ids = IdFilter()
+        self._counted: str | None = ""  # the last key that ``count`` has seen; None: all
+
+    async def load(self) -> None:
+        """Read the open records. Damaged ones are left out, and come back from other keepers."""
+        rows = {}
+        with suppress(StorageFault):
+            async for _, value in self._store.scan("o/"):
+                row = decode_row(value)
+                rows[row.header.key] = row
+        with suppress(StorageFault):
+            if (raw := await self._store.get("removed")) is not None:
+                self._removed = [*map(max, self._removed, _births.unpack(raw))]
+        self.open, self._open_ids = {}, {}
+        for row in rows.values():
+            self._keep_open(row)
+
+    @property
+    def is_counted(self) -> bool:
+        """Whether ``sealed`` is complete."""
+        return self._counted is None
+
+    async def count(self) -> None:
+        """Count the sealed records on disk. Records may be sealed meanwhile, but not changed or forgotten."""
+        ids = self._sealed_ids
+        async for row in self.sealed_rows():
+            if ids is not self._sealed_ids:
+                return  # a commit failed, so it starts again
+            self._counted = row.header.key
+            self.sealed[row.header.config.keepers] += 1
+            ids.add(row.header.id)
+        for row in self._unwritten_seals():
+            self._counted = max(self._counted or "", row.header.key)
+            self.sealed[row.header.config.keepers] += 1
+            ids.add(row.header.id)
+        self._counted = None
+
+    def _unwritten_seals(self) -> list[Row]:
+        found = [decode_row(raw) for key, raw in self.buffer.unwritten() if key.startswith("c/") and raw]
+        return [each for each in found if each.header.key > (self._counted or "")]
+
+    # -- reading -----------------------------------------------------------------------------------------------------
+
+    async def row(self, key: str) -> Row | None:
+        """The copy under ``key``, if there is one that can be read."""
+        row = self.open.get(key) or self._recent.get(key)
+        if row is None and self._may_be_sealed(key.partition("/")[0]):
+            with suppress(StorageFault):
+                if (raw := await self.buffer.get(f"c/{key}")) is not None:
+                    row = self._remember(decode_row(raw))
+        return row
+
+    def in_memory(self, key: str) -> Row | None:
+        """As ``row``, for one that is open or was used a moment ago."""
+        return self.open.get(key) or self._recent.get(key)
+
+    async def find(self, id: str) -> list[Header]:
+        """All copies under an id. Raises ``StorageFault``."""
+        found = {key: self.open[key].header for key in self._open_ids.get(id, ())}
+        if self._may_be_sealed(id):
+            await self.buffer.written()
+            found |= {row.header.key: row.header async for row in self.sealed_rows(f"{id}/")}
+        return [*found.values()]
+
+    def twins(self, key: str) -> list[str]:
+        """The keys of other open records under the same id."""
+        return [each for each in self._open_ids.get(key.partition("/")[0], ()) if each != key]
+
+    async def sealed_rows(self, prefix: str = "") -> AsyncIterator[Row]:
+        """The sealed records on disk, without damaged ones."""
+        with suppress(StorageFault):
+            async for _, value in self._store.scan(f"c/{prefix}"):
+                yield decode_row(value)
+
+    async def line(self, row: Row, seq: int) -> Line:
+        """One line of a copy. Raises ``StorageFault`` if the disk has damaged it."""
+        if row.lines:
+            return row.lines[seq - 1]
+        raw = await self.buffer.get(_line_key(row.header.key, seq))
+        if raw is None:
+            raise StorageFault(f"line {seq} of the record {row.header.id} is missing on this disk")
+        return decode_line(raw)
+
+    def was_removed(self, key: str) -> bool:
+        """Whether this node may have held the record, and removed it. Never False for one that it did remove.
+
+        It remembers the latest birth among the removed records of each bucket of ids. That takes 8 KiB however many
+        there were, where a tombstone for each would grow without a bound.
+        """
+        return birth_of(key) <= self._removed[_bucket(key)]
+
+    def _may_be_sealed(self, id: str) -> bool:
+        return self._counted is not None or id in self._sealed_ids
+
+    # -- changing ----------------------------------------------------------------------------------------------------
+
+    def put(self, before: Row | None, header: Header, lines: Sequence[Line] = ()) -> Row:
+        """Replace the copy ``before``. ``lines`` are the last ones that ``header`` counts."""
+        key, kept = header.key, header.seq - len(lines)
+        small: list[Line] = []
+        if before is None or before.lines or not before.header.seq:
+            small = [*(before.lines[:kept] if before else ()), *lines]
+            if len(small) > SMALL_LINES or sum([len(each.body) for each in small]) > SMALL_BYTES:
+                self.put_lines(key, 0, small)
+                small = []
+        else:
+            self.put_lines(key, kept, lines)
+        row = Row(header, small)
+        if header.is_sealed:
+            self.buffer.set(f"c/{key}", encode(row))
+            self._seal(before, row)
+        else:
+            self.buffer.set(f"o/{key}", encode(row))
+            self._keep_open(row)
+        if before is not None and not before.lines:
+            self._remove_lines(key, header.seq, before.header.seq)
+        self._changed[key] = None
+        return row
+
+    def put_lines(self, key: str, after: int, lines: Sequence[Line]) -> None:
+        """Write lines of a record that is not small. They reach the disk before the header that counts them."""
+        for seq, line in enumerate(lines, after + 1):
+            self.buffer.set(_line_key(key, seq), encode(line))
+
+    def _remove_lines(self, key: str, after: int, last: int) -> None:
+        for seq in range(after + 1, last + 1):
+            self.buffer.set(_line_key(key, seq), REMOVED)
+
+    def _keep_open(self, row: Row) -> None:
+        key = row.header.key
+        if key not in self.open:
+            id = row.header.id
+            self._open_ids[id] = (*self._open_ids.get(id, ()), key)
+        self.open[key] = row
+
+    def _close(self, header: Header) -> None:
+        if self.open.pop(header.key, None) is not None:
+            self.buffer.set(f"o/{header.key}", REMOVED)
+            id = header.id
+            if others := tuple(each for each in self._open_ids.pop(id) if each != header.key):
+                self._open_ids[id] = others
+
+    def _seal(self, before: Row | None, row: Row) -> None:
+        header = row.header
+        self._remember(row)
+        if before is not None and before.header.is_sealed:
+            self._uncount(before.header)
+        else:
+            self._close(header)
+            self._ends[header.until_ms // 1000].append(header.key)
+        if self._counted is None or header.key <= self._counted:
+            self.sealed[header.config.keepers] += 1
+            self._sealed_ids.add(header.id)
+
+    def _uncount(self, header: Header) -> None:
+        if self._counted is None or header.key <= self._counted:
+            self._sealed_ids.remove(header.id)
+            self.sealed[header.config.keepers] -= 1
+            if self.sealed[header.config.keepers] <= 0:
+                del self.sealed[header.config.keepers]
+
+    def _remember(self, row: Row) -> Row:
+        self._recent[row.header.key] = row
+        if len(self._recent) > RECENT_MAX:
+            del self._recent[next(iter(self._recent))]
+        return row
+
+    def remove(self, row: Row) -> None:
+        """Forget a copy."""
+        header, key = row.header, row.header.key
+        self._removed[_bucket(key)] = max(self._removed[_bucket(key)], birth_of(key))
+        self._has_removed = True
+        if header.is_sealed:
+            self.buffer.set(f"c/{key}", REMOVED)
+            self._recent.pop(key, None)
+            self._uncount(header)
+        self._close(header)
+        if not row.lines:
+            self._remove_lines(key, 0, header.seq)
+        self._changed[key] = None
+        self.buffer.flush()
+
+    async def forget(self, now_ms: int, sealed_max: int) -> None:
+        """Remove sealed records whose time is over, and the next ones while there are more than ``sealed_max``. Raises
+        ``StorageFault``."""
+        async for name, keys in self._store.scan("x/"):
+            if int(name.split("/")[1]) * 1000 + 999 > now_ms and self.sealed.total() <= sealed_max:
+                return
+            for key in keys:
+                if (row := await self.row(key)) is not None and row.header.is_sealed:
+                    self.remove(row)
+            self.buffer.set(name, REMOVED)
+            await self.buffer.written()
+
+    # -- writing -----------------------------------------------------------------------------------------------------
+
+    async def probe(self) -> None:
+        """Write something of no meaning. Raises ``StorageFault``."""
+        await self._store.update({"probe": bytes(PROBE_BYTES)})
+        await self._store.delete("probe")
+
+    def _on_commit(self) -> Callable[[dict[str, Any]], object]:
+        for second, keys in self._ends.items():
+            for at in range(0, len(keys), LIST_MAX):
+                self._commits += 1
+                self.buffer.set(f"x/{second:016d}/{self._life:x}-{self._commits}", keys[at : at + LIST_MAX])
+        self._ends.clear()
+        if self._has_removed:
+            self._has_removed = False
+            self.buffer.set("removed", _births.pack(*self._removed), first=True)
+        changed, self._changed = [*self._changed], {}
+        return partial(self._written, changed)
+
+    def _written(self, changed: list[str], _: dict[str, Any]) -> None:
+        self._on_written(changed)
+
+    async def _on_lost(self, fault: StorageFault) -> None:
+        """A commit failed: forget what it held, and what followed from it."""
+        self._on_fault(fault)
+        self._changed, self._recent = {}, {}
+        self._ends.clear()
+        self.sealed, self._sealed_ids, self._counted = Counter(), IdFilter(), ""
+        await self.load()
+
+
+def _line_key(key: str, seq: int) -> str:
+    return f"e/{key}/{seq:010d}"
+
+
+def _bucket(key: str) -> int:
+    return crc32(key.encode()) % BUCKETS

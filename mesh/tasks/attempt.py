@@ -1,0 +1,369 @@
+"""One call of a task's function, as a scope: its operations begin in it, and end with it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar, copy_context
+from typing import Any, TypeVar
+
+from msgspec import Raw
+
+from mesh.agents import threads
+from mesh.tasks.entries import AnyEntry, Busy, Cancelled, Cleared, StateChanged, large_of
+from mesh.tasks.errors import TookTooLong
+from mesh.tasks.ownership import Ownership
+from mesh.tasks.replay import Activity, Errors, Interruption, Names, Operation
+from mesh.tasks.status import Outcome, Status
+from mesh.tasks.time_limits import TimeLimits
+from mesh.tasks.turnstile import Turnstile
+from mesh.transport.tasks import start_later
+
+CLEANUP_S = 10.0  # for ``finally`` blocks after a cancel or a timeout, and for a ``once`` that outlives its attempt
+UNWIND_S = 1.0  # for a function that may run no further step
+SUSPEND_S = 0.002  # a slot is given back when nothing has computed for this long
+SLOW_WRITE_S = 1.0  # a write that takes longer counts as a wait
+REPLAY_S = 1.0  # a canceled task is replayed until it has called nothing for this long
+RECANCEL_S = 5.0  # see ``_wait_for_cancel``
+
+T = TypeVar("T")
+
+STEP: ContextVar[Operation | None] = ContextVar("gossamer.step", default=None)
+"""The step whose function is running."""
+
+BEGAN_AFTER: ContextVar[Attempt | None] = ContextVar("gossamer.cleanup", default=None)
+"""Set in branches that the function began after this attempt was interrupted."""
+
+
+class Attempt:
+    """``why`` is set when the engine has interrupted it; what the function returns after that is no result."""
+
+    def __init__(self, own: Ownership, timeout: float | None, stalled: float | None) -> None:
+        self.own, self.journal = own, own.journal
+        self.names, self.errors, self.activity = Names(), Errors(), Activity()
+        self.limits = TimeLimits(timeout, stalled, self._on_timeout)
+        self.why: Interruption | None = None
+        self.too_long: TookTooLong | None = None
+        self.unfit = ""  # why the code here cannot continue the task
+        self.left_out: list[str] = []  # steps that were refused after a cancel
+        self.is_closed = False
+        self._loop = asyncio.get_running_loop()
+        self._began = self._loop.time()
+        self._turnstile = Turnstile(each.position for each in self.status.outcomes.values())
+        self._context = copy_context()
+        self._main: asyncio.Task[Any] | None = None
+        self._is_plain = False
+        self._branches: dict[Operation, asyncio.Task[Any]] = {}  # of the open operations
+        self._over: asyncio.Future[None] = self._loop.create_future()
+        self._timer: asyncio.TimerHandle | None = None  # ends the time after an interruption, or a replay
+        self._updating: asyncio.TimerHandle | None = None
+        self._is_busy = self._is_paused = False  # as last written
+        self._cancelled: asyncio.Future[int] | None = None  # the write of the last ``Cancelled``
+        self._is_replay_only = self.status.request.do == "cancel"
+
+    @property
+    def status(self) -> Status:
+        return self.journal.status
+
+    # -- the function ------------------------------------------------------------------------------------------------
+
+    async def run(self, function: Callable[..., Any], named: Mapping[str, Any]) -> asyncio.Task[Any]:
+        """Call the function, and return when it and its operations have ended, or their time is over. The task that is
+        returned has its outcome, unless ``why`` is set."""
+        self._is_plain = not threads.is_async(function)
+        main = self._main = start_later(self._call(function, named), "attempt of a task", context=self._context)
+        main.add_done_callback(self._end)
+        self.limits.resume()
+        self._replay_on()
+        try:
+            await self._over
+            self._close()
+            if self._branches:
+                await self._end_branches()
+        finally:
+            self._close()
+            for each in (main, *self._branches.values()):
+                each.cancel()
+            if not main.done():
+                self.own.hold_slot("", main)
+        return main
+
+    async def _call(self, function: Callable[..., Any], named: Mapping[str, Any]) -> Any:
+        STEP.set(None)
+        if self._is_held(None):
+            with self.operation("", is_cleanup=False) as operation:
+                await self.safe_point(operation)
+        return await self.call("", function, (), named)
+
+    async def call(
+        self, name: str, function: Callable[..., Any], arguments: Sequence[Any], named: Mapping[str, Any]
+    ) -> Any:
+        """Call a function of the user. If it runs in a thread that outlives this call, that keeps a slot."""
+        started: list[asyncio.Future[None]] = []
+        try:
+            return await threads.call(function, arguments, named, started.append)
+        finally:
+            if started and not started[0].done():
+                self.own.hold_slot(name, started[0])
+
+    def _end(self, main: asyncio.Task[Any] | None = None) -> None:
+        if main is not None and not main.cancelled():
+            main.exception()  # it may come too late to be looked at
+        if not self._over.done():
+            self._over.set_result(None)
+
+    def _close(self) -> None:
+        self.is_closed = True
+        self.limits.pause()
+        for timer in (self._timer, self._updating):
+            if timer is not None:
+                timer.cancel()
+
+    async def _end_branches(self) -> None:
+        """Cancel the operations that are still open. A ``once`` may finish first: cut short, it would be uncertain."""
+        onces = {task for operation, task in self._branches.items() if operation.is_in_once and self.why is None}
+        for task in dict.fromkeys(self._branches.values()):
+            if task not in onces:
+                task.cancel()
+        await self.own.wait(lambda: not any(each.is_once for each in self._branches), CLEANUP_S if onces else 0.0)
+        for task in dict.fromkeys(self._branches.values()):
+            if task in onces:
+                task.cancel()
+        await self.own.wait(lambda: not self._branches, UNWIND_S)
+
+    # -- interruptions -----------------------------------------------------------------------------------------------
+
+    def interrupt(self, why: Interruption) -> None:
+        """Raise ``CancelledError`` in the function."""
+        before = self.why
+        if self.is_closed or self._main is None or (before is not None and why in ("canceled", "timeout")):
+            return
+        self.why = before if before == "canceled" and why == "moved" else why
+        if self._timer is not None:
+            self._timer.cancel()
+        self.limits.pause()
+        seconds = CLEANUP_S if why in ("canceled", "timeout") else UNWIND_S
+        if self._is_plain:  # a thread can be interrupted only in its calls of the context
+            seconds = seconds if self._branches or why == "canceled" else 0.0
+            for operation, task in self._branches.items():
+                if operation.parent is None:
+                    task.cancel()
+        else:
+            self._loop.call_soon(self._cancel_main)
+        self._timer = self._loop.call_later(seconds, self._end)
+
+    def _cancel_main(self) -> None:
+        assert self._main is not None
+        self._context.run(BEGAN_AFTER.set, self)
+        self._main.cancel()
+
+    def _on_timeout(self, error: TookTooLong) -> None:
+        if self.why is None:
+            self.too_long = error
+            self.interrupt("timeout")
+
+    async def stop_here(self, why: Interruption) -> None:
+        """Interrupt the attempt from one of its operations, which does not return."""
+        self.interrupt(why)
+        await self._loop.create_future()
+
+    def _replay_on(self) -> None:
+        """A task that is canceled between two owners is replayed up to where it stood, for its ``finally`` blocks."""
+        if self._is_replay_only and self.why is None:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer = self._loop.call_later(REPLAY_S, self.interrupt, "canceled")
+
+    def update(self) -> None:
+        """Something has changed: a request came, the node wants to stop, or operations began or ceased to wait."""
+        if self.is_closed:
+            return
+        if self.status.request.do == "cancel" and not self._is_replay_only:
+            self.interrupt("canceled")
+        if self._updating is None and (self.activity.waiting or self._is_busy or self.own.must_stop):
+            self._updating = self._loop.call_later(SUSPEND_S, self._update)
+
+    def _update(self) -> None:
+        self._updating, own, status = None, self.own, self.status
+        is_suspended, has_once = self.activity.is_suspended, any(each.is_once for each in self._branches)
+        if self.why is None and not has_once and (own.must_stop or (own.is_leaving and is_suspended)):
+            self.interrupt("moved")
+            return
+        if is_suspended and own.has_slot:
+            own.give_slot()
+            self.limits.pause()
+        if (is_busy := bool(status.waits) and not is_suspended) != self._is_busy:
+            self._is_busy = is_busy
+            self.add(Busy(is_busy))
+        if status.request.do == "pause" and is_suspended and not self._is_paused and self.why is None:
+            self._is_paused = True
+            self.add(StateChanged("paused", status.request.by))
+        self._unpause()
+
+    def _unpause(self) -> None:
+        if self._is_paused and self.status.request.do == "resume":
+            self._is_paused = False
+            self.add(StateChanged(self.status.waiting_state, self.status.request.by))
+
+    # -- operations --------------------------------------------------------------------------------------------------
+
+    def is_cleanup(self, handled: BaseException | None) -> bool:
+        """Whether a call after an interruption belongs to the clean-up. ``handled``: the exception that the caller is
+        handling."""
+        while handled is not None and not isinstance(handled, asyncio.CancelledError):
+            handled = handled.__context__
+        if handled is not None or ((step := STEP.get()) is not None and step.is_cleanup):
+            return True
+        is_new_branch = BEGAN_AFTER.get() is self and asyncio._get_running_loop() is not None
+        return is_new_branch and asyncio.current_task() is not self._main
+
+    @contextmanager
+    def operation(self, name: str, *, is_cleanup: bool) -> Iterator[Operation]:
+        """One call of the context. Raises ``CancelledError`` if the attempt takes no more."""
+        operation, task = Operation(name, STEP.get(), is_cleanup), asyncio.current_task()
+        assert task is not None
+        self.check(operation)
+        self.errors.began += 1
+        self._branches[operation] = task
+        self.activity.change(operation, is_open=True)
+        self._replay_on()
+        try:
+            yield operation
+        finally:
+            del self._branches[operation]
+            self.activity.change(operation, is_open=False)
+            self.update()
+            if self.is_closed:
+                self.own.notify()
+
+    def check(self, operation: Operation) -> None:
+        """Raises ``CancelledError`` unless ``operation`` may begin."""
+        if self.why is None and (not self.is_closed or operation.is_in_once):
+            return
+        if self.is_closed or not operation.is_cleanup or self.why not in ("canceled", "timeout"):
+            if operation.name and self.why == "canceled" and (operation.is_cleanup or self.is_closed):
+                self.left_out.append(operation.name)
+            raise asyncio.CancelledError(f"the attempt has ended: {self.why or 'its function returned'}")
+
+    @contextmanager
+    def waiting(self, operation: Operation) -> Iterator[None]:
+        """In this block ``operation`` needs no slot, and its time does not count."""
+        self.activity.change(operation, waits=1)
+        self.update()
+        try:
+            yield
+        finally:
+            self.activity.change(operation, waits=-1)
+            self.update()
+
+    async def wait(self, operation: Operation, holds: Callable[[], object], seconds: float | None = None) -> bool:
+        """Wait until ``holds``, at most ``seconds``; whether it does."""
+        with self.waiting(operation):
+            return await self.own.wait(holds, seconds)
+
+    async def resume(self, operation: Operation) -> None:
+        """Return with a slot."""
+        while not self.own.has_slot and not self.is_closed:
+            self.own.request_slot(force=self.why is not None)
+            await self.wait(operation, lambda: self.own.has_slot or self.is_closed)
+        if self.why is None and not self.is_closed:
+            self.limits.resume()
+
+    def _is_held(self, operation: Operation | None) -> bool:
+        """Whether new work must wait, since the task is paused or about to move."""
+        if self.why is not None or (operation is not None and operation.is_in_once):
+            return False
+        return self.status.request.do == "pause" or self.own.is_leaving
+
+    async def safe_point(self, operation: Operation) -> None:
+        """Return when new work may begin."""
+        if self._is_replay_only and self.why is None:
+            await self.stop_here("canceled")
+        if self._cancelled is not None and not self._cancelled.done():  # this branch may follow from it
+            await self.written(operation, self._cancelled)
+        while self._is_held(operation) or not self.own.has_slot:
+            await self.wait(operation, lambda: not self._is_held(operation))
+            await self.resume(operation)
+            self.check(operation)
+        self._unpause()
+        self.check(operation)
+
+    def add(self, entry: AnyEntry) -> None:
+        """Write an entry soon."""
+        self.own.reports.flush()
+        self.journal.add(entry)
+
+    async def write(
+        self, operation: Operation, entry: AnyEntry | None, *, decision: bool = False, patient: bool = False
+    ) -> int:
+        """Write an entry, and return its number of copies. See ``Journal.write``."""
+        self.own.reports.flush()
+        copies = await self.written(operation, self.journal.write(entry, decision=decision, patient=patient))
+        self.limits.heartbeat()
+        return copies
+
+    async def written(self, operation: Operation, write: asyncio.Future[T]) -> T:
+        """The result of a write, which goes on if this is cancelled."""
+        if not write.done():
+            await asyncio.wait((write,), timeout=SLOW_WRITE_S)
+        if not write.done():
+            with self.waiting(operation):
+                await asyncio.wait((write,))
+        return write.result()
+
+    async def load(self, operation: Operation, stored: Raw) -> bytes:
+        """A recorded value. Raises ``Fatal`` for one of format 2 whose blob is gone."""
+        if large_of(stored) is None:
+            return bytes(stored)
+        with self.waiting(operation):
+            return await self.own.load(stored)
+
+    async def outcome(self, operation: Operation, perform: Callable[[], Awaitable[Outcome]]) -> Outcome:
+        """The recorded outcome of ``operation``, or else the one that ``perform`` records."""
+        if operation.name in self.status.cancelled:
+            await self._wait_for_cancel(operation)
+        if (outcome := self.status.outcomes.get(operation.name)) is None:
+            await self.safe_point(operation)
+            outcome = await perform()
+            if self.status.request.do == "pause":
+                await self.wait(operation, lambda: self.status.request.do != "pause" or not self._is_held(operation))
+        return outcome
+
+    async def deliver(self, operation: Operation, outcome: Outcome) -> None:
+        """Return when the function may see ``outcome``."""
+        await self.resume(operation)
+        self._unpause()
+        await self._turnstile.enter(outcome.position, None if self._is_plain else asyncio.current_task())
+
+    async def _wait_for_cancel(self, operation: Operation) -> None:
+        """The function cancelled this operation before, so it waits to be cancelled again. If that takes longer than it
+        did then, the function has taken another path, and the operation runs after all."""
+        if (
+            self._is_replay_only
+            and self.why is None
+            and self.status.cancelled[operation.name].after_ms > CLEANUP_S * 1000
+        ):
+            await self.stop_here("canceled")
+        seconds = self.status.cancelled[operation.name].after_ms / 1000 + RECANCEL_S
+        if self._is_replay_only and self.why is None and self._timer is not None:
+            self._timer.cancel()
+        await self.wait(operation, lambda: False, seconds)
+        await self.write(operation, Cleared(operation.name, "cancel"))
+
+    async def recorded(self, operation: Operation, work: Coroutine[Any, Any, T]) -> T:
+        """The result of ``work``. If the function cancels it, that is the outcome of ``operation``."""
+        try:
+            return await work
+        except asyncio.CancelledError as error:
+            task = asyncio.current_task()
+            is_by_engine = self.is_closed or (self.why is not None and not operation.is_cleanup)
+            if not is_by_engine and task is not None and task.cancelling():
+                self.errors.add(operation.name, error, "cancel")
+                if operation.name not in self.status.cancelled:
+                    self.own.reports.flush()
+                    after_ms = round((self._loop.time() - self._began) * 1000)
+                    self._cancelled = self.journal.write(Cancelled(operation.name, after_ms))
+                self._replay_on()
+                await self.resume(operation)
+            raise

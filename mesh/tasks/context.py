@@ -1,0 +1,198 @@
+"""The context of a task's function: recorded steps, questions, timers, progress."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import sys
+from collections.abc import Callable, Coroutine
+from datetime import timedelta
+from typing import Any, cast
+
+from mesh.agents import threads
+from mesh.tasks import operations, values
+from mesh.tasks.attempt import STEP, Attempt
+from mesh.tasks.entries import INLINE_BYTES_MAX
+from mesh.tasks.errors import TooFewCopies, UnfitValue
+from mesh.tasks.journal import BACKLOG_BYTES_MAX
+from mesh.tasks.operations import Step, encoded
+from mesh.tasks.replay import Operation
+
+STEPS_WARNED = 10_000
+SECONDS_MAX = 1e11  # 3,000 years: a longer wait is as long
+
+Pending = Coroutine[Any, Any, Any]
+
+log = logging.getLogger("gossamer.tasks")
+
+
+class TaskContext:
+    """Annotate a parameter ``TaskContext`` to get it. In a plain ``def`` its methods block, and need no ``await``.
+
+    After a restart the function starts at its first line. Each step, question and sleep that has ended returns or
+    raises what it did before. They are found by name, so a name is used once in a run.
+
+    ``id``: of the task. ``attempt``: counted from 1. ``epoch``: a number that rises with each owner; with
+    ``exclusive=True`` it is a fencing token. ``restored``: the last checkpoint as plain values, or None.
+    """
+
+    def __init__(self, attempt: Attempt, restored: Any = None, *, is_plain: bool = False) -> None:
+        self._attempt, self._is_plain, self._loop = attempt, is_plain, asyncio.get_running_loop()
+        status = attempt.status
+        self.id = status.id
+        self.attempt = len(status.attempts) + 1
+        self.epoch = attempt.own.epoch
+        self.restored = restored
+
+    # -- recorded ----------------------------------------------------------------------------------------------------
+
+    def step(self, name: str, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Pending:
+        """The result of ``function(*arguments, **named)``, recorded: a step that has ended does not run again.
+
+        A step that raises is tried three times, unless it raises ``Fatal``; then its error is recorded. One that is cut
+        short runs again. The result has the type of the function's return annotation; without one it is plain values.
+        A plain function runs in a thread. Raises ``UnfitValue`` for a result that cannot be recorded.
+        """
+        return self._operate(name, lambda it: Step(self._attempt, it, function, arguments, named).result(is_once=False))
+
+    def once(self, name: str, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Pending:
+        """As ``step``, but it runs at most once, and is not tried again.
+
+        It waits until a majority of the task's keepers has recorded its start. If it was cut short, it raises
+        ``Uncertain`` from then on.
+        """
+        return self._operate(name, lambda it: Step(self._attempt, it, function, arguments, named).result(is_once=True))
+
+    def checkpoint(self, value: Any, replicas: int = 2, *, strict: bool = False) -> Coroutine[Any, Any, int]:
+        """Record where a long loop continues: ``restored`` has the last value. Returns how many members have it; with
+        ``strict`` it raises ``TooFewCopies`` if they are fewer than ``replicas``."""
+
+        async def save(operation: Operation) -> int:
+            raw = encoded(value, "the checkpoint")
+            copies = await operations.checkpoint(self._attempt, operation, raw)
+            self.restored = values.decode(raw)
+            if strict and copies < replicas:
+                raise TooFewCopies(self.id, copies, replicas)
+            return copies
+
+        return self._operate(_unnamed, save)
+
+    def safe_point(self) -> Coroutine[Any, Any, None]:
+        """A place where the task can be paused, or moved to another node. Each step, checkpoint and wait is one."""
+        return self._operate(_unnamed, self._attempt.safe_point)
+
+    # -- waiting -----------------------------------------------------------------------------------------------------
+
+    def sleep(self, seconds: float | timedelta, name: str | None = None) -> Coroutine[Any, Any, None]:
+        """Wait without holding a slot; after a restart only for the rest of the time.
+
+        Without a ``name``, a sleep is found by its enclosing step, its duration, and its count among equal ones since
+        the last checkpoint.
+        """
+        duration, attempt = _seconds("a sleep", seconds), self._attempt
+
+        def naming() -> str:
+            if name is not None:
+                return attempt.names.use(name, STEP.get(), is_timer=True)
+            by_position = attempt.journal.is_format_2
+            return attempt.names.sleep(round(duration * 1000), STEP.get(), attempt.status, by_position=by_position)
+
+        return self._operate(naming, lambda it: operations.sleep(attempt, it, duration))
+
+    def ask(
+        self,
+        question: str,
+        data: Any = None,
+        returns: Any = None,
+        timeout: float | timedelta | None = None,
+        *,
+        name: str | None = None,
+    ) -> Pending:
+        """Ask a person, and return the answer, however long it takes: ``gossamer task answer ID VALUE``.
+
+        ``returns``: the type of the answer; others are refused. ``name``: for a question that is asked twice. Raises
+        ``TimeoutError`` after ``timeout`` seconds without an answer; a later one is refused.
+        """
+        seconds = None if timeout is None else _seconds("a timeout", timeout)
+        return self._operate(name or question, lambda it: operations.ask(self._attempt, it, data, returns, seconds))
+
+    # -- for watchers ------------------------------------------------------------------------------------------------
+
+    def progress(self, fraction: float, text: str | None = None) -> None:
+        """Report how far the task is, from 0 to 1, and what it does. Several reports in a short time become one."""
+        if not 0.0 <= fraction <= 1.0:
+            raise ValueError(f"progress is a number from 0 to 1, not {fraction!r}")
+        if text is not None and len(encoded(text, "the progress text", str)) > INLINE_BYTES_MAX:
+            raise UnfitValue("the progress text", f"it has more than {INLINE_BYTES_MAX} bytes; use `ctx.emit`")
+        self._report(lambda reports: reports.progress(float(fraction), text))
+
+    def emit(self, value: Any) -> None:
+        """Give watchers a part of the result: an event with this ``value``. Texts are joined for 50 ms.
+
+        Raises ``UnfitValue`` for a value above 96 KiB, and ``BufferError`` while 64 MiB wait to be written.
+        """
+        raw = encoded(value, "the emitted value")
+        if len(raw) > INLINE_BYTES_MAX:
+            why = f"an event has at most {INLINE_BYTES_MAX} bytes; put it into node.blobs, and emit str(ref)"
+            raise UnfitValue("the emitted value", why)
+        if self._attempt.journal.backlog > BACKLOG_BYTES_MAX:
+            raise BufferError(
+                f"{BACKLOG_BYTES_MAX} bytes of the task {self.id} wait for its keepers, so nothing was emitted; "
+                "`await ctx.checkpoint(…)` now and then waits for them"
+            )
+        self._report(lambda reports: reports.emit_text(value) if type(value) is str else reports.emit(raw))
+
+    def _report(self, report: Callable[[Any], None]) -> None:
+        attempt = self._attempt
+        if asyncio._get_running_loop() is not self._loop:  # the thread of a plain function or step
+            if not attempt.is_closed:
+                threads.run_on(self._loop, self._report_there(report))
+        elif not attempt.is_closed or ((step := STEP.get()) is not None and step.is_in_once):
+            attempt.limits.heartbeat()
+            report(attempt.own.reports)
+
+    async def _report_there(self, report: Callable[[Any], None]) -> None:
+        self._report(report)
+
+    # -- inside ------------------------------------------------------------------------------------------------------
+
+    def _operate(self, name: str | Callable[[], str], work: Callable[[Operation], Pending]) -> Pending:
+        """Begin an operation; in a plain function, return its result. Whether it cleans up is seen here, in the
+        caller's frame."""
+        attempt = self._attempt
+        if not self._is_plain:
+            return self._run(name, work, attempt.why is not None and attempt.is_cleanup(sys.exception()))
+        if asyncio._get_running_loop() is self._loop:
+            if STEP.get() is None:
+                raise RuntimeError(
+                    "the simulator runs a plain function in one step: make one that uses its context async"
+                )
+            return self._run(name, work, attempt.is_cleanup(sys.exception()))  # an async step of a plain function
+        if attempt.is_closed and STEP.get() is None:
+            raise asyncio.CancelledError("the attempt has ended")
+        is_cleanup = attempt.why is not None and attempt.is_cleanup(sys.exception())
+        return cast(Pending, threads.run_on(self._loop, self._run(name, work, is_cleanup)))
+
+    async def _run(self, name: str | Callable[[], str], work: Callable[[Operation], Pending], is_cleanup: bool) -> Any:
+        attempt = self._attempt
+        if name is _unnamed:
+            with attempt.operation("", is_cleanup=is_cleanup) as operation:
+                return await work(operation)
+        attempt.check(Operation(name if isinstance(name, str) else "", STEP.get(), is_cleanup))
+        key = name() if callable(name) else attempt.names.use(name, STEP.get())
+        if len(attempt.names) == STEPS_WARNED:
+            log.warning("the task %s has %d steps: a checkpoint now and then costs less", self.id, STEPS_WARNED)
+        with attempt.operation(key, is_cleanup=is_cleanup) as operation:
+            return await attempt.recorded(operation, work(operation))
+
+
+def _unnamed() -> str:
+    """Stands for the name of an operation that has no outcome."""
+    return ""
+
+
+def _seconds(what: str, given: float | timedelta) -> float:
+    seconds = given.total_seconds() if isinstance(given, timedelta) else given
+    if not isinstance(seconds, int | float) or seconds != seconds:
+        raise TypeError(f"{what} is a number of seconds or a timedelta, not {given!r:.80}")
+    return min(max(0.0, seconds), SECONDS_MAX)

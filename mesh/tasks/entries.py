@@ -1,0 +1,299 @@
+"""The entries in the journal of a task: everything that must survive the node that runs it.
+
+An entry is an array that begins with its tag. Readers skip tags and trailing fields that they do not know, so a new
+field goes at the end. ``stored`` is one encoded value (``values``), or a reference to a large one.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Literal, TypeAlias
+
+import msgspec
+from msgspec import Raw
+
+from mesh.tasks.failures import Failure
+
+PRIORITIES: dict[str, int] = {"high": 0, "normal": 1, "low": 2}
+Priority: TypeAlias = Literal["high", "normal", "low"]
+
+INLINE_BYTES_MAX = 96 << 10  # a larger value is stored apart from its entry, and read only when it is needed
+NOTHING = Raw(b"\xc0")
+
+
+class Large(msgspec.Struct, frozen=True, array_like=True):
+    """Where a large value is: in ``count`` lines of the record from ``first`` on, or in a blob (format 2)."""
+
+    size: int
+    first: int = 0
+    count: int = 0
+    term: tuple[int, int, int] = (0, 0, 0)
+    blob: str = ""
+
+
+def reference(large: Large) -> Raw:
+    """What stands for a large value in its entry: a MessagePack extension, which no value can contain."""
+    return Raw(encode(msgspec.msgpack.Ext(1, encode(large))))
+
+
+def large_of(stored: Raw) -> Large | None:
+    """Where the value is, unless ``stored`` is the value itself."""
+    first = memoryview(stored)[0]
+    if 0xC7 <= first <= 0xC9 or 0xD4 <= first <= 0xD8:
+        return msgspec.msgpack.decode(msgspec.msgpack.decode(stored).data, type=Large)
+    return None
+
+
+def shown(stored: Raw) -> Any:
+    """The value as plain values; for a large one that is not loaded, its size."""
+    large = large_of(stored)
+    return msgspec.msgpack.decode(stored) if large is None else {"$large": large.size or large.blob}
+
+
+class Entry(msgspec.Struct, frozen=True, array_like=True):
+    """Base class of all entries."""
+
+
+class Submitted(Entry, frozen=True, tag="submitted"):
+    """The first entry. ``stored``: the arguments. ``version``: None for the highest that a node has. ``until_ms``: it
+    expires unless it has started by then, ``ttl_ms`` after its submission. ``fingerprint``: of arguments with a key."""
+
+    name: str
+    namespace: str
+    stored: Raw
+    at_ms: int
+    by: str
+    priority: int = 1
+    version: str | None = None
+    until_ms: int | None = None
+    stored_about: Raw = NOTHING
+    ttl_ms: int = 0
+    fingerprint: bytes = b""
+
+    @property
+    def arguments(self) -> Any:
+        return shown(self.stored)
+
+    @property
+    def about(self) -> Any:
+        return shown(self.stored_about)
+
+
+class Started(Entry, frozen=True, tag="began"):
+    """``node`` owns the task from now on, and runs the function from its first line. ``cause``: what became of the
+    former owner; "" for the first one. ``version`` and ``keep_ms`` are those of the function."""
+
+    at_ms: int
+    cause: str = ""
+    version: str | None = None
+    epoch: int = 0
+    node: str = ""
+    keep_ms: int = 0
+
+
+class StepCompleted(Entry, frozen=True, tag="step"):
+    """A step or a ``once`` has returned."""
+
+    name: str
+    stored: Raw
+
+
+class StepFailed(Entry, frozen=True, tag="failed"):
+    """A step has raised at its last try, or a ``once`` has raised or is uncertain."""
+
+    name: str
+    failure: Failure
+
+
+class OnceStarted(Entry, frozen=True, tag="once"):
+    """A step that must not be repeated is about to run."""
+
+    name: str
+
+
+class Asked(Entry, frozen=True, tag="asked"):
+    """The task waits for an answer. ``stored``: the question's data. ``returns``: the JSON schema of an answer."""
+
+    name: str
+    stored: Raw = NOTHING
+    returns: Any = None
+    until_ms: int | None = None
+    timeout_ms: int = 0
+
+    @property
+    def data(self) -> Any:
+        return shown(self.stored)
+
+
+class Answered(Entry, frozen=True, tag="answered"):
+    """An answer; only the first outcome of a question counts. ``id`` lets its writer see whether it is this one."""
+
+    name: str
+    stored: Raw
+    by: str = ""
+    id: str = ""
+
+
+class TimedOut(Entry, frozen=True, tag="timeout"):
+    """The time for an answer is over."""
+
+    name: str
+
+
+class TimerStarted(Entry, frozen=True, tag="sleep"):
+    """The task sleeps for ``duration_ms``, until ``until_ms``."""
+
+    name: str
+    until_ms: int
+    duration_ms: int = 0
+
+
+class TimerFired(Entry, frozen=True, tag="woke"):
+    """A sleep is over. A short one has only this entry."""
+
+    name: str
+
+
+class Cancelled(Entry, frozen=True, tag="cancelled"):
+    """The function itself cancelled an operation, ``after_ms`` into its attempt, as ``asyncio.wait_for`` does. It did
+    not see another outcome of it, so this one overrides that."""
+
+    operation: str
+    after_ms: int
+
+
+class Cleared(Entry, frozen=True, tag="cleared"):
+    """Undoes something: the ``start`` of a ``once`` that did not run after all, a ``cancel`` that the function does not
+    repeat, or an ``answer`` that does not fit the question's type."""
+
+    operation: str
+    what: Literal["start", "cancel", "answer"]
+    reason: str = ""
+
+
+class Checkpoint(Entry, frozen=True, tag="checkpoint"):
+    """Where a long loop continues."""
+
+    stored: Raw
+
+
+class StateChanged(Entry, frozen=True, tag="state"):
+    """The task is paused, or continues: with its next attempt, or with what it waited for."""
+
+    state: Literal["paused", "processing", "checkpointing", "scheduled", "waiting_input"]
+    by: str = ""
+
+
+class Busy(Entry, frozen=True, tag="busy"):
+    """Whether steps run beside the open questions and timers."""
+
+    is_busy: bool
+
+
+class Progress(Entry, frozen=True, tag="news"):
+    """Progress, or a part of the result, for watchers."""
+
+    progress: float | None = None
+    text: str | None = None
+    stored: Raw = NOTHING
+
+
+class AttemptFailed(Entry, frozen=True, tag="attempt"):
+    """The next attempt begins at ``next_ms``. ``clears``: operations that ended this one, and that run again."""
+
+    error: str
+    at_ms: int
+    next_ms: int
+    clears: tuple[str, ...] = ()
+
+
+class Released(Entry, frozen=True, tag="left"):
+    """The owner gives the task up in order. Another node continues, after ``delay_ms`` (until ``next_ms``) if given."""
+
+    reason: str
+    next_ms: int | None = None
+    delay_ms: int = 0
+
+
+class Ended(Entry, frozen=True, tag="ended"):
+    """The task has ended. ``stored``: its result. ``requests``: the number of the last one that it had seen.
+    ``clears``: operations whose failure ended it, and that run again after a retry. A second one of these after a
+    failure says that the time for a retry is over."""
+
+    state: Literal["completed", "failed", "canceled", "rejected"]
+    at_ms: int
+    stored: Raw = NOTHING
+    error: str = ""
+    requests: int = 0
+    clears: tuple[str, ...] = ()
+
+
+class Requested(Entry, frozen=True, tag="requested"):
+    """A request to the owner. ``number``: its place among those of a record of format 2."""
+
+    do: Literal["pause", "resume", "cancel", "retry"]
+    by: str = ""
+    id: str = ""
+    number: int = 0
+
+
+class Resolved(Entry, frozen=True, tag="resolved"):
+    """A ``once`` of a failed task was settled. The task continues with this result, or runs the step again."""
+
+    name: str
+    stored: Raw
+    run_again: bool
+    by: str = ""
+    id: str = ""
+
+
+class Migrated(Entry, frozen=True, tag="migrated"):
+    """The last entry of a record of format 2: the task continues in a record with named keepers."""
+
+
+Command: TypeAlias = Answered | Requested | Resolved
+"""Entries that any node may write. The others are written by the owner, or for a task that has none."""
+
+AnyEntry: TypeAlias = (
+    Submitted
+    | Started
+    | StepCompleted
+    | StepFailed
+    | OnceStarted
+    | Asked
+    | TimedOut
+    | TimerStarted
+    | TimerFired
+    | Cancelled
+    | Cleared
+    | Checkpoint
+    | StateChanged
+    | Busy
+    | Progress
+    | AttemptFailed
+    | Released
+    | Ended
+    | Migrated
+    | Command
+)
+
+encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(AnyEntry).decode
+
+
+def decode(body: bytes) -> AnyEntry | None:
+    """The entry; None if it is of a later version."""
+    try:
+        entry: AnyEntry = _decode(body)
+    except msgspec.ValidationError:
+        return None
+    return entry
+
+
+def stored_of(entry: AnyEntry) -> Raw:
+    """The value of an entry of any kind."""
+    return getattr(entry, "stored", NOTHING)
+
+
+def with_stored(entry: AnyEntry, stored: Raw) -> AnyEntry:
+    """The entry with another value."""
+    return msgspec.structs.replace(entry, stored=stored)

@@ -1,0 +1,140 @@
+"""Errors of tasks: for the functions that run as tasks, and for programs that wait for one."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from mesh.errors import MeshError
+from mesh.transport.errors import ValueRefused
+
+
+class Fatal(Exception):
+    """Raise it in a task, or in one of its steps, when trying again is useless: the task has failed then."""
+
+
+class Uncertain(MeshError, Fatal):
+    """The ``once`` called ``step`` began, and has no recorded outcome: it may or may not have had its effect. It is not
+    run again. Catch this and check, or settle it with ``gossamer task resolve`` after the task has failed."""
+
+    def __init__(self, step: str) -> None:
+        super().__init__(
+            f"the step {step!r} was begun before and did not end; it may have had its effect, and is not repeated. "
+            "Check that, then `gossamer task resolve ID STEP --result VALUE` or `--run-again`; or catch `Uncertain`"
+        )
+        self.step = step
+
+
+class UnfitValue(ValueRefused, Fatal, TypeError):
+    """A value cannot be recorded, or does not fit its annotation. The text names the step and the field. Trying again
+    is useless, so it ends the task unless it is caught."""
+
+    def __init__(self, what: str, why: str) -> None:
+        super().__init__(why, f"{what} cannot be recorded")
+
+
+class TookTooLong(TimeoutError):
+    """An attempt ran longer than ``timeout``, or showed no progress for ``stalled`` seconds."""
+
+
+class NotUncertain(MeshError):
+    """``step`` of ``task`` is no uncertain or failed ``once``; ``steps`` are those that are. Nothing changed."""
+
+    def __init__(self, task: str, step: str, steps: Sequence[str]) -> None:
+        others = f"these are: {', '.join(map(repr, steps))}" if steps else "it has none; `retry` sends it again"
+        super().__init__(f"{step!r} of the task {task} is no `once` without a result; {others}. Nothing changed")
+        self.task, self.step, self.steps = task, step, tuple(steps)
+
+
+class TooFewCopies(MeshError):
+    """A checkpoint of ``task`` is on ``copies`` members, and ``wanted`` were asked for. It is recorded there."""
+
+    def __init__(self, task: str, copies: int, wanted: int) -> None:
+        super().__init__(
+            f"the checkpoint of the task {task} is on {copies} members, not on {wanted}: more have to be reached"
+        )
+        self.task, self.copies, self.wanted = task, copies, wanted
+
+
+class UnknownTask(MeshError):
+    """There is no task ``task`` on any member that was reached, or it ended so long ago that it was removed."""
+
+    def __init__(self, task: str) -> None:
+        super().__init__(f"there is no task {task!r}, or it ended long ago; `node.tasks()` lists those there are")
+        self.task = task
+
+
+class TaskFailed(MeshError):
+    """``task`` has ended without a result: ``state`` is "failed" or "rejected", ``error`` what its last attempt said.
+    A failed one can be sent again: ``await task.retry()``."""
+
+    def __init__(self, task: str, name: str, state: str, error: str) -> None:
+        again = "; `await task.retry()` sends it again" if state == "failed" else ""
+        super().__init__(f"the task {task} ({name}) was {state}: {error}{again}".replace("was failed", "has failed"))
+        self.task, self.name, self.state, self.error = task, name, state, error
+
+
+class TaskCanceled(TaskFailed):
+    """``task`` was canceled."""
+
+
+class TaskOver(MeshError):
+    """``task`` is ``state``, so it cannot be asked to ``do`` that. Nothing changed."""
+
+    def __init__(self, task: str, state: str, do: str) -> None:
+        super().__init__(f"the task {task} is {state}: there is nothing to {do}; nothing changed")
+        self.task, self.state, self.do = task, state, do
+
+
+class KeyTaken(MeshError):
+    """Another task was submitted under ``key``, with other arguments. Nothing was submitted."""
+
+    def __init__(self, key: str, task: str) -> None:
+        super().__init__(f"the key {key!r} belongs to the task {task}, with other arguments; nothing was submitted")
+        self.key, self.task = key, task
+
+
+class TasksFull(MeshError):
+    """``pending`` tasks of the namespace wait for an agent, as many as may. Nothing was submitted."""
+
+    def __init__(self, namespace: str, pending: int) -> None:
+        super().__init__(
+            f"{pending} tasks of the namespace {namespace!r} wait for an agent already; nothing was submitted. "
+            "Submit when some have ended, or start more agents"
+        )
+        self.namespace, self.pending = namespace, pending
+
+
+class AlreadyAnswered(MeshError):
+    """The question ``question`` of ``task`` has an answer, by ``by``. That one counts."""
+
+    def __init__(self, task: str, question: str, by: str) -> None:
+        super().__init__(
+            f"{question!r} of the task {task} was answered{f' by {by}' if by else ''} already; that counts"
+        )
+        self.task, self.question, self.by = task, question, by
+
+
+class NotAsked(MeshError):
+    """``task`` asks nothing now, or something else than was answered. Nothing changed."""
+
+    def __init__(self, task: str, why: str = "it asks nothing now") -> None:
+        super().__init__(f"the task {task} takes no such answer: {why}; nothing changed")
+        self.task, self.why = task, why
+
+
+__all__: list[str] = [
+    "AlreadyAnswered",
+    "Fatal",
+    "KeyTaken",
+    "NotAsked",
+    "NotUncertain",
+    "TaskCanceled",
+    "TaskFailed",
+    "TaskOver",
+    "TasksFull",
+    "TooFewCopies",
+    "TookTooLong",
+    "Uncertain",
+    "UnfitValue",
+    "UnknownTask",
+]

@@ -1,0 +1,301 @@
+"""``TaskHandle``: follow, answer, pause or cancel a task from any node."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Generator, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Literal
+
+from msgspec import Raw
+
+from mesh import Closed, KeepersUnreachable, MeshError, UnknownBlob, UnknownRecord
+from mesh.tasks import values
+from mesh.tasks.entries import Answered, Command, Requested, Resolved, large_of, shown, with_stored
+from mesh.tasks.errors import NotAsked, TaskCanceled, TaskFailed, UnknownTask
+from mesh.tasks.history import History
+from mesh.tasks.journal import Source
+from mesh.tasks.operations import encoded
+from mesh.tasks.status import State, Status, TaskEvent
+
+if TYPE_CHECKING:
+    from mesh.tasks.tasks import Tasks
+
+PATIENCE_S, AGAIN_S = 30.0, 0.5  # a caller that waits for the end waits this long while no keeper is in reach
+LOADED_BYTES_MAX = 16 << 20  # ``status`` shows larger arguments, results and data of questions by their size
+BY_CHARS_MAX = 200
+
+
+class TaskHandle:
+    """``await`` it for the result. ``state``, ``progress``, ``text``, ``question`` and ``reason`` are as last heard,
+    and kept up to date from the first look at one of them on. ``copies``: how many members had the task on disk when
+    ``submit`` returned; 0 for a handle from ``node.task``."""
+
+    def __init__(self, tasks: Tasks, id: str, source: Source | None = None, copies: int = 0) -> None:
+        self.id, self.copies = id, copies
+        self._tasks, self._history = tasks, History(tasks.store, id, source)
+        self._following: Any = None
+
+    # -- what is known -----------------------------------------------------------------------------------------------
+
+    @property
+    def known(self) -> Status:
+        """As last heard, without asking for more."""
+        return self._history.status
+
+    @property
+    def status(self) -> Status:
+        """All that is known of it: attempts, steps, times."""
+        if self._following is None and (not self.known.is_over or self.known.is_provisional):
+            self._following = self._tasks.spawn(self._follow(), "task handle")
+        return self.known
+
+    @property
+    def state(self) -> State:
+        """What it does: "pending", "processing", "waiting_input", "completed" …"""
+        return self._tasks.state_of(self.status)
+
+    @property
+    def progress(self) -> float:
+        """How far it is, from 0 to 1, as it reports."""
+        return self.status.progress
+
+    @property
+    def text(self) -> str:
+        """What it does, as it reports."""
+        return self.status.text
+
+    @property
+    def question(self) -> str | None:
+        """The first question that it waits for."""
+        asked = self.status.question
+        return None if asked is None else asked.name
+
+    @property
+    def questions(self) -> list[str]:
+        """All questions that it waits for."""
+        return [each.name for each in self.status.open_questions]
+
+    @property
+    def about(self) -> Any:
+        """What its submitter stored with it."""
+        return self.known.task.about
+
+    @property
+    def notes(self) -> Mapping[str, Any]:
+        """What was left in its record by ``note``, as last heard."""
+        return {} if self._history.source is None else self._history.source.notes
+
+    @property
+    def reason(self) -> str:
+        """Why it waits, in words; "" if it does not."""
+        source = self._history.source
+        return self._tasks.reason_of(self.status, [] if source is None else source.missing())
+
+    async def refresh(self) -> Status:
+        """Ask its keepers now. Raises ``UnknownTask`` and ``KeepersUnreachable``."""
+        with self._errors():
+            await self._load(await self._history.refresh())
+        return self.known
+
+    async def read_on(self) -> None:
+        """Read what is known to be there, without asking for more."""
+        with self._errors():
+            while await self._history.advance():
+                pass
+
+    async def _load(self, source: Source) -> None:
+        """Put the large values that people look at into the status."""
+        status = self.known
+        for entry in [status.task, status.end, *status.open_questions]:
+            large = None if entry is None else large_of(entry.stored)
+            if entry is not None and large is not None and large.size <= LOADED_BYTES_MAX:
+                with suppress(KeepersUnreachable, UnknownBlob):
+                    status.show(entry, with_stored(entry, Raw(await source.load(entry.stored))))
+
+    async def _follow(self) -> None:
+        with suppress(MeshError):
+            await self._until(lambda: self.known.is_over and not self.known.is_provisional, for_end=False)
+        self._following = None
+
+    async def _until(self, holds: Callable[[], bool], *, for_end: bool) -> Source:
+        """Read on until ``holds``."""
+        history, patience = self._history, _Patience()
+        while True:
+            with self._errors(), patience:
+                while await history.advance():
+                    pass
+                assert history.source is not None
+                if not for_end:
+                    await self._load(history.source)
+                if holds():
+                    return history.source
+                await history.wait(for_end=for_end)
+            await patience.pause()
+
+    @contextmanager
+    def _errors(self) -> Iterator[None]:
+        try:
+            yield
+        except UnknownRecord:
+            raise UnknownTask(self.id) from None
+        except Closed:
+            where = f"node.task({self.id!r}) finds it on any node"
+            raise Closed("waiting for a task", f"the node stopped. It goes on; {where}") from None
+
+    # -- how it goes on ----------------------------------------------------------------------------------------------
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return self.result().__await__()
+
+    async def result(self, timeout: float | None = None) -> Any:
+        """What it returned, as plain values, once it has ended. Raises ``TaskFailed``, ``TaskCanceled``,
+        ``UnknownTask``, and ``TimeoutError`` after ``timeout`` seconds; the task goes on then."""
+        if timeout is not None:
+            return await asyncio.wait_for(self.result(), timeout)
+        if self.known.is_over and not self.known.is_final and self._tasks.is_running:
+            with suppress(KeepersUnreachable, UnknownTask):
+                await self.refresh()  # it may have been sent again
+        source = await self._until(lambda: self.known.is_over, for_end=True)
+        status = self.known
+        assert status.end is not None
+        if status.state == "completed":
+            with self._errors():
+                return values.decode(await source.load(status.end.stored))
+        kind = TaskCanceled if status.state == "canceled" else TaskFailed
+        raise kind(self.id, status.task.name, status.state, status.error)
+
+    async def events(self, after: int = 0) -> AsyncGenerator[TaskEvent, None]:
+        """What happened after the event of that number, and what happens until it ends. Raises ``UnknownTask``."""
+        found, patience = list[TaskEvent](), _Patience()
+        history = History(self._tasks.store, self.id, self._history.source and self._history.source.again(), found)
+        first, has_more = after, True
+        while has_more or found or not history.status.is_over:
+            events = list[TaskEvent]()
+            with self._errors(), patience:
+                if not has_more and not found:
+                    await history.wait()
+                has_more = await history.advance()
+                source, status = history.source, history.status
+                assert source is not None
+                if not has_more and status.is_over and found and first < after >= found[-1].seq:
+                    found[-1] = replace(found[-1], seq=after + 1)  # a shorter history has replaced the one it has seen
+                events = [await _loaded(each, source) for each in found if each.seq > after]
+                found.clear()
+                if status.seq > self.known.seq:
+                    await self._history.follow(source)
+            for event in events:
+                if event.seq > after:
+                    after = event.seq
+                    yield event
+            await patience.pause()
+
+    # -- commands ----------------------------------------------------------------------------------------------------
+
+    async def pause(self, by: str = "") -> None:
+        """Let it stop at its next safe point: a step, a checkpoint, a wait. It stays so if its node dies."""
+        await self._request("pause", by)
+
+    async def resume(self, by: str = "") -> None:
+        """Let it continue."""
+        await self._request("resume", by)
+
+    async def cancel(self, by: str = "") -> None:
+        """End it where it stands. When this returns, no further ``once`` begins, except in ``finally`` blocks. Raises
+        ``TaskOver``, and ``NoQuorum`` without a majority of its keepers."""
+        await self._request("cancel", by)
+
+    async def retry(self, by: str = "") -> None:
+        """Send it again after it has failed. The step that ended it runs again; all other outcomes stay."""
+        await self._request("retry", by)
+
+    async def _request(self, do: Literal["pause", "resume", "cancel", "retry"], by: str) -> None:
+        status = await self.refresh()
+        if do != "retry" or not status.was_resolved:  # ``resolve`` has sent it again already
+            await self._command(Requested(do, self._by(by), self._tasks.new_id()), f"to {do} a task")
+
+    async def resolve(self, step: str, result: Any = None, *, run_again: bool = False, by: str = "") -> None:
+        """Settle the ``once`` called ``step`` of a failed task, after you have checked whether it had its effect. The
+        task continues with ``result``, or runs the step again. Raises ``NotUncertain``, ``TaskOver`` and ``NoQuorum``.
+        """
+        if run_again and result is not None:
+            raise ValueError("give the step's result, or run_again=True, not both")
+        stored = Raw(encoded(result, f"the result of the step {step!r}"))
+        await self.refresh()
+        await self._command(Resolved(step, stored, run_again, self._by(by), self._tasks.new_id()), "to resolve a step")
+
+    async def answer(self, value: Any, by: str = "", *, question: str | None = None) -> None:
+        """Answer ``question``, or the first one that it waits for. When this returns, this answer counts. Raises
+        ``AlreadyAnswered``, ``NotAsked`` (also for a value of another type, and after a timeout), and ``NoQuorum``."""
+        raw, status = encoded(value, "the answer"), await self.refresh()
+        if question is None:
+            unanswered = (
+                each for each in status.questions if each not in status.outcomes and each not in status.cancelled
+            )
+            question = (
+                status.question.name if status.question else next(unanswered, next(reversed(status.questions), None))
+            )
+        if question is None:
+            raise NotAsked(self.id)
+        answer = Answered(question, Raw(raw), self._by(by), self._tasks.new_id())
+        if status.refusal(answer) is None:
+            asked = status.questions[question]
+            try:
+                values.check_answer(asked.returns, values.decode(raw))
+            except values.ValueUnfit as wrong:
+                raise NotAsked(self.id, f"{question!r:.200} wants another type: {wrong}") from None
+            if asked.until_ms is not None and asked.until_ms <= await self._tasks.now_ms(
+                asked.until_ms - asked.timeout_ms
+            ):
+                raise NotAsked(self.id, f"the time for {question!r:.200} is over")
+        await self._command(answer, "an answer")
+
+    def _by(self, by: str) -> str:
+        return str(by or self._tasks.name).encode(errors="replace").decode()[:BY_CHARS_MAX]
+
+    async def _command(self, command: Command, what: str) -> None:
+        source = self._history.source
+        assert source is not None
+        with self._errors():
+            await self._tasks.store.command(source, self.known, command, what)
+        with suppress(KeepersUnreachable, UnknownTask):  # the command counts, whatever can be read now
+            await self.refresh()
+
+    async def note(self, name: str, value: Any) -> Any:
+        """Leave a note in its record, also after its end, and return what is under that name: an earlier one stays."""
+        with self._errors():
+            return await (await self._history.refresh()).note(name, value)
+
+    def __repr__(self) -> str:
+        return f"<TaskHandle {self.id}, {self.known.task.name or 'not heard of yet'}, {self.known.state}>"
+
+
+async def _loaded(event: TaskEvent, source: Source) -> TaskEvent:
+    try:
+        return replace(event, value=values.decode(await source.load(event.value)))
+    except UnknownBlob:  # of format 2, and expired
+        return replace(event, value=shown(event.value))
+
+
+class _Patience:
+    """Swallows ``KeepersUnreachable`` until it has been raised for ``PATIENCE_S`` in a row."""
+
+    def __init__(self) -> None:
+        self._since: float | None = None
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+        if not isinstance(error, KeepersUnreachable):
+            self._since = None
+            return False
+        now = asyncio.get_running_loop().time()
+        self._since = now if self._since is None else self._since
+        return now - self._since <= PATIENCE_S
+
+    async def pause(self) -> None:
+        """Wait a moment if the last try failed."""
+        if self._since is not None:
+            await asyncio.sleep(AGAIN_S)

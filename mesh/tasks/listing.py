@@ -1,0 +1,62 @@
+"""Lists of tasks, read from the heads of their records alone."""
+
+from __future__ import annotations
+
+import builtins
+from dataclasses import asdict, dataclass
+from typing import Any
+
+from mesh import Member
+from mesh.tasks.entries import PRIORITIES
+from mesh.tasks.status import Head, State
+
+
+@dataclass(frozen=True, slots=True)
+class TaskSummary:
+    """One task. ``at_ms``: when it was submitted, as wall time. ``attempts``: how many have failed. ``node``: the id of
+    the one that owns it, "" if there is none."""
+
+    id: str
+    name: str
+    namespace: str
+    state: State
+    progress: float
+    text: str
+    question: str | None
+    version: str | None
+    priority: str
+    by: str
+    at_ms: int
+    attempts: int
+    node: str
+    error: str
+
+    def as_dict(self) -> dict[str, Any]:
+        """It as plain values, for JSON."""
+        return asdict(self)
+
+
+class TaskList(builtins.list[TaskSummary]):
+    """The newest first. ``silent``: members that did not answer; only they may know of others."""
+
+    silent: tuple[Member, ...] = ()
+
+
+def summary(id: str, head: Head, state: State) -> TaskSummary:
+    """What the head of a record says."""
+    return TaskSummary(
+        id=id,
+        name=head.name,
+        namespace=head.namespace,
+        state=state,
+        progress=head.progress,
+        text=head.text,
+        question=head.question,
+        version=head.version,
+        priority=next((word for word, rank in PRIORITIES.items() if rank == head.priority), "normal"),
+        by=head.by,
+        at_ms=head.at_ms,
+        attempts=head.attempts,
+        node=head.owner,
+        error=head.error,
+    )

@@ -1,0 +1,252 @@
+"""The operations of a task's function: what each one records, and what it returns on replay."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from msgspec import Raw
+
+from mesh.tasks import failures, values
+from mesh.tasks.attempt import STEP, Attempt
+from mesh.tasks.entries import (
+    Answered,
+    Asked,
+    Checkpoint,
+    Cleared,
+    OnceStarted,
+    StepCompleted,
+    StepFailed,
+    TimedOut,
+    TimerFired,
+    TimerStarted,
+)
+from mesh.tasks.errors import Fatal, Uncertain, UnfitValue
+from mesh.tasks.replay import Operation
+from mesh.tasks.status import Outcome
+
+STEP_TRIES, STEP_AGAIN_S = 3, 1.0  # a step that raises is tried again after this long, doubled each time
+SLEEP_RECORDED_S = 1.0  # a shorter sleep that is cut short begins anew
+CONFIRM_AFTER_S = (0.1, 1.0, 1.0)  # a ``once`` whose start was committed longer ago asks the majority again
+
+log = logging.getLogger("gossamer.tasks")
+
+
+def encoded(value: Any, what: str, wanted: Any = Any) -> bytes:
+    """``value`` as it is recorded. Raises ``UnfitValue``, which names it as ``what``."""
+    try:
+        return values.encode(value, wanted)
+    except values.ValueUnfit as wrong:
+        raise UnfitValue(what, str(wrong)) from None
+
+
+class Step:
+    """One call of ``step`` or ``once``."""
+
+    def __init__(
+        self,
+        attempt: Attempt,
+        operation: Operation,
+        function: Callable[..., Any],
+        arguments: Sequence[Any],
+        named: Mapping[str, Any],
+    ) -> None:
+        self._attempt, self._operation, self._name = attempt, operation, operation.name
+        self._call = partial(attempt.call, operation.name, function, arguments, named)
+        self._wanted = values.result_type(function)
+        self._raw: bytes | None = None  # what the function returned in this call
+        self._error: Exception | None = None  # or raised
+
+    async def result(self, *, is_once: bool) -> Any:
+        """Run it, or replay it."""
+        attempt, operation = self._attempt, self._operation
+        is_once = is_once or self._name in attempt.status.begun  # also if the code has made it a step since
+        outcome = await attempt.outcome(operation, self._run_once if is_once else self._run)
+        entry = outcome.entry
+        if isinstance(entry, StepCompleted | Answered):
+            raw = await attempt.load(operation, entry.stored) if self._raw is None else self._raw
+            try:
+                value = values.decode(raw, self._wanted)
+            except values.ValueUnfit as wrong:
+                attempt.unfit = f"the recorded result of the step {self._name!r} does not fit the code here: {wrong}"
+                await attempt.stop_here("moved")
+            await attempt.deliver(operation, outcome)
+            return value
+        error = self._error or (failures.rebuild(entry.failure) if isinstance(entry, StepFailed) else TimeoutError())
+        await attempt.deliver(operation, outcome)
+        attempt.errors.add(self._name, error, "step")
+        raise error
+
+    async def _run(self) -> Outcome:
+        attempt, operation = self._attempt, self._operation
+        if self._name in attempt.own.threads:  # of an earlier attempt: a step never runs beside itself
+            await attempt.own.wait(lambda: self._name not in attempt.own.threads)
+        if attempt.journal.is_exclusive:
+            await attempt.write(operation, None)  # the majority still follows this owner
+            await attempt.safe_point(operation)
+        for number in range(STEP_TRIES):
+            await self._try()
+            if self._error is None or number == STEP_TRIES - 1:
+                break
+            if any(isinstance(each, Fatal) for each in (self._error, *failures.leaves(self._error))):
+                break
+            log.info(
+                "the step %r of the task %s failed, and is tried again: %r", self._name, attempt.status.id, self._error
+            )
+            attempt.names.release(operation)
+            await attempt.wait(operation, lambda: False, STEP_AGAIN_S * 2**number)
+            await attempt.safe_point(operation)
+        return await self._record()
+
+    async def _run_once(self) -> Outcome:
+        attempt, operation = self._attempt, self._operation
+        await attempt.wait(operation, lambda: not attempt.journal.lacks_majority())
+        if self._name in attempt.status.begun:
+            await attempt.write(operation, None, decision=True)  # a majority may hold its result
+            if self._name not in attempt.status.outcomes:
+                self._error = Uncertain(self._name)
+                return await self._record()
+            return attempt.status.outcomes[self._name]
+        await attempt.safe_point(operation)
+        try:
+            await self._commit_start()
+        except asyncio.CancelledError:
+            attempt.journal.write(Cleared(self._name, "start"))
+            raise
+        operation.is_once = True
+        await self._try()
+        return await self._record()
+
+    async def _commit_start(self) -> None:
+        """Return when a majority holds the start, no later owner can miss it, and no cancel came before it."""
+        attempt, operation, loop = self._attempt, self._operation, asyncio.get_running_loop()
+        entry: OnceStarted | None = OnceStarted(self._name)
+        for recent_s in CONFIRM_AFTER_S:
+            began = loop.time()
+            await attempt.write(operation, entry, decision=True)
+            await attempt.resume(operation)
+            if loop.time() - began < recent_s:
+                break
+            entry = None
+        if attempt.status.request.do == "cancel" and not operation.is_cleanup:
+            await attempt.stop_here("canceled")
+        attempt.check(operation)
+
+    async def _try(self) -> None:
+        self._error, token = None, STEP.set(self._operation)
+        try:
+            self._raw = encoded(await self._call(), f"the result of the step {self._name!r}", self._wanted)
+        except Exception as error:  # noqa: BLE001 - it is the step's outcome
+            self._error = error
+        finally:
+            STEP.reset(token)
+
+    async def _record(self) -> Outcome:
+        attempt, operation = self._attempt, self._operation
+        operation.is_once = False  # from here on it may be cancelled: its outcome is written all the same
+        if self._raw is not None:
+            try:
+                await attempt.write(operation, StepCompleted(self._name, Raw(self._raw)))
+            except UnfitValue as error:
+                self._error, self._raw = UnfitValue(f"the result of the step {self._name!r}", error.rule), None
+        if self._error is not None:
+            await attempt.write(operation, StepFailed(self._name, failures.describe(self._error)))
+        return await _outcome_of(attempt, operation)
+
+
+async def _outcome_of(attempt: Attempt, operation: Operation) -> Outcome:
+    """The outcome that was just written. It is missing if the attempt is ending, and its branch was dropped."""
+    if (outcome := attempt.status.outcomes.get(operation.name)) is None:
+        await attempt.stop_here("moved")
+    assert outcome is not None
+    return outcome
+
+
+async def ask(attempt: Attempt, operation: Operation, data: Any, returns: Any, timeout: float | None) -> Any:
+    """Ask a question, or replay it. Raises ``TimeoutError``."""
+    name, loop = operation.name, asyncio.get_running_loop()
+    stored = Raw(encoded(data, f"the data of the question {name!r}"))
+    try:
+        schema = None if returns is None else values.answer_schema(returns)
+    except values.ValueUnfit as wrong:
+        raise UnfitValue(f"the type of the question {name!r}", str(wrong)) from None
+
+    async def perform() -> Outcome:
+        asked, ends = attempt.status.questions.get(name), None
+        if asked is None and timeout is not None:
+            ends, timeout_ms = loop.time() + timeout, round(timeout * 1000)
+            asked = Asked(name, stored, schema, await attempt.own.clock.now_ms() + timeout_ms, timeout_ms)
+        elif asked is not None and asked.until_ms is not None:
+            ends = await _loop_time(attempt, asked.until_ms, asked.timeout_ms)
+        await attempt.write(operation, asked or Asked(name, stored, schema))
+        seconds = None if ends is None else ends - loop.time()
+        await attempt.wait(operation, lambda: name in attempt.status.outcomes, seconds)
+        if name not in attempt.status.outcomes:
+            await attempt.write(operation, TimedOut(name))  # an answer may still come first
+        return await _outcome_of(attempt, operation)
+
+    while True:
+        outcome = await attempt.outcome(operation, perform)
+        if not isinstance(outcome.entry, Answered | StepCompleted):
+            await attempt.deliver(operation, outcome)
+            error = TimeoutError(f"no answer to {name!r} in time")
+            attempt.errors.add(name, error, "question")
+            raise error
+        try:
+            value = values.decode(
+                await attempt.load(operation, outcome.entry.stored), Any if returns is None else returns
+            )
+        except values.ValueUnfit as wrong:  # a check that its schema cannot express, or other code than asked it
+            asked = attempt.status.questions.get(name)
+            if attempt.journal.is_format_2 or asked is None or asked.returns != schema:
+                attempt.unfit = f"the answer to {name!r} does not fit the code here: {wrong}"
+                await attempt.stop_here("moved")
+            await attempt.write(operation, Cleared(name, "answer", f"the answer was refused: {wrong}"[:1000]))
+        else:
+            await attempt.deliver(operation, outcome)
+            return value
+
+
+async def sleep(attempt: Attempt, operation: Operation, seconds: float) -> None:
+    """Sleep, for the rest of the time if it has begun before."""
+    name, loop = operation.name[1:], asyncio.get_running_loop()
+
+    async def perform() -> Outcome:
+        timer, ends = attempt.status.timers.get(operation.name), loop.time() + seconds
+        if timer is not None:
+            ends = await _loop_time(attempt, timer.until_ms, timer.duration_ms)
+        elif seconds >= SLEEP_RECORDED_S:
+            timer = TimerStarted(name, await attempt.own.clock.now_ms() + round(seconds * 1000), round(seconds * 1000))
+        if timer is not None:
+            await attempt.write(operation, timer)
+        await attempt.wait(operation, lambda: False, ends - loop.time())
+        if timer is None and not attempt.journal.is_exclusive:
+            attempt.add(TimerFired(name))
+        else:
+            await attempt.write(operation, TimerFired(name))
+        return attempt.status.outcomes.get(operation.name) or Outcome(attempt.status.count + 1, TimerFired(name))
+
+    try:
+        await attempt.deliver(operation, await attempt.outcome(operation, perform))
+    finally:
+        attempt.names.wake(operation.name)
+
+
+async def _loop_time(attempt: Attempt, until_ms: int, duration_ms: int) -> float:
+    """When a wait ends that an earlier attempt began. From now on this node's monotonic clock measures it."""
+    left_ms = until_ms - await attempt.own.clock.now_ms(until_ms - duration_ms if duration_ms else None)
+    return asyncio.get_running_loop().time() + min(left_ms, duration_ms or left_ms) / 1000
+
+
+async def checkpoint(attempt: Attempt, operation: Operation, raw: bytes) -> int:
+    """Record a checkpoint, and return its number of copies."""
+    await attempt.safe_point(operation)
+    last = attempt.status.checkpoint
+    is_replay = last is not None and not attempt.names.slept and bytes(last) == raw  # the sleeps behind it stay
+    attempt.names.checkpoint()
+    copies = await attempt.write(operation, None if is_replay else Checkpoint(Raw(raw)), patient=True)
+    await attempt.resume(operation)
+    return copies

@@ -1,0 +1,130 @@
+"""What a node holds while it owns a task: the journal, at most one slot, and threads that outlived their calls."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import cached_property
+from typing import Any
+
+from msgspec import Raw
+
+from mesh import KeepersUnreachable, UnknownBlob
+from mesh.records.clock import SharedClock
+from mesh.tasks.entries import StepCompleted, large_of
+from mesh.tasks.errors import Fatal
+from mesh.tasks.journal import Journal
+from mesh.tasks.progress import ProgressReports
+from mesh.tasks.slots import Slots
+
+PRELOADED_BYTES_MAX = 64 << 20
+AGAIN_S = 1.0
+
+
+class Ownership:
+    """It begins with a slot. ``is_leaving``: the task moves at its next safe point; ``must_stop``: at once."""
+
+    def __init__(self, journal: Journal, slots: Slots, clock: SharedClock) -> None:
+        self.journal, self.clock, self._slots = journal, clock, slots
+        self.epoch = 0
+        self.has_slot = True
+        self.is_leaving = self.must_stop = False
+        self.threads: dict[str, asyncio.Future[Any]] = {}  # that still run, by the name of their step
+        self._preloaded: dict[bytes, bytes] = {}
+        self._waiting: dict[asyncio.Future[None], Callable[[], object]] = {}
+
+    @cached_property
+    def reports(self) -> ProgressReports:
+        return ProgressReports(self.journal)
+
+    # -- waiting -----------------------------------------------------------------------------------------------------
+
+    async def wait(self, holds: Callable[[], object], seconds: float | None = None) -> bool:
+        """Wait until ``holds``, at most ``seconds``; whether it does. It is asked at each ``notify``."""
+        if holds():
+            return True
+        loop = asyncio.get_running_loop()
+        woken: asyncio.Future[None] = loop.create_future()
+        self._waiting[woken] = holds
+        timer = None if seconds is None else loop.call_later(max(0.0, seconds), _wake, woken)
+        try:
+            await woken
+        finally:
+            del self._waiting[woken]
+            if timer is not None:
+                timer.cancel()
+        return bool(holds())
+
+    def notify(self) -> None:
+        """Something has changed."""
+        for woken, holds in self._waiting.items():
+            if holds():
+                _wake(woken)
+
+    # -- the slot ----------------------------------------------------------------------------------------------------
+
+    def request_slot(self, *, force: bool = False) -> None:
+        """Get a slot as soon as one is free. A task that is about to end or move takes one beyond the limit."""
+        if self.has_slot:
+            return
+        if force or self.is_leaving:
+            self._slots.withdraw(self._on_slot)
+            self._slots.take()
+            self._on_slot()
+        else:
+            self._slots.request(self._on_slot)
+
+    def _on_slot(self) -> None:
+        self.has_slot = True
+        self.notify()
+
+    def give_slot(self) -> None:
+        self._slots.withdraw(self._on_slot)
+        if self.has_slot:
+            self.has_slot = False
+            self._slots.give()
+
+    def hold_slot(self, name: str, ended: asyncio.Future[Any]) -> None:
+        """The function of that step (or "": of the task) still runs, and takes a slot of its own until it has ended."""
+        self._slots.take()
+        self.threads[name] = ended
+
+        def release(_: object) -> None:
+            self._slots.give()
+            if self.threads.get(name) is ended:
+                del self.threads[name]
+            self.notify()
+
+        ended.add_done_callback(release)
+
+    # -- large values ------------------------------------------------------------------------------------------------
+
+    async def preload(self) -> None:
+        """Load the large results of steps, so that a replay does not wait for them inside a timeout."""
+        room = PRELOADED_BYTES_MAX
+        for outcome in [*self.journal.status.outcomes.values()]:
+            stored = outcome.entry.stored if isinstance(outcome.entry, StepCompleted) else None
+            if stored is not None and (large := large_of(stored)) is not None and 0 < large.size <= room:
+                room -= large.size
+                self._preloaded[bytes(stored)] = await self.load(stored)
+
+    async def load(self, stored: Raw) -> bytes:
+        """A recorded value, however long its keepers are away. Raises ``Fatal`` for one whose blob is gone."""
+        if large_of(stored) is None:
+            return bytes(stored)
+        if (found := self._preloaded.pop(bytes(stored), None)) is not None:
+            return found
+        while True:
+            try:
+                return await self.journal.load(stored)
+            except UnknownBlob as gone:
+                raise Fatal(
+                    f"a large value of the task has expired, 90 days after it was stored: {gone.blob}"
+                ) from None
+            except KeepersUnreachable:
+                await asyncio.sleep(AGAIN_S)
+
+
+def _wake(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)

@@ -1,0 +1,52 @@
+"""Estimates how many tasks wait for an agent in the whole mesh."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+
+from mesh import MeshError, Node, NodeId, Request, TasksFull
+from mesh.extension import Context
+from mesh.records.members import Members
+
+PENDING_MAX = 10_000  # of one namespace; beyond it something is wrong, and more of them only cost memory
+ASK_EVERY_S = 1.0
+PENDING = "mesh/tasks/pending"  # a request: how many tasks of a namespace wait, of those that you coordinate
+
+
+class PendingCount:
+    """One node's estimate. ``count``: how many wait of those that this node coordinates."""
+
+    def __init__(self, node: Node, context: Context, members: Members, count: Callable[[str], int]) -> None:
+        self._node, self._members, self._clock, self._spawn = node, members, context.clock, context.spawn
+        self._counts: dict[str, dict[NodeId, int]] = {}  # by namespace and coordinator
+        self._total: dict[str, int] = {}  # in the whole mesh, by these
+        self._own: Counter[str] = Counter()  # submitted here since the last answer
+        self._asked: dict[str, float] = {}
+
+        async def answer(request: Request[str]) -> int:
+            return count(request.body)
+
+        node.on(PENDING)(answer)
+
+    def check(self, namespace: str, id: str) -> None:
+        """A task is about to be submitted. Raises ``TasksFull``."""
+        total = self._total.get(namespace, 0) + self._own[namespace]
+        if self._clock() - self._asked.get(namespace, -ASK_EVERY_S) >= ASK_EVERY_S:
+            self._asked[namespace] = self._clock()
+            for keeper in self._members.place(id)[:1]:
+                self._spawn(self._ask(namespace, NodeId(keeper)), "count of tasks")
+        if total >= PENDING_MAX:
+            raise TasksFull(namespace, total)
+        self._own[namespace] += 1
+
+    async def _ask(self, namespace: str, keeper: NodeId) -> None:
+        with suppress(MeshError):
+            count = await self._node.request(keeper, PENDING, namespace, timeout=ASK_EVERY_S)
+            alive = {*self._members.usable}
+            known = self._counts.setdefault(namespace, {})
+            known[keeper] = count
+            counts = self._counts[namespace] = {node: each for node, each in known.items() if node in alive}
+            self._total[namespace] = sum(counts.values()) * len(alive) // max(1, len(counts))
+            self._own[namespace] = 0

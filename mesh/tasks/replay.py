@@ -1,0 +1,192 @@
+"""The decisions of one attempt: how operations are named, when the task is suspended, and what its end means.
+
+The shell in ``attempt`` reports what the function does, and carries out what follows.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import Literal, NamedTuple, TypeAlias
+
+from mesh.tasks import failures
+from mesh.tasks.entries import AttemptFailed, Ended
+from mesh.tasks.errors import Fatal
+from mesh.tasks.status import NAMED, TIMER, Status
+
+NAME_BYTES_MAX = 32 << 10  # a question is its own name
+CLEARS_BYTES_MAX = 64 << 10
+RETRY_S, RETRY_MAX_S = 1.0, 300.0  # the pause before the next attempt, doubled each time
+
+Interruption: TypeAlias = Literal["canceled", "timeout", "moved", "fenced"]
+"""Why the engine ends an attempt. After the first two, steps in ``finally`` blocks may still run."""
+
+
+@dataclass(slots=True, eq=False)
+class Operation:
+    """One call of the context, while it is under way. ``parent``: the step that made the call."""
+
+    name: str
+    parent: Operation | None
+    is_cleanup: bool = False
+    is_once: bool = False  # its function is running, and must not be cut short
+    is_open: bool = False
+    waits: int = 0  # above 0 while it waits for something other than its own function
+    children: int = 0
+    names: list[str] = field(default_factory=list)  # of the operations below it, in its current try
+
+    @property
+    def is_in_once(self) -> bool:
+        """Whether it is a running ``once``, or was called by one."""
+        return self.is_once or (self.parent is not None and self.parent.is_in_once)
+
+
+class Activity:
+    """Counts the open operations. The task is suspended while some wait and none computes.
+
+    A step that has called the context counts as what that call does. Code outside of steps cannot be seen, so it
+    counts only while no operation waits.
+    """
+
+    def __init__(self) -> None:
+        self.computing = self.waiting = 0
+
+    @property
+    def is_suspended(self) -> bool:
+        return self.waiting > 0 and not self.computing
+
+    def _count(self, operation: Operation | None, sign: int) -> None:
+        if operation is not None and operation.is_open:
+            if operation.waits:
+                self.waiting += sign
+            elif not operation.children:
+                self.computing += sign
+
+    def change(self, operation: Operation, *, is_open: bool | None = None, waits: int = 0) -> None:
+        """``operation`` begins or ends, or begins (1) or stops (-1) to wait."""
+        parent = operation.parent
+        self._count(operation, -1)
+        self._count(parent, -1)
+        operation.waits += waits
+        if is_open is not None:
+            operation.is_open = is_open
+            if parent is not None:
+                parent.children += 1 if is_open else -1
+        self._count(parent, 1)
+        self._count(operation, 1)
+
+
+class Names:
+    """The names that one attempt has used. Operations are found by name, so each is used once."""
+
+    def __init__(self) -> None:
+        self._used: set[str] = set()
+        self._sleeps = Counter[str]()  # since the last checkpoint
+        self._sleeping: set[str] = set()
+        self.slept = 0  # sleeps without a name since the last checkpoint
+
+    def __len__(self) -> int:
+        return len(self._used)
+
+    def use(self, name: str, parent: Operation | None, *, is_timer: bool = False) -> str:
+        """The operation of that name. Raises ``TypeError`` and ``ValueError`` for a name that cannot be used."""
+        if not isinstance(name, str):
+            raise TypeError(f"the name of a step is a str, not {name!r:.80}")
+        if name[:1] == TIMER or len(raw := name.encode(errors="replace")) > NAME_BYTES_MAX or raw.decode() != name:
+            raise ValueError(
+                f"the name of a step, or a question without `name=`, is valid text of at most {NAME_BYTES_MAX} bytes, "
+                f"not {name!r:.80}; pass long text as data"
+            )
+        operation = TIMER + NAMED + name if is_timer else name
+        if operation in self._used:
+            raise ValueError(
+                f"the step {name!r} was used already in this run: give each its own name, as in f'{name}-{{i}}'; "
+                "a question takes `name=`"
+            )
+        self._used.add(operation)
+        while parent is not None:
+            parent.names.append(operation)
+            parent = parent.parent
+        return operation
+
+    def release(self, step: Operation) -> None:
+        """``step`` is tried again, and will repeat its calls."""
+        self._used.difference_update(step.names)
+        step.names.clear()
+
+    def sleep(self, duration_ms: int, parent: Operation | None, status: Status, *, by_position: bool) -> str:
+        """The operation of a sleep without a name: its enclosing step, its duration, and its count among equal ones
+        since the last checkpoint. Format 2 has only the position."""
+        self.slept += 1
+        if by_position or TIMER + str(self.slept) in status.timers:
+            return TIMER + str(self.slept)
+        kind = f"{TIMER}in/{parent.name if parent else ''}/{duration_ms}/"
+        while True:
+            self._sleeps[kind] += 1
+            if (operation := f"{kind}{self._sleeps[kind]}") not in self._sleeping:
+                self._sleeping.add(operation)
+                return operation
+
+    def wake(self, operation: str) -> None:
+        """That sleep is over."""
+        self._sleeping.discard(operation)
+
+    def checkpoint(self) -> None:
+        """Count sleeps from the beginning."""
+        self._sleeps.clear()
+        self.slept = 0
+
+
+class Raised(NamedTuple):
+    """An operation has raised ``error`` in the function, after ``began`` operations had begun."""
+
+    operation: str
+    error: BaseException
+    kind: Literal["step", "question", "cancel"]
+    began: int
+
+
+class Errors:
+    """What operations have raised in one attempt, so that its end can be traced to them."""
+
+    def __init__(self) -> None:
+        self.began = 0
+        self._raised: list[Raised] = []
+
+    def add(self, operation: str, error: BaseException, kind: Literal["step", "question", "cancel"]) -> None:
+        self._raised.append(Raised(operation, error, kind, self.began))
+
+    def judge(
+        self, error: BaseException, status: Status, *, retries: int, now_ms: int, jitter: float
+    ) -> AttemptFailed | Ended:
+        """What it means that the function raised ``error``. ``jitter`` is from 0 to 1.
+
+        A failure stays in the journal, so that each attempt takes the same path. It is cleared only if it caused this
+        error: at a retry by a person, or for the next attempt if the function has begun nothing since.
+        """
+        chain, leaves = {*map(id, failures.chain(error))}, failures.leaves(error)
+        first = next((at for at, each in enumerate(self._raised) if id(each.error) in chain), len(self._raised))
+        is_timeout_or_group = any(isinstance(each, TimeoutError | BaseExceptionGroup) for each in failures.chain(error))
+        causes = [
+            each
+            for at, each in enumerate(self._raised)
+            if id(each.error) in chain
+            or (each.kind == "cancel" and (at > first or (is_timeout_or_group and each.began == self.began)))
+        ]
+        final = {id(each.error) for each in causes if each.kind == "step"}
+        text = failures.describe(error).text
+        if status.tries >= retries or any(isinstance(each, Fatal) or id(each) in final for each in (error, *leaves)):
+            return Ended("failed", now_ms, error=text, clears=_names(causes))
+        pause_s = min(RETRY_S * 2 ** min(status.tries, 30), RETRY_MAX_S) * (0.75 + jitter / 2)
+        latest = [each for each in causes if each.began == self.began and each.kind != "question"]
+        return AttemptFailed(text, now_ms, now_ms + int(pause_s * 1000), _names(latest))
+
+
+def _names(causes: list[Raised]) -> tuple[str, ...]:
+    names, size = [], 0
+    for each in causes:
+        size += len(each.operation.encode()) + 5
+        if size > CLEARS_BYTES_MAX:
+            break
+        names.append(each.operation)
+    return tuple(names)

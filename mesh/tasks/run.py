@@ -1,0 +1,273 @@
+"""Runs one task on the node that owns it: takes it over, makes its attempts, and writes its end."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Sequence
+from typing import Any, TypeVar
+
+from msgspec import Raw
+
+from mesh import Closed, KeepersUnreachable, Node, UnknownRecord
+from mesh.agents import threads
+from mesh.agents.agent import HERE
+from mesh.agents.parameters import ArgumentsRefused
+from mesh.agents.task_function import TaskFunction, choose
+from mesh.extension import Context
+from mesh.tasks import failures, values
+from mesh.tasks.attempt import CLEANUP_S, SLOW_WRITE_S, Attempt
+from mesh.tasks.context import TaskContext
+from mesh.tasks.decisions import canceled
+from mesh.tasks.entries import AnyEntry, AttemptFailed, Ended, Released, Started, StateChanged
+from mesh.tasks.errors import Fatal, UnfitValue
+from mesh.tasks.operations import encoded
+from mesh.tasks.ownership import Ownership
+from mesh.tasks.status import Status
+from mesh.tasks.wire import Offer
+
+WATCH_AFTER_S = 0.05  # a task that runs longer listens for commands
+OTHER_CODE_MS, OTHER_CODE_MAX_MS = 30_000, 3_600_000  # until it is offered again if the code does not fit it; doubled
+AGAIN_S = 1.0
+NAMES_SHOWN = 5
+
+T = TypeVar("T")
+
+log = logging.getLogger("gossamer.tasks")
+
+
+class Run:
+    """``functions``: the versions that this agent has of the task. ``me``: this node's id as text."""
+
+    def __init__(
+        self, node: Node, context: Context, own: Ownership, functions: Sequence[TaskFunction], offer: Offer, me: str
+    ) -> None:
+        self._node, self._context, self._functions, self._offer, self._me = node, context, functions, offer, me
+        self.own, self._journal = own, own.journal
+        self.attempt: Attempt | None = None
+        self._task: asyncio.Task[Any] | None = None
+        self._watching: asyncio.TimerHandle | None = None
+        self._bug: Exception | None = None
+        self._is_cut_off = False
+
+    @property
+    def status(self) -> Status:
+        return self._journal.status
+
+    async def go(self, *, is_granted: bool, is_own_offer: bool) -> None:
+        """Own the task until it ends or moves. ``is_granted``: the journal is new, and needs no claim."""
+        HERE.set(self._node)
+        journal, self._task = self._journal, asyncio.current_task()
+        journal.on_update, journal.on_conflict, journal.on_lost = self.update, self._on_conflict, self._on_lost
+        try:
+            if is_granted or await self._open():
+                await self._own(must_record_start=not is_granted or is_own_offer)
+        except (UnknownRecord, Closed):
+            pass
+        except asyncio.CancelledError:
+            if not journal.is_lost:
+                raise
+        except Exception as bug:  # noqa: BLE001 - the task fails with it
+            self._bug = bug
+        finally:
+            journal.close()
+            self.own.give_slot()
+            if self._watching is not None:
+                self._watching.cancel()
+
+    @property
+    def bug(self) -> Exception | None:
+        """An internal error that has ended the run."""
+        return self._bug
+
+    async def _open(self) -> bool:
+        """Read the journal; whether this node should take the task over."""
+        while True:
+            try:
+                await self._unhurried(self._journal.open())
+                break
+            except KeepersUnreachable:
+                self.own.give_slot()
+                if await self.own.wait(lambda: self.own.is_leaving, AGAIN_S):
+                    return False
+        status = self.status
+        is_taken = status.epoch[0] >= self._offer.epoch and status.epoch[1] != self._me and not status.left
+        return not status.is_over and (self._journal.is_format_2 or not is_taken or status.is_retried)
+
+    async def _own(self, *, must_record_start: bool) -> None:
+        own, journal, cause = self.own, self._journal, self._offer.cause
+        function = choose(self._functions, self.status.version, has_started=self.status.starts > 0)
+        if function is None:
+            return
+        journal.is_exclusive = function.exclusive
+        try:
+            arguments = await self._unhurried(own.load(self.status.task.stored))
+            function.parameters.read(values.decode(arguments), None)
+        except (ArgumentsRefused, values.ValueUnfit, Fatal) as wrong:
+            await self._finish(self._refuse(wrong))
+            return
+        if cause in ("closed", "lost"):  # the task may have caused that, and may end this process too
+            await journal.replace_dead_keepers()
+        own.epoch = journal.next_epoch()
+        started = Started(self._context.now_ms(), cause, function.version, own.epoch, self._me, function.keep_ms)
+        if must_record_start or function.exclusive:
+            written = journal.write(started)
+            self._watching = asyncio.get_running_loop().call_later(WATCH_AFTER_S, journal.watch)
+            await self._unhurried(written)
+            await self._unhurried(own.preload())
+        else:
+            journal.add(started)
+            self._watching = asyncio.get_running_loop().call_later(WATCH_AFTER_S, journal.watch)
+        while isinstance(entry := await self._attempt(function, arguments), AttemptFailed):
+            if (last := await self._back_off(entry)) is not None:
+                await self._finish(last)
+                return
+        await self._finish(entry)
+
+    async def _unhurried(self, work: Awaitable[T]) -> T:
+        """Wait for the keepers, without the slot if that takes long."""
+        timer = asyncio.get_running_loop().call_later(SLOW_WRITE_S, self.own.give_slot)
+        try:
+            return await work
+        finally:
+            timer.cancel()
+
+    async def _finish(self, entry: AnyEntry) -> None:
+        """Write the last entry. Until a majority has it, this node may have to write it again."""
+        self.own.reports.flush()
+        try:
+            written = self._journal.write(entry, decision=True)
+        except UnfitValue as wrong:
+            written = self._journal.write(self._failed(wrong), decision=True)
+        await self._unhurried(written)
+
+    # -- attempts ----------------------------------------------------------------------------------------------------
+
+    async def _attempt(self, function: TaskFunction, arguments: bytes) -> AttemptFailed | Ended | Released:
+        """Call the function once, and return what that means for the task."""
+        own, stored = self.own, self.status.checkpoint
+        try:
+            restored = None if stored is None else values.decode(await self._unhurried(own.load(stored)))
+        except Fatal as gone:
+            return self._failed(gone)
+        own.request_slot()
+        await own.wait(lambda: own.has_slot or own.is_leaving or self.status.request.do == "cancel")
+        if own.is_leaving and self.status.request.do != "cancel":
+            return Released("its node takes no tasks")
+        own.request_slot(force=True)
+        attempt = self.attempt = Attempt(own, function.timeout, function.stalled)
+        context = TaskContext(attempt, restored, is_plain=not threads.is_async(function.call))
+        try:
+            main = await attempt.run(function.call, function.parameters.read(values.decode(arguments), context))
+        finally:
+            self.attempt = None
+            own.notify()
+        if attempt.why == "fenced" or self._journal.is_lost:
+            raise asyncio.CancelledError
+        return self._judge(function, attempt, main)
+
+    def _judge(
+        self, function: TaskFunction, attempt: Attempt, main: asyncio.Task[Any]
+    ) -> AttemptFailed | Ended | Released:
+        now_ms, request = self._context.now_ms(), self.status.request
+        if attempt.why == "canceled" or (attempt.why is not None and request.do == "cancel"):
+            names = ", ".join(map(repr, attempt.left_out[:NAMES_SHOWN]))[:1000]
+            note = "" if main.done() else f"its clean-up did not end within {CLEANUP_S:g} s"
+            return canceled(request.by, now_ms, f"left out: {names}" if names else note)
+        if attempt.unfit:
+            return self._wait_for_other_code(attempt.unfit)
+        if attempt.why == "moved":
+            return Released("its node lost the majority" if self._is_cut_off else "its node takes no tasks")
+        error: BaseException | None = attempt.too_long
+        if error is None:
+            error = asyncio.CancelledError("it cancelled itself") if main.cancelled() else main.exception()
+        if error is None:
+            try:
+                return Ended("completed", now_ms, Raw(encoded(main.result(), "the result of the task")))
+            except UnfitValue as wrong:
+                error = wrong
+        log.info("an attempt of the task %s (%s) failed", self.status.id, function.name, exc_info=error)
+        jitter = self._context.rng("tasks").random()
+        return attempt.errors.judge(error, self.status, retries=function.retries, now_ms=now_ms, jitter=jitter)
+
+    async def _back_off(self, failed: AttemptFailed) -> Ended | Released | None:
+        """Wait for the next attempt; what to write instead, if there is to be none here."""
+        own = self.own
+        own.reports.flush()
+        await self._unhurried(self._journal.write(failed))
+        own.give_slot()
+
+        def is_wanted() -> bool:
+            return own.is_leaving or self.status.request.do == "cancel"
+
+        await own.wait(is_wanted, (failed.next_ms - failed.at_ms) / 1000)
+        await own.wait(lambda: is_wanted() or not own.threads, CLEANUP_S)
+        if self.status.request.do == "cancel":
+            return canceled(self.status.request.by, self._context.now_ms())
+        if own.is_leaving:
+            return Released("its node takes no tasks")
+        self._journal.add(StateChanged("processing"))
+        return None
+
+    def _refuse(self, wrong: Exception) -> Ended | Released:
+        """Arguments that the function does not take mean a wrong submission, or other code than it began with."""
+        if isinstance(wrong, Fatal):
+            return self._failed(wrong)
+        if not self.status.starts:
+            return Ended("rejected", self._context.now_ms(), error=failures.describe(wrong).text.partition(": ")[2])
+        return self._wait_for_other_code(f"the code here takes other arguments than it has: {wrong}")
+
+    def _wait_for_other_code(self, why: str) -> Released:
+        delay_ms = min(OTHER_CODE_MS << min(self.status.releases, 10), OTHER_CODE_MAX_MS)
+        why = why.encode(errors="replace").decode()[:3000]
+        log.warning("the task %s waits for a node with other code: %s", self.status.id, why)
+        return Released(why, self._context.now_ms() + delay_ms, delay_ms)
+
+    def _failed(self, error: Exception) -> Ended:
+        return Ended("failed", self._context.now_ms(), error=failures.describe(error).text)
+
+    # -- from outside ------------------------------------------------------------------------------------------------
+
+    def update(self) -> None:
+        """Commands have come, or members have changed."""
+        if self._journal.is_exclusive and self.attempt is not None and self._journal.lacks_majority():
+            self._is_cut_off = self.own.must_stop = True
+        if self.attempt is not None:
+            self.attempt.update()
+        self.own.notify()
+
+    def on_keeper_down(self) -> None:
+        """Let a majority hold a later line than any that the keeper may continue alone, so that this owner stays."""
+        if self.attempt is not None and self.own.has_slot and not self._journal.lacks_majority():
+            self._journal.write(None)
+
+    def is_idle(self) -> bool:
+        """Whether its function is not running."""
+        return self.attempt is None
+
+    def leave(self) -> None:
+        """Release the task at its next safe point."""
+        self.own.is_leaving = True
+        self.update()
+
+    def abort(self) -> None:
+        """Release the task now."""
+        self.leave()
+        if self.attempt is not None:
+            self.attempt.interrupt("moved")
+
+    def _on_conflict(self) -> None:
+        if self.attempt is not None:
+            self._is_cut_off = True
+            self.attempt.interrupt("moved")
+        else:
+            self._journal.write(Released("its node lost the majority"))
+
+    def _on_lost(self, wrong: Exception | None) -> None:
+        """Another node owns the task, or it no longer exists."""
+        if wrong is not None and not isinstance(wrong, UnknownRecord | Closed):
+            self._bug = wrong
+        if self.attempt is not None and not self.attempt.is_closed:
+            self.attempt.interrupt("fenced")
+        elif self._task is not None:
+            self._task.cancel()

@@ -1,0 +1,89 @@
+"""Scheduled tasks (``cron=``). Each node that offers one submits it under the same key, so it runs once.
+
+A space that all members hold has two times for each schedule: the last one that was dealt with, so that a missed one
+can be made up for, and that of the last run, which is left to finish.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+
+from mesh import MeshError, Node, StorageFault
+from mesh.agents.cron import Cron, when
+from mesh.records.clock import SharedClock
+
+SPACE = "mesh.schedules"
+SETTLE_S = 5.0  # a node that starts hears from the others before it makes up for anything
+LOOK_EVERY_S = 30.0  # clocks are set, and machines sleep
+AHEAD_MS = 5000  # a stored time that is further in the future comes from a wrong clock
+
+log = logging.getLogger("gossamer.tasks")
+
+
+class Schedule:
+    """The schedule called ``name``. ``submit`` submits the run of a time; ``is_active`` says whether that run is known
+    not to have ended."""
+
+    def __init__(
+        self,
+        node: Node,
+        clock: SharedClock,
+        name: str,
+        cron: Cron,
+        submit: Callable[[int], Awaitable[object]],
+        is_active: Callable[[int], Awaitable[bool]],
+    ) -> None:
+        self._node, self._clock, self._cron, self._submit, self._is_active = node, clock, cron, submit, is_active
+        self._last_key, self._run_key = name, f"{name}/run"
+        self._own: dict[str, int] = {}  # what this node could not store, while writing to its disk fails
+
+    async def run(self) -> None:
+        """Submit it whenever its time has come, until this is cancelled."""
+        began = asyncio.get_running_loop().time()
+        await asyncio.sleep(SETTLE_S)
+        while True:
+            try:
+                now = await self._clock.now_ms()
+                last = self._get(self._last_key)
+                if last is None or last > now + AHEAD_MS:
+                    since_s = asyncio.get_running_loop().time() - began if last is None else LOOK_EVERY_S
+                    self._set(self._last_key, last := now - round(since_s * 1000))
+                if (due := self._cron.latest(last, now)) is not None:
+                    await self._deal_with(due)
+                    continue
+                wait_s = (self._cron.next(now) - now) / 1000
+            except MeshError as failed:
+                log.warning("the scheduled task %s was not submitted, and will be: %s", self._last_key, failed)
+                wait_s = SETTLE_S
+            await asyncio.sleep(min(wait_s + 0.001, LOOK_EVERY_S))
+
+    async def _deal_with(self, due: int) -> None:
+        """Submit the run of ``due``, unless the one before has not ended. Its time is stored first, so no node can
+        overlook it."""
+        before = self._get(self._run_key) or self._get(self._last_key)
+        if before is None or before == due or not await self._is_active(before):
+            self._set(self._run_key, due)
+            await self._submit(due)
+        else:
+            self._set(self._run_key, before)
+            log.info(
+                "the run of %s at %s is left out: that of %s has not ended", self._last_key, when(due), when(before)
+            )
+        self._set(self._last_key, max(due, self._get(self._last_key) or due))
+
+    def _get(self, key: str) -> int | None:
+        space = self._node.space(SPACE)
+        value = space.register(key).value if key in space.live_keys() else None
+        value = value if type(value) is int and 0 < value < 1 << 47 else None
+        return max(value or 0, self._own[key]) if key in self._own else value
+
+    def _set(self, key: str, value: int) -> None:
+        self._own[key] = value
+        if self._node.space(SPACE).get(key) != value:
+            try:
+                self._node.space(SPACE).register(key).set(value)
+            except (MeshError, StorageFault):
+                return
+        del self._own[key]

@@ -1,0 +1,522 @@
+"""The status of a task, computed from its journal: the outcome of each operation, the state, and the events.
+
+An *operation* is a step, a ``once``, a question or a timer. It has a name, and at most one outcome. The state follows
+from the operations that are open, so there is no illegal sequence of entries: one that does not apply has no effect.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any, Literal, NamedTuple, TypeAlias
+
+import msgspec
+from msgspec import Raw
+
+from mesh.errors import MeshError
+from mesh.tasks.entries import (
+    NOTHING,
+    Answered,
+    AnyEntry,
+    Asked,
+    AttemptFailed,
+    Busy,
+    Cancelled,
+    Checkpoint,
+    Cleared,
+    Command,
+    Ended,
+    OnceStarted,
+    Progress,
+    Released,
+    Requested,
+    Resolved,
+    Started,
+    StateChanged,
+    StepCompleted,
+    StepFailed,
+    Submitted,
+    TimedOut,
+    TimerFired,
+    TimerStarted,
+    shown,
+)
+from mesh.tasks.errors import AlreadyAnswered, NotAsked, NotUncertain, TaskOver
+
+State: TypeAlias = Literal[
+    "created", "pending", "scheduled", "initializing", "processing", "checkpointing", "paused", "waiting_input",
+    "waiting_auth", "retrying", "recovering", "completed", "failed", "canceled", "rejected",
+]  # fmt: skip
+
+ENDED: frozenset[State] = frozenset({"completed", "failed", "canceled", "rejected"})
+WAITING: frozenset[State] = frozenset({"scheduled", "paused", "waiting_input", "waiting_auth", "retrying"})
+
+KEEP_MS, FAILED_KEEP_MS = 3_600_000, 7 * 86_400_000  # how long a task stays after its end, unless it has ``keep=``
+HEAD_CHARS_MAX = 1000  # of a progress text or a question in lists
+TIMER, NAMED = "\0", "name/"  # prefixes: of a timer among the operations, and of a timer that the function has named
+
+CAUSES = {
+    "closed": "its node ended",
+    "timeout": "its node did not answer",
+    "left": "its node left",
+    "lost": "its node was restarted",
+    "retry": "it was sent again",
+}
+UNKNOWN = Submitted("", "", NOTHING, 0, "")
+NO_REQUEST = Requested("resume")
+
+
+@dataclass(frozen=True, slots=True)
+class TaskEvent:
+    """One event of a task. They are numbered from 1 without holes, and any node can read them again from any number.
+
+    ``epoch`` rises with each owner: what an earlier one emitted after its last step may come again. ``node``: the id of
+    the owner, "" while there is none. ``value``: what the task emitted. ``text``: its progress text, the name of a
+    step, a question, or why its state changed.
+    """
+
+    seq: int
+    state: State
+    progress: float
+    epoch: int
+    node: str
+    text: str = ""
+    value: Any = None
+
+
+@dataclass(frozen=True, slots=True)
+class Attempt:
+    """An attempt that failed."""
+
+    error: str
+    at_ms: int
+
+
+class Outcome(NamedTuple):
+    """How an operation ended. ``position``: of its entry in the journal."""
+
+    position: int
+    entry: StepCompleted | StepFailed | Answered | TimedOut | TimerFired
+
+
+class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """The summary of a task that is stored beside its journal, for lists and for assigning it. ``count``: entries."""
+
+    name: str
+    namespace: str
+    priority: int
+    state: State
+    version: str | None = None
+    at_ms: int = 0
+    by: str = ""
+    until_ms: int | None = None
+    ttl_ms: int = 0
+    progress: float = 0.0
+    text: str = ""
+    question: str | None = None
+    owner: str = ""
+    epoch: int = 0
+    deaths: int = 0
+    silent: tuple[str, ...] = ()
+    is_busy: bool = False
+    starts: int = 0
+    attempts: int = 0
+    next_ms: int | None = None
+    delay_ms: int = 0
+    ended_ms: int | None = None
+    keep_ms: int = 0
+    error: str = ""
+    requests: int = msgspec.field(default=0, name="wishes")
+    request: str = "resume"
+    request_by: str = ""
+    left: str = ""
+    count: int = 0
+
+
+decode_head = msgspec.msgpack.Decoder(Head).decode
+
+
+@dataclass(slots=True)
+class Status:
+    """All that the entries of one journal say. Law: the same entries in the same order give the same status."""
+
+    id: str
+    events: list[TaskEvent] | None = None  # if it is a list, events are added to it, with their values still stored
+    seq: int = 0  # events so far
+    count: int = 0  # entries so far
+    task: Submitted = UNKNOWN
+    epoch: tuple[int, str] = (0, "")  # a number that rises with each owner, and the id of that node
+    version: str | None = None  # once it has started, it stays with this one
+    progress: float = 0.0
+    text: str = ""
+    outcomes: dict[str, Outcome] = field(default_factory=dict)
+    cancelled: dict[str, Cancelled] = field(default_factory=dict)
+    begun: set[str] = field(default_factory=set)  # each ``once`` that may have run
+    questions: dict[str, Asked] = field(default_factory=dict)  # all that were asked
+    timers: dict[str, TimerStarted] = field(default_factory=dict)
+    waits: dict[str, None] = field(default_factory=dict)  # questions and timers that the current attempt waits for
+    unnamed: dict[str, None] = field(default_factory=dict)  # timers without a name of their own
+    checkpoint: Raw | None = None
+    attempts: list[Attempt] = field(default_factory=list)
+    tries: int = 0  # failed attempts since it was submitted, or sent again
+    deaths: int = 0  # owners whose process ended while they ran it, since its last progress
+    silent: tuple[str, ...] = ()  # and those that fell silent
+    releases: int = 0  # since its last progress
+    starts: int = 0
+    began_ms: int | None = None
+    keep_ms: int = 0
+    request: Requested = NO_REQUEST  # the last one; a cancel stays
+    accepted: set[str] = field(default_factory=set)  # ids of the commands that had an effect
+    is_busy: bool = False
+    is_paused: bool = False
+    is_retried: bool = False  # it was sent again, and has not started since
+    was_resolved: bool = False  # the last retry came with a ``Resolved``
+    backoff: AttemptFailed | None = None
+    released: Released | None = None
+    end: Ended | None = None
+    is_final: bool = False  # it has ended, and cannot be sent again
+    is_provisional: bool = False  # for readers: only a minority holds its end
+
+    # -- what it says ------------------------------------------------------------------------------------------------
+
+    @property
+    def state(self) -> State:
+        if self.end is not None:
+            return self.end.state
+        if not self.starts or self.released is not None or self.is_retried:
+            return "created" if self.task is UNKNOWN else "pending"
+        if self.is_paused:
+            return "paused"
+        return "retrying" if self.backoff is not None else self.waiting_state
+
+    @property
+    def waiting_state(self) -> Literal["waiting_input", "scheduled", "processing"]:
+        """The state that follows from the open operations alone."""
+        if not self.waits:
+            return "processing"
+        return "waiting_input" if self.question is not None else "processing" if self.is_busy else "scheduled"
+
+    @property
+    def is_over(self) -> bool:
+        """Whether it has ended."""
+        return self.end is not None
+
+    @property
+    def question(self) -> Asked | None:
+        """The first question that it waits for."""
+        return next((self.questions[each] for each in self.waits if each[:1] != TIMER), None)
+
+    @property
+    def open_questions(self) -> list[Asked]:
+        """All questions that it waits for, in the order in which they were asked."""
+        return [self.questions[each] for each in self.waits if each[:1] != TIMER]
+
+    @property
+    def steps(self) -> dict[str, Any]:
+        """The results of finished steps and the answers, by name."""
+        entries = (each.entry for each in self.outcomes.values())
+        return {each.name: shown(each.stored) for each in entries if isinstance(each, StepCompleted | Answered)}
+
+    @property
+    def saved(self) -> list[Any]:
+        """The last checkpoint, if there is one."""
+        return [] if self.checkpoint is None else [shown(self.checkpoint)]
+
+    @property
+    def sleeps(self) -> dict[str, int]:
+        """The ends of its timers, as wall time."""
+        return {each.name: each.until_ms for each in self.timers.values()}
+
+    @property
+    def next_ms(self) -> int | None:
+        """When it continues by itself, as wall time."""
+        if (delayed := self.released or self.backoff) is not None:
+            return delayed.next_ms
+        return min((self.timers[each].until_ms for each in self.waits if each[:1] == TIMER), default=None)
+
+    @property
+    def result(self) -> Any:
+        return None if self.end is None else shown(self.end.stored)
+
+    @property
+    def error(self) -> str:
+        return "" if self.end is None else self.end.error
+
+    @property
+    def ended_ms(self) -> int | None:
+        return None if self.end is None else self.end.at_ms
+
+    @property
+    def left(self) -> str:
+        """Why its last owner gave it up in order."""
+        return "" if self.released is None else self.released.reason
+
+    @property
+    def wishes(self) -> int:
+        """The name that 457a18f had for the number of the last request at its end."""
+        return 0 if self.end is None else self.end.requests
+
+    @property
+    def sealed_keep_ms(self) -> int:
+        """How long its record stays once no entry can follow; 0 until then."""
+        if not self.is_final:
+            return 0
+        return 1 if self.state == "failed" else self.keep_ms or KEEP_MS  # a failed one has had its time
+
+    def head(self) -> Head:
+        """The summary."""
+        task, question, end = self.task, self.question, self.end
+        return Head(
+            name=task.name,
+            namespace=task.namespace,
+            priority=task.priority,
+            state=self.state,
+            version=self.version,
+            at_ms=task.at_ms,
+            by=task.by,
+            until_ms=None if self.starts or self.attempts else task.until_ms,
+            ttl_ms=0 if self.starts else task.ttl_ms,
+            progress=self.progress,
+            text=self.text[:HEAD_CHARS_MAX],
+            question=None if question is None else question.name[:HEAD_CHARS_MAX],
+            owner=self.epoch[1],
+            epoch=self.epoch[0],
+            deaths=self.deaths,
+            silent=self.silent,
+            is_busy=self.is_busy,
+            starts=self.starts,
+            attempts=len(self.attempts),
+            next_ms=self.next_ms,
+            delay_ms=0 if self.released is None else self.released.delay_ms,
+            ended_ms=self.ended_ms,
+            keep_ms=self.keep_ms,
+            error=self.error,
+            requests=0 if end is None else end.requests,
+            request=self.request.do,
+            request_by=self.request.by[:HEAD_CHARS_MAX],
+            left=self.left[:HEAD_CHARS_MAX] or (CAUSES["retry"] if self.is_retried else ""),
+            count=self.count,
+        )
+
+    def show(self, entry: AnyEntry, loaded: AnyEntry) -> None:
+        """Replace the first entry, the end or a question by the same with its large value loaded."""
+        if entry is self.task and isinstance(loaded, Submitted):
+            self.task = loaded
+        elif entry is self.end and isinstance(loaded, Ended):
+            self.end = loaded
+        elif isinstance(loaded, Asked) and self.questions.get(loaded.name) is entry:
+            self.questions[loaded.name] = loaded
+
+    def refusal(self, command: Command) -> MeshError | None:
+        """Why ``command`` has no effect on the task as it is now."""
+        match command:
+            case Answered(name=name):
+                outcome = self.outcomes.get(name)
+                if outcome is not None and isinstance(outcome.entry, Answered):
+                    return AlreadyAnswered(self.id, name, outcome.entry.by)
+                if name not in self.questions:
+                    return NotAsked(self.id, f"it has not asked {name!r:.200}")
+                if outcome is not None or name in self.cancelled:
+                    return NotAsked(self.id, f"the time for {name!r:.200} is over")
+                return NotAsked(self.id, f"it is {self.state}") if self.is_over else None
+            case Requested(do="retry") | Resolved() if self.state != "failed" or self.is_final:
+                return TaskOver(self.id, self.state, "resolve" if isinstance(command, Resolved) else "retry")
+            case Resolved(name=name):
+                unsure = sorted(each for each in self.begun if not self._has_result(each))
+                return None if name in unsure else NotUncertain(self.id, name, unsure)
+            case Requested(do=do):
+                return TaskOver(self.id, self.state, do) if self.is_over and do != "retry" else None
+
+    def _has_result(self, name: str) -> bool:
+        return name in self.outcomes and isinstance(self.outcomes[name].entry, StepCompleted)
+
+    # -- entries -----------------------------------------------------------------------------------------------------
+
+    def apply(self, entry: AnyEntry | None) -> None:
+        """Take in the next entry; None is one of a later version."""
+        self.count += 1
+        if isinstance(entry, Answered | Requested | Resolved):
+            if self.refusal(entry) is None:
+                self.accepted.add(entry.id)
+                self._apply_command(entry)
+        elif self.end is None:
+            self._apply(entry)
+        elif not self.is_final and isinstance(entry, Ended):
+            self.is_final = True
+        elif not self.is_final and isinstance(entry, Started):  # format 2 keeps the request for a retry elsewhere
+            self._retry()
+            self._apply(entry)
+
+    def _apply(self, entry: AnyEntry | None) -> None:
+        match entry:
+            case Submitted():
+                self.task, self.version = entry, entry.version
+                self._event()
+            case Started():
+                self._start(entry)
+            case Ended():
+                self._end(entry)
+            case StepCompleted(name=name):
+                self._settle(name, entry, name)
+            case StepFailed(name=name):
+                self._settle(name, entry, f"{name}: {entry.failure.text}")
+            case TimedOut(name=name):
+                self._settle(name, entry, f"no answer in time: {name}")
+            case TimerFired(name=name):
+                self._note_timer(TIMER + name)
+                self._settle(TIMER + name, entry, "" if TIMER + name in self.waits else None)
+            case OnceStarted(name=name):
+                self.begun.add(name)
+                self._work_event(name)
+            case Asked(name=name):
+                if name not in self.outcomes:
+                    self.waits[name] = None
+                    self._event(name, self.questions.setdefault(name, entry).stored)
+            case TimerStarted(name=name):
+                self._note_timer(TIMER + name)
+                self.timers[TIMER + name], self.waits[TIMER + name] = entry, None
+                self._work_event("")
+            case Cancelled(operation=operation):
+                self._note_timer(operation)
+                self.cancelled[operation] = entry
+                if self.waits.pop(operation, False) is None:
+                    self._work_event("")
+            case Cleared():
+                self._clear(entry)
+            case Checkpoint():
+                self._checkpoint(entry)
+            case Progress():
+                self.progress = self.progress if entry.progress is None else entry.progress
+                self.text = self.text if entry.text is None else entry.text
+                self._event(self.text, entry.stored)
+            case StateChanged(state=state, by=by):
+                self.is_paused, self.backoff = state == "paused", None
+                if state == "processing":
+                    self.waits.clear()
+                question = None if self.is_paused else self.question
+                self._event(*((question.name, question.stored) if question else (f"by {by}" if by else "",)))
+            case Busy():
+                self.is_busy = entry.is_busy
+            case AttemptFailed():
+                self._leave_attempt()
+                self.attempts.append(Attempt(entry.error, entry.at_ms))
+                self.backoff, self.tries = entry, self.tries + 1
+                self._forget(entry.clears)
+                self._event(entry.error)
+            case Released():
+                self.released, self.releases = entry, self.releases + 1
+                self._event(entry.reason)
+
+    def _apply_command(self, command: Command) -> None:
+        match command:
+            case Answered(name=name, by=by):
+                self._settle(name, command, f"answered by {by}" if by else "", command.stored)
+            case Resolved(name=name):
+                self.outcomes.pop(name, None)
+                self.cancelled.pop(name, None)
+                if command.run_again:
+                    self.begun.discard(name)
+                else:
+                    self.outcomes[name] = Outcome(self.count, StepCompleted(name, command.stored))
+                self._retry()
+                self.was_resolved = True
+            case Requested(do="retry"):
+                self._retry()
+                self.request = command
+            case Requested() if self.request.do != "cancel":
+                self.request = command
+
+    def _start(self, entry: Started) -> None:
+        if self.state not in WAITING or self.is_busy:
+            if entry.cause in ("closed", "lost"):
+                self.deaths += 1
+            elif entry.cause == "timeout" and self.epoch[1]:
+                self.silent = (*self.silent, self.epoch[1])
+        self._leave_attempt()
+        self.epoch, self.starts = (entry.epoch, entry.node), self.starts + 1
+        self.began_ms, self.version = self.began_ms or entry.at_ms, entry.version or self.version
+        self.released, self.is_retried, self.keep_ms = None, False, entry.keep_ms
+        self._event(CAUSES.get(entry.cause, entry.cause))
+
+    def _leave_attempt(self) -> None:
+        """Open operations stay in the journal, and are waited for again when the function reaches them."""
+        self.waits.clear()
+        self.is_busy, self.is_paused, self.backoff = False, False, None
+
+    def _end(self, entry: Ended) -> None:
+        self._leave_attempt()
+        self.end, self.is_final, self.released, self.is_retried = entry, entry.state != "failed", None, False
+        self.was_resolved = False
+        if entry.state == "completed":
+            self.progress = 1.0
+        elif entry.state == "failed":
+            self.attempts.append(Attempt(entry.error, entry.at_ms))
+        self._event(entry.error, entry.stored)
+
+    def _retry(self) -> None:
+        assert self.end is not None
+        self._forget(self.end.clears)
+        self.end, self.is_retried, self.request = None, True, NO_REQUEST
+        self.tries, self.deaths, self.silent = 0, 0, ()
+
+    def _forget(self, operations: tuple[str, ...]) -> None:
+        """Let operations run again that failed or were cancelled. A ``once`` that has begun never does."""
+        for each in operations:
+            if self.cancelled.pop(each, None) is not None or each in self.begun or each not in self.outcomes:
+                continue
+            if isinstance(self.outcomes[each].entry, StepFailed | TimedOut):
+                del self.outcomes[each]
+                self.questions.pop(each, None)
+
+    def _settle(
+        self,
+        operation: str,
+        entry: StepCompleted | StepFailed | Answered | TimedOut | TimerFired,
+        text: str | None,
+        stored: Raw = NOTHING,
+    ) -> None:
+        """The first outcome counts. ``text``: of its event; None: it has none."""
+        if operation in self.outcomes:
+            return
+        self.outcomes[operation] = Outcome(self.count, entry)
+        self.waits.pop(operation, None)
+        self.deaths, self.silent, self.releases = 0, (), 0
+        if text is not None:
+            self._work_event(text, stored)
+
+    def _clear(self, entry: Cleared) -> None:
+        operation = entry.operation
+        if entry.what == "cancel":
+            self.cancelled.pop(operation, None)
+        elif entry.what == "start":
+            self.begun.discard(operation)
+        elif self.outcomes.pop(operation, None) is not None:
+            self._work_event(entry.reason)
+
+    def _note_timer(self, operation: str) -> None:
+        if operation[:1] == TIMER and not operation.startswith(NAMED, 1):
+            self.unnamed[operation] = None
+
+    def _checkpoint(self, entry: Checkpoint) -> None:
+        """Sleeps without a name are counted from here, so those that are over are forgotten."""
+        self.checkpoint = entry.stored
+        self.deaths, self.silent, self.releases = 0, (), 0
+        for each in [*self.unnamed]:
+            if each in self.outcomes or each in self.cancelled or each[1:].isdecimal():  # format 2 numbers them
+                for known in (self.outcomes, self.cancelled, self.timers, self.waits, self.unnamed):
+                    known.pop(each, None)
+        self._work_event("")
+
+    # -- events ------------------------------------------------------------------------------------------------------
+
+    def _event(self, text: str = "", stored: Raw = NOTHING, state: State | None = None) -> None:
+        self.seq += 1
+        if self.events is not None:
+            self.events.append(TaskEvent(self.seq, state or self.state, self.progress, *self.epoch, text, stored))
+
+    def _work_event(self, text: str, stored: Raw = NOTHING) -> None:
+        """The event of one operation. A question that is still open follows it, so that "waiting_input" comes with the
+        question."""
+        question = self.question if self.waits and self.state == "waiting_input" else None
+        self._event(text, stored, None if question is None else "processing")
+        if question is not None:
+            self._event(question.name, question.stored)

@@ -1,0 +1,240 @@
+"""Finds, creates and lists the journals of tasks, in whichever format they are, and migrates those of format 2."""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+from msgspec import Raw
+
+from mesh import KeepersUnreachable, MeshError, Node, NodeId, RecordFenced, UnknownRecord
+from mesh.agents.directory import Directory
+from mesh.extension import JOIN_S, Context
+from mesh.keepers.base import Records as Format2Records
+from mesh.records.members import VERSION
+from mesh.records.records import CREATE_S, Records
+from mesh.records.wire import CREATED, Header
+from mesh.tasks import format_2
+from mesh.tasks.entries import Command, Migrated, Submitted, encode
+from mesh.tasks.format_2 import Format2Journal, Format2Source
+from mesh.tasks.journal import Source, Write, prepare
+from mesh.tasks.record_journal import Bodies, RecordJournal, RecordSource, add_lines
+from mesh.tasks.status import Head, Status, decode_head
+
+COMMAND_S = 10.0  # how long a command waits for a majority
+AGAIN_S, AGAIN_MAX_S = 0.005, 0.5
+ID_CHARS_MAX = 128
+
+
+class TaskStore:
+    """``old`` returns the records of format 2; it is called only where some may exist."""
+
+    def __init__(
+        self, node: Node, context: Context, records: Records, directory: Directory, old: Callable[[], Format2Records]
+    ) -> None:
+        self._node, self._context, self._directory = node, context, directory
+        self.records, self.old = records, old
+        self._rng = context.rng("journals")
+
+    # -- formats -----------------------------------------------------------------------------------------------------
+
+    def older_members(self) -> builtins.list[NodeId]:
+        """The present members that know only format 2."""
+        return [id for id, each in self._context.peers.items() if each.version < VERSION and each.is_present]
+
+    def _offered_by(self, namespace: str, name: str) -> set[bool]:
+        """True if an older member offers the task, False if one of this version does."""
+        peers = self._context.peers
+        return {
+            peers[each.node.id].version < VERSION
+            for each in self._directory.records()
+            if each.namespace == namespace and each.node.id in peers and any(offer.name == name for offer in each.tasks)
+        }
+
+    def _needs_format_2(self, namespace: str, name: str) -> bool:
+        """Whether a new task may have to run on an older member."""
+        if not self._context.has_older_members:
+            return False
+        offered = self._offered_by(namespace, name)
+        return True in offered or (not offered and bool(self.older_members()))
+
+    def may_migrate(self, namespace: str, name: str) -> bool:
+        """Whether no older member could be running or waiting for such a task."""
+        return not self._context.has_older_members or not (
+            self.older_members() or True in self._offered_by(namespace, name)
+        )
+
+    async def migrate(self, id: str) -> None:
+        """Copy a task of format 2 into a record with named keepers, and close the old one. Repeating it is harmless.
+
+        The old record names no keepers, so those that are reached become them. It stays as a tombstone, which a member
+        that returns with an older copy meets first.
+        """
+        await asyncio.sleep(self._context.began + JOIN_S - self._context.clock())
+        old = self.old()
+        try:
+            number = (await old.read(id, -1)).epoch[0] + 1
+            record, epoch = await format_2.claim(old, id, (number, str(self._node.id)))
+        except RecordFenced:
+            return  # another node is at it
+        if record.is_closed:
+            return
+        entries = [each for each in map(format_2.read_entry, record.entries) if each is not None]
+        status = Status(id)
+        for entry in entries:
+            status.apply(entry)
+        entries += [*format_2.new_answers(record.notes, status), *format_2.new_requests(record.notes, status)]
+        source, _, is_new = await self._create(id, [*map(prepare, entries)], is_unique=True, with_old=False)
+        for name, note in record.notes.items() if is_new else ():
+            if not name.startswith(("wish/", "answer/")):
+                await source.note(name, note)
+        with suppress(RecordFenced):
+            head = {"keep_s": format_2.MIGRATED_KEEP_S}
+            await old.append(id, [Raw(encode(Migrated()))], epoch=epoch, after=record.seq, head=head, close=True)
+
+    # -- finding -----------------------------------------------------------------------------------------------------
+
+    def _source(self, header: Header) -> RecordSource:
+        return RecordSource(self.records, self.records.reader(header), self._get_blob)
+
+    async def _get_blob(self, name: str) -> bytes:
+        return await self._node.blobs.get(name)
+
+    async def find(self, id: str) -> Source:
+        """The journal of a task. Raises ``UnknownRecord`` and ``KeepersUnreachable``."""
+        if not isinstance(id, str) or not 0 < len(id) <= ID_CHARS_MAX or not id.isprintable() or "/" in id:
+            raise UnknownRecord(str(id))
+        found = await self.records.find(id)
+        if found.header is None and (found.has_old or self.older_members()):
+            if (old := await self._find_old(id)) is not None:
+                return old
+            found = await self.records.find(id)  # it may have been migrated meanwhile
+        if found.header is None:
+            raise KeepersUnreachable(id, [*map(NodeId, found.silent)]) if found.silent else UnknownRecord(id)
+        source = self._source(found.header)
+        await source.poll()
+        if not source.reader.header.head:
+            raise UnknownRecord(id)  # its submitter has not sent all of it
+        return source
+
+    async def _find_old(self, id: str) -> Format2Source | None:
+        with suppress(UnknownRecord, KeepersUnreachable):
+            record = await self.old().read(id)
+            if format_2.head_of(record) is not None:
+                return Format2Source(self._node, self.old(), record)
+        return None
+
+    async def list(self) -> tuple[builtins.list[tuple[str, Head]], builtins.list[NodeId]]:
+        """The id and the summary of each task, and the members that did not answer."""
+        headers, silent, has_old = await self.records.list()
+        found = [(each.id, decode_head(each.head)) for each in headers]
+        if has_old or self.older_members():
+            records, others = await self.old().list(format_2.KIND)
+            ids = {id for id, _ in found}
+            heads = [(each.id, format_2.head_of(each)) for each in records if each.id not in ids]
+            found += [(id, head) for id, head in heads if head is not None]
+            silent += [each.id for each in others if each.id in self.older_members() or each.state != "alive"]
+        return found, silent
+
+    # -- creating ----------------------------------------------------------------------------------------------------
+
+    async def create(self, id: str, entry: Submitted, *, is_unique: bool) -> tuple[Source, int, bool]:
+        """The journal of a new task, how many members have it, and True. ``is_unique``: if there is a task with this
+        id, that one's, and False. Raises ``KeepersUnreachable`` and ``UnfitValue``."""
+        write = prepare(entry)
+        await self._context.wait_for_mesh()
+        if not self._needs_format_2(entry.namespace, entry.name):
+            return await self._create(id, [write], is_unique=is_unique, with_old=True)
+        if is_unique and (found := await self.records.find(id, everywhere=True)).header is not None:
+            return self._source(found.header), await self.records.copies_of(found.header), False
+        record = await format_2.create(self._node, self.old(), id, write)
+        return Format2Source(self._node, self.old(), record), max(1, record.copies), False
+
+    async def _create(
+        self, id: str, writes: Sequence[Write], *, is_unique: bool, with_old: bool
+    ) -> tuple[Source, int, bool]:
+        records, bodies, status = self.records, Bodies(), Status(id)
+        for write in writes:
+            status.apply(add_lines(bodies, write, 0, CREATED))
+        head, deadline, pause = encode(status.head()), self._context.clock() + CREATE_S, AGAIN_S
+        while True:
+            found = await records.find(id, everywhere=True) if is_unique else None
+            if found is not None and found.header is not None:
+                if copies := await records.copies_of(found.header):
+                    source = self._source(found.header)
+                    await source.poll()
+                    return source, copies, False
+            elif found is not None and with_old and (found.has_old or self.older_members()):
+                with_old = False  # once: the next round finds it if it was migrated meanwhile
+                if (old := await self._find_old(id)) is not None:
+                    return old, 1, False
+                continue
+            elif (created := await records.create(id, bodies, head, is_unique=is_unique)) is not None:
+                source = self._source(created[0])
+                source.begin(bodies)
+                return source, created[1], True
+            if self._context.clock() > deadline:
+                missing = records.members.missing(found.header.config) if found and found.header else []
+                raise records.no_quorum(id, missing, "a task under this key", may_take_effect=True)
+            await asyncio.sleep(pause := min(2 * pause, AGAIN_MAX_S))
+
+    # -- writing -----------------------------------------------------------------------------------------------------
+
+    def journal(self, header: Header, *, is_owner: bool = True) -> RecordJournal:
+        """A writer for that record."""
+        return RecordJournal(self.records, header, self._rng, self._get_blob, is_owner=is_owner)
+
+    def old_journal(self, id: str, epoch: int) -> Format2Journal:
+        """A writer for a record of format 2, which claims it under that number."""
+        return Format2Journal(self._node, self._context, self.old(), self.records.members, id, epoch)
+
+    async def command(self, source: Source, status: Status, command: Command, what: str) -> None:
+        """Return when a majority has ``command``, and it had its effect. Raises why it had none, or ``NoQuorum``."""
+        id = status.id
+        if isinstance(source, Format2Source):
+            if (refusal := status.refusal(command)) is not None:
+                raise refusal
+            if not self.may_migrate(status.task.namespace, status.task.name):
+                await format_2.send_command(self.old(), id, command)
+                return
+            while isinstance(source, Format2Source) and not source.record.is_closed:
+                await self.migrate(id)
+                source = await self.find(id)
+            if isinstance(source, Format2Source):
+                raise UnknownRecord(id)
+        assert isinstance(source, RecordSource)
+        await self._decide(source.reader.header, command, what)
+
+    async def _decide(self, header: Header, command: Command, what: str) -> None:
+        has_sent, journal = False, self.journal(header, is_owner=False)
+        try:
+            async with asyncio.timeout(COMMAND_S):
+                while not await self._write(journal, command):
+                    has_sent, journal = has_sent or journal.has_sent, self.journal(header, is_owner=False)
+        except TimeoutError:
+            missing, is_unsure = self.records.members.missing(journal.config), has_sent or journal.has_sent
+            raise self.records.no_quorum(header.id, missing, what, may_take_effect=is_unsure) from None
+        if command.id not in journal.status.accepted:
+            raise journal.status.refusal(command) or MeshError(f"{what} came while the task changed; try again")
+
+    async def _write(self, journal: RecordJournal, command: Command) -> bool:
+        """Whether ``journal.status`` is now final, and shows what came of the command."""
+        lost: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
+        journal.is_exclusive, journal.on_lost = True, lost.set_result
+        try:
+            await journal.open()
+            is_settled = command.id in journal.status.accepted or journal.status.refusal(command) is not None
+            if is_settled and journal.is_committed:
+                return True
+            written = journal.write(None if is_settled else command, decision=True)
+            await asyncio.wait((written, lost), return_when=asyncio.FIRST_COMPLETED)
+            if not written.done() and (wrong := lost.result()) is not None:
+                raise wrong
+            return written.done()
+        except KeepersUnreachable:
+            await self.records.members.changed(AGAIN_MAX_S)
+            return False
+        finally:
+            journal.close()
