@@ -198,6 +198,20 @@ def test_when_all_stop_at_once_they_keep_their_parts_and_are_quick(world: World,
     assert available(world, mesh[0]) == 6
 
 
+@pytest.mark.parametrize("delay_ms", range(0, 400, 50))
+def test_an_heir_that_stops_at_any_moment_passes_the_rights_on(world: World, delay_ms: int) -> None:
+    first, heir = world.spawn(2)
+    (stays,) = world.spawn(1, data=None)  # a member with a disk is preferred
+    world.run_for(2.0)
+    give(world, first, 5)
+    with world.latency(0.05), first.slow_disk(0.05):
+        stopping = world.start_in(first, first.node.stop())
+        world.run_for(delay_ms / 1000)
+        stop(world, heir)
+        world.run_until(stopping.done)
+    assert available(world, stays) == 5
+
+
 def test_a_stop_is_bounded_when_no_member_answers(world: World) -> None:
     first, *others = world.spawn(6)
     world.run_for(2.0)
