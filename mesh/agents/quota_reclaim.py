@@ -64,11 +64,16 @@ class Reclaimer:
                     await self._reclaim()
             except (MeshError, TimeoutError):
                 self._retry_at = self._context.clock() + RETRY_S
-            finally:
-                with suppress(MeshError):
-                    if self._space.actor in self._ledger.claimants:
-                        self._ledger.claim(False)
+                self._withdraw()
+            except asyncio.CancelledError:  # not ``finally``: that also runs when a closed loop's tasks are collected
+                self._withdraw()
+                raise
         return True
+
+    def _withdraw(self) -> None:
+        with suppress(MeshError):  # then ``Quota.settle`` does it
+            if self._space.actor in self._ledger.claimants:
+                self._ledger.claim(False)
 
     def _retired(self) -> list[str]:
         return [actor for actor in self._ledger.holders if self._context.is_retired(node_of(actor))]

@@ -322,6 +322,17 @@ def test_the_claim_of_a_node_that_failed_ends_when_it_is_retired_or_returns(worl
     assert available(world, other) == 5
 
 
+def test_a_take_that_is_cancelled_withdraws_its_claim(world: World, mesh) -> None:
+    give(world, mesh[0], 5)
+    mesh[1].node.retire(kill(world, mesh[0]))
+    mesh[2].pause(0.5)
+    with pytest.raises(TimeoutError):
+        world.run_in(mesh[1], asyncio.wait_for(quota(mesh[1]).take(), 0.2))
+    assert not quota(mesh[1]).ledger.claimants
+    world.run_for(1.0)
+    assert available(world, mesh[2]) == 5
+
+
 def test_older_members_do_not_count_towards_the_majority(world: World, mesh) -> None:
     give(world, mesh[0], 5)
     mesh[2].node.on(CLOCK)(unknown)
