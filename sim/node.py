@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Coroutine, Sequence
 from typing import TYPE_CHECKING, Any, Generic, Literal
 
@@ -151,14 +152,16 @@ class SimNode(NodeFaults, Generic[P]):
 
     def stop(self) -> None:
         """Let it leave in good order, then end its process."""
-        env = self._env
-
-        async def leave(node: Any = self.node) -> None:
-            await node.stop()
-            await env.close()
-
-        self._world.run_in(self, leave())
+        self._world.run_in(self, _leave(self.node, self._env))
         self.exit()
+
+    def begin_stop(self) -> asyncio.Task[None]:
+        """As ``stop``, but return at once, so that several nodes can stop together. The process ends with the returned
+        task, also if that raises. After a kill the task never ends."""
+        assert self.process is not None
+        task = self._world.loop.create_task(_leave(self.node, self._env), context=self.process.context.copy())
+        task.add_done_callback(lambda _: self.exit())
+        return task
 
     def exit(self) -> None:
         """Its process ends by itself."""
@@ -172,3 +175,8 @@ class SimNode(NodeFaults, Generic[P]):
 
     def __repr__(self) -> str:
         return f"SimNode({self.name}{'' if self.alive else ', dead'})"
+
+
+async def _leave(program: Any, env: SimEnv) -> None:
+    await program.stop()
+    await env.close()
