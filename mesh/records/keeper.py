@@ -41,6 +41,7 @@ from mesh.records.wire import (
     Question,
     Read,
     Row,
+    Stays,
     Term,
     Time,
     Watch,
@@ -49,7 +50,7 @@ from mesh.records.wire import (
 
 FOUND_MAX = 4  # headers in the answer to a ``Find``
 SKIPPED_PART_BYTES = 4 << 10  # what a part counts that is left out: it is still read from disk, so a page has few
-UNSYNCED = (Commit, Changed, Time)  # questions whose answers do not wait for the disk
+UNSYNCED = (Commit, Changed, Time, Stays)  # questions whose answers do not wait for the disk
 DONE, REFUSED, LATER = Answer(Code.DONE), Answer(Code.REFUSED), Answer(Code.LATER)
 
 log = logging.getLogger("gossamer.records")
@@ -122,6 +123,8 @@ class Keeper:
                 return DONE
             case Time():
                 return Answer(Code.DONE, ms=self._context.now_ms())
+            case Stays():
+                return REFUSED if self._members.is_stopping(self._members.me) else DONE
             case Find():
                 found = (await self.store.find(question.id))[-FOUND_MAX:]
                 return Answer(Code.DONE, found=found, has_old=self._has_old())

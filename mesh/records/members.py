@@ -171,7 +171,7 @@ class Members:
     def minority_wait_s(self, config: Config) -> float:
         """For how long the keepers that can vote still wait before they continue as a minority; infinite while they
         are a majority. A keeper whose process ended is not waited for: it cannot be at work behind a cut."""
-        return max(map(self._wait_s, self.missing(config)), default=inf)
+        return round(max(map(self._wait_s, self.missing(config)), default=inf), 3)
 
     def _wait_s(self, keeper: bytes) -> float:
         peer, now = self.peer(keeper), self._context.clock()

@@ -15,7 +15,7 @@ from mesh import MeshError, StorageFault
 from mesh.extension import Context
 from mesh.records.client import Client
 from mesh.records.keeper import Keeper
-from mesh.records.wire import Code, Config, Offer, Row
+from mesh.records.wire import Code, Config, Offer, Row, Stays
 
 SEALED_MAX = 100_000  # on one node; past it those go first whose time is over first
 LOOK_EVERY_S = 2.0
@@ -32,6 +32,7 @@ class SealedRecords:
         self._members, self._store = client.members, keeper.store
         self._stirred = context.clock()
         self._counting = asyncio.Lock()
+        self._stays: dict[bytes, bool] = {}  # during a hand-over: what the other keepers have answered
 
     def on_members(self) -> None:
         """Members have changed."""
@@ -67,6 +68,9 @@ class SealedRecords:
         if not self._members.usable:
             return 0
         await self._count()
+        unasked = sorted({each for keepers in self._store.sealed for each in keepers} - self._stays.keys())
+        answers = await self._client.poll(unasked, Stays())
+        self._stays |= {each: each in answers and answers[each].code is Code.DONE for each in unasked}
         with suppress(StorageFault):
             await self._store.buffer.written()
             await self._sweep(self._may_be_last, deadline)
@@ -75,7 +79,7 @@ class SealedRecords:
     def _may_be_last(self, keepers: tuple[bytes, ...]) -> bool:
         """A majority of its keepers has a record, so it is safe while half of them stay."""
         usable = self._members.usable
-        return 2 * len([each for each in keepers if each in usable]) < len(keepers)
+        return 2 * len([each for each in keepers if each in usable and self._stays.get(each)]) < len(keepers)
 
     async def _sweep(self, is_wanted: Callable[[tuple[bytes, ...]], bool], deadline: float) -> None:
         wanted, rows = {*filter(is_wanted, self._store.sealed)}, list[Row]()

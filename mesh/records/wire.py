@@ -201,7 +201,13 @@ class Time(Struct, array_like=True, frozen=True, tag=11, gc=False):
     """What does your wall clock show?"""
 
 
-Question: TypeAlias = Create | Withdraw | Claim | Append | Commit | Read | Find | Fetch | Offer | Note | Changed | Time
+class Stays(Struct, array_like=True, frozen=True, tag=13, gc=False):
+    """From a keeper that is stopping: ``DONE`` unless you are too. Of two that stop at once, at least one learns it."""
+
+
+Question: TypeAlias = (
+    Create | Withdraw | Claim | Append | Commit | Read | Find | Fetch | Offer | Note | Changed | Time | Stays
+)
 
 
 class Code(IntEnum):

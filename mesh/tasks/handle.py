@@ -239,15 +239,16 @@ class TaskHandle:
         if question is None:
             raise NotAsked(self.id)
         answer = Answered(question, Raw(raw), self._by(by), self._tasks.new_id())
-        if status.refusal(answer) is None:
-            asked = status.questions[question]
-            try:
-                values.check_answer(asked.returns, values.decode(raw))
-            except values.ValueUnfit as wrong:
-                raise NotAsked(self.id, f"{question!r:.200} wants another type: {wrong}") from None
-            if asked.until_ms is not None and asked.until_ms <= await self._tasks.now_ms(
-                asked.until_ms - asked.timeout_ms
-            ):
+        if (asked := status.questions.get(question)) is None:
+            raise NotAsked(self.id, f"it has not asked {question!r:.200}")
+        try:
+            values.check_answer(asked.returns, values.decode(raw))
+        except values.ValueUnfit as wrong:
+            unfit = NotAsked(self.id, f"{question!r:.200} wants another type: {wrong}")
+            raise status.refusal(answer) or unfit from None
+        if status.refusal(answer) is None and (until_ms := asked.until_ms) is not None:
+            now_ms = await self._tasks.now_ms(until_ms - asked.timeout_ms)
+            if now_ms >= until_ms:
                 raise NotAsked(self.id, f"the time for {question!r:.200} is over")
         await self._command(answer, "an answer")
 

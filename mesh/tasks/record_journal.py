@@ -225,7 +225,7 @@ class RecordJournal(Journal):
 
     async def _send_all(self) -> None:
         writer, pause = self._writer, AGAIN_S
-        while (self._pending or self._unconfirmed or self._is_stale) and not self.is_lost:
+        while (self._pending or self._unconfirmed or self._is_stale or self._has_news) and not self.is_lost:
             is_idle = writer.is_provisional and not self._pending and not self._is_stale and self.lacks_majority()
             try:
                 if is_idle:

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from msgspec import Raw
 
-from mesh import KeepersUnreachable, MeshError, Node, NodeId, RecordFenced, UnknownRecord
+from mesh import KeepersUnreachable, Node, NodeId, RecordFenced, UnknownRecord
 from mesh.agents.directory import Directory
 from mesh.extension import JOIN_S, Context
 from mesh.keepers.base import Records as Format2Records
@@ -216,23 +216,26 @@ class TaskStore:
         except TimeoutError:
             missing, is_unsure = self.records.members.missing(journal.config), has_sent or journal.has_sent
             raise self.records.no_quorum(header.id, missing, what, may_take_effect=is_unsure) from None
-        if command.id not in journal.status.accepted:
-            raise journal.status.refusal(command) or MeshError(f"{what} came while the task changed; try again")
+        if command.id not in journal.status.accepted and (refusal := journal.status.refusal(command)) is not None:
+            raise refusal
 
     async def _write(self, journal: RecordJournal, command: Command) -> bool:
         """Whether ``journal.status`` is now final, and shows what came of the command."""
         lost: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
         journal.is_exclusive, journal.on_lost = True, lost.set_result
+
+        def is_settled() -> bool:
+            return command.id in journal.status.accepted or journal.status.refusal(command) is not None
+
         try:
             await journal.open()
-            is_settled = command.id in journal.status.accepted or journal.status.refusal(command) is not None
-            if is_settled and journal.is_committed:
+            if is_settled() and journal.is_committed:
                 return True
-            written = journal.write(None if is_settled else command, decision=True)
+            written = journal.write(None if is_settled() else command, decision=True)
             await asyncio.wait((written, lost), return_when=asyncio.FIRST_COMPLETED)
             if not written.done() and (wrong := lost.result()) is not None:
                 raise wrong
-            return written.done()
+            return written.done() and is_settled()
         except KeepersUnreachable:
             await self.records.members.changed(AGAIN_MAX_S)
             return False

@@ -70,6 +70,7 @@ class Cluster:
         self._stopping: set[Any] = set()  # processes
         self._full: Counter[str] = Counter()
         self._gone: dict[str, str] = {}  # nodes with a disk that do not return, and why
+        self._returned: list[SimNode] = []  # clients that could not hand over
         self._progress_at = self._resync_until = 0.0
         self._fault_at = self._calm_at = -inf
         ledger.listeners.append(self._on_entry)
@@ -184,7 +185,7 @@ class Cluster:
         return [each for each in self.workers if each.answers and each.process not in self._stopping]
 
     def _are_connected(self) -> bool:
-        nodes = [each for each in self.workers if each.name not in self._gone]
+        nodes = [each for each in self.workers if each.name not in self._gone] + self._returned
         names = {each.name for each in nodes}
         return all(
             each.answers and names <= {member.name for member in each.node.members() if member.state == "alive"}
@@ -237,7 +238,10 @@ class Cluster:
         await self._stop([client])
         if has_disk and not (was_calm and len(self.outages) == outages):
             with self._outage("Away", [client]):
-                await self._restart([client], RETURN_S)
+                await self.sleep(RETURN_S)
+                client.restart()
+                self._returned.append(client)
+                await self.until(lambda: client.started)
 
     # -- faults ------------------------------------------------------------------------------------------------------
 
