@@ -1,57 +1,77 @@
-"""``survives()``: tests that a task of yours ends in the same way, whenever its node crashes."""
+"""``survives()``: tests that a task of yours ends in the same way, whenever its node is killed, cut off or frozen."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+import asyncio
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, replace
 from operator import eq
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
 
 from mesh.config import NodeConfig
 from mesh.protocol.prober import ProberConfig
 from mesh.protocol.stack import StackConfig
 from mesh.protocol.swim import SwimConfig
 from sim.checkers.verdict import Violated
+from sim.node import SimNode
 from sim.world import World
 
 if TYPE_CHECKING:
-    from mesh import TaskEvent
+    from mesh import Agent, TaskContext, TaskHandle
+    from mesh.agents.task_function import TaskFunction
 
+Fault: TypeAlias = Literal["kill", "cut", "freeze"]
+
+FAULTS: dict[Fault, str] = {"kill": "killed", "cut": "cut off", "freeze": "frozen"}
 PROBE_MS = 20_000
 SETTLE_S = 1.0  # until all nodes know each other and their agents
+DURING_S = 0.05  # a call that takes longer is also interrupted at this time
+OUTAGE_S = 180.0  # of a cut or a freeze: the others take over, and a node that is cut off continues too
+RESTART_S = 1.0  # the only node that can run the task is started again after this time
 
 
 @dataclass(frozen=True, slots=True)
 class Survived:
-    """``result`` came out each time. ``kills``: how many runs there were in which the task's node was killed."""
+    """``result`` came out each time. The others count the runs in which the task's node had that fault."""
 
     result: Any
     kills: int
+    cuts: int = 0
+    freezes: int = 0
 
 
 def survives(
     task: Callable[..., Any], arguments: Any = None, *, answers: Mapping[str, Any] | None = None, nodes: int = 3,
     seed: int = 0, within: float = 86_400.0, same: Callable[[Any, Any], object] = eq,
+    faults: Sequence[Fault] = ("kill", "cut", "freeze"),
 ) -> Survived:  # fmt: skip
-    """Run ``task``, a function with ``@agent.task``, once undisturbed, and then again for each of its steps, with its
-    node killed right after that; all in virtual time.
+    """Run ``task``, a function with ``@agent.task``, once undisturbed. Then run it again for each of the ``faults`` of
+    its node, during and after each call of its context; all in virtual time.
 
     ``answers``: what to answer, by question. ``within``: virtual seconds for one run. ``same(result, other)`` compares
-    results. Raises ``AssertionError``, which names the step after which the result was another one.
+    results, except after a ``once`` that a fault has made uncertain. Raises ``AssertionError`` for another result, and
+    for a replay that takes another path. It names the fault and the step.
     """
     __tracebackhide__ = True
     agent, made = getattr(task, "task", (None, None))
     if agent is None or made is None:
         raise TypeError(f"{task!r} is no task: give a function that has the decorator @agent.task")
-    trial = _Trial(agent, made.name, arguments, answers or {}, nodes, seed, within)
-    wanted, events = trial.run(None)
-    kills = [each for each in events[:-1] if each.node]
-    for each in kills:
-        after = f"{made.name!r} with its node killed after event {each.seq} ({each.text or each.state})"
-        found, _ = trial.run(each.seq)
-        if not same(wanted, found):
-            raise Violated(f"{after} came to {found!r}, undisturbed to {wanted!r}")
-    return Survived(wanted, len(kills))
+    if unknown := [each for each in faults if each not in FAULTS]:
+        raise ValueError(f"faults is a list of {', '.join(map(repr, FAULTS))}; {unknown[0]!r} is none of them")
+    trial = _Trial(agent, made, arguments, answers or {}, nodes, seed, within)
+    wanted = trial.run()
+    for fault in faults:
+        for number, point in enumerate(wanted.points):
+            found, case = trial.run(fault, number), f"{made.name!r} with its node {FAULTS[fault]} {point}"
+            if not found.is_uncertain and not same(wanted.result, found.result):
+                raise Violated(f"{case} came to {found.result!r}, undisturbed to {wanted.result!r}")
+            if found.skipped:
+                raise Violated(
+                    f"{case} took another path on replay: it did not call {found.skipped[0]!r} again. What decides its "
+                    "path must come from its arguments or from a step, not from a clock, a random number or its node"
+                )
+    return Survived(wanted.result, *(len(wanted.points) * (each in faults) for each in FAULTS))
 
 
 def _patient() -> NodeConfig:
@@ -60,46 +80,169 @@ def _patient() -> NodeConfig:
     return NodeConfig(stack=StackConfig(swim=swim), addresses_interval_s=PROBE_MS / 1000)
 
 
+class _Outcome(NamedTuple):
+    """``result``: what was raised is one too. ``skipped``: recorded operations that a replay did not reach."""
+
+    result: Any
+    points: list[str]
+    is_uncertain: bool
+    skipped: list[str]
+
+
+@dataclass(slots=True)
+class _Observer:
+    """Watches the calls that a function makes of its context. ``points``: the moments for a fault so far."""
+
+    on_point: Callable[[int], object]
+    points: list[str] = field(default_factory=list)
+    is_uncertain: bool = False
+    called: dict[tuple[int, str], set[str]] = field(default_factory=dict)  # names, by an owner's epoch and node
+    replayed: dict[tuple[int, str], list[str]] = field(default_factory=dict)  # those that no checkpoint has followed
+
+    @contextmanager
+    def watching(self, agent: Agent, made: TaskFunction) -> Iterator[None]:
+        """In this block the nodes of ``agent`` run the function through this observer."""
+        from mesh import TaskContext
+        from mesh.agents import threads
+
+        async def call(**named: Any) -> Any:
+            for each in named.values():
+                if isinstance(each, TaskContext):
+                    self._wrap(each, (each.epoch, str(agent.node.id)))
+            self._reach("at its start")
+            return await made.call(**named)
+
+        at = agent.tasks.index(made)
+        agent.tasks[at] = replace(made, call=call) if threads.is_async(made.call) else made
+        try:
+            yield
+        finally:
+            agent.tasks[at] = made
+
+    def _reach(self, point: str) -> None:
+        self.points.append(point)
+        self.on_point(len(self.points) - 1)
+
+    def _wrap(self, context: TaskContext, owner: tuple[int, str]) -> None:
+        from mesh.tasks.attempt import STEP
+
+        called, replayed = self.called.setdefault(owner, set()), self.replayed.setdefault(owner, [])
+
+        def wrapped(kind: str, method: Callable[..., Any]) -> Callable[..., Any]:
+            async def call(*arguments: Any, **named: Any) -> Any:
+                what = f"a {kind}"
+                if kind == "checkpoint":
+                    for each in self.replayed.values():
+                        each.clear()
+                elif kind != "sleep":
+                    name = (kind == "ask" and named.get("name")) or (arguments[0] if arguments else named["question"])
+                    what = f"{kind}({name!r})"
+                    called.add(name)
+                    if STEP.get() is None:  # what a finished step has called is not called again
+                        replayed.append(name)
+                return await self._await(method(*arguments, **named), what)
+
+            return call
+
+        for kind in ("step", "once", "ask", "sleep", "checkpoint"):
+            setattr(context, kind, wrapped(kind, getattr(context, kind)))
+
+    async def _await(self, work: Coroutine[Any, Any, Any], what: str) -> Any:
+        from mesh import Uncertain
+
+        timer = asyncio.get_running_loop().call_later(DURING_S, self._reach, f"during {what}")
+        try:
+            value = await work
+        except Exception as error:
+            self.is_uncertain |= isinstance(error, Uncertain)
+            self._reach(f"after {what}")
+            raise
+        finally:
+            timer.cancel()
+        self._reach(f"after {what}")
+        return value
+
+    def skipped(self, last: tuple[int, str], recorded: set[str]) -> list[str]:
+        """What earlier owners have recorded, and the ``last`` one did not call."""
+        earlier = [name for owner, names in self.replayed.items() if owner[0] < last[0] for name in names]
+        return [each for each in earlier if each in recorded and each not in self.called.get(last, earlier)]
+
+
 @dataclass(frozen=True, slots=True)
 class _Trial:
     """What is run again and again."""
 
-    agent: Any
-    name: str
+    agent: Agent
+    made: TaskFunction
     arguments: Any
     answers: Mapping[str, Any]
     nodes: int
     seed: int
     within: float
 
-    def run(self, kill_after: int | None) -> tuple[Any, list[TaskEvent]]:
-        """The result (what was raised is one, too) and the events; the owner dies after the event of that number."""
+    def run(self, fault: Fault | None = None, point: int = -1) -> _Outcome:
+        """One run, in which the owner has ``fault`` at the point of that number."""
         from mesh import MeshError
 
-        events: list[TaskEvent] = []
-        with World(self.seed) as world:
+        victim: list[SimNode] = []
+        reached = asyncio.Event()
+
+        def on_point(number: int) -> None:
+            if number == point:
+                victim.append(world.named(self.agent.node.name))
+                reached.set()
+
+        async def inject() -> None:
+            await reached.wait()
+            await self._inject(world, victim[0], fault)
+
+        observer = _Observer(on_point)
+        with observer.watching(self.agent, self.made), World(self.seed) as world:
             asker, *workers = world.spawn(self.nodes + 1, config=_patient())
             for each in workers:
                 each.node.add(self.agent)
             world.run_for(SETTLE_S)
-            task = world.run(asker.node.submit(self.name, self.arguments, namespace=self.agent.namespace))
-
-            async def follow() -> None:
-                async for event in task.events():
-                    events.append(event)
-                    if event.state == "waiting_input" and event.text in self.answers:
-                        await task.answer(self.answers[event.text], question=event.text)
-
-            following = world.start(follow())
-            if kill_after is not None:
-                world.run_until(lambda: len(events) >= kill_after, within=self.within)
-                owner = events[kill_after - 1].node
-                for each in workers:
-                    if str(each.node.id) == owner:
-                        each.kill()
-            world.run_until(following.done, within=self.within)
-            following.result()
+            injecting = world.start(inject())
+            submit = asker.node.submit(
+                self.made.name, self.arguments, namespace=self.agent.namespace, version=self.made.version
+            )
+            task = world.run(submit)
+            world.run(self._follow(task, is_disturbed=fault is not None), within=self.within)
             try:
-                return world.run(task.result()), events
+                result = world.run(task.result())
             except MeshError as failed:
-                return f"{type(failed).__name__}: {task.known.error}", events
+                result = f"{type(failed).__name__}: {task.known.error}"
+            injecting.cancel()
+            for each in world.faults:
+                each.asked = False  # the task may end before a fault has had any effect
+            status = task.known
+            skipped = observer.skipped(status.epoch, {*status.outcomes, *status.begun, *status.questions})
+            return _Outcome(result, [*observer.points], observer.is_uncertain, skipped)
+
+    async def _inject(self, world: World, node: SimNode, fault: Fault | None) -> None:
+        if fault != "kill":
+            others = [each for each in world.nodes if each is not node]
+            with node.pause() if fault == "freeze" else world.partition([node], others):
+                await asyncio.sleep(OUTAGE_S)
+            return
+        node.kill()
+        if self.nodes == 1:
+            await asyncio.sleep(RESTART_S)
+            node.restart()
+            await asyncio.sleep(RESTART_S)
+            node.node.add(self.agent)
+
+    async def _follow(self, task: TaskHandle, *, is_disturbed: bool) -> None:
+        """Answer its questions, and return when its end is final."""
+        from mesh import AlreadyAnswered, KeepersUnreachable, NotAsked
+
+        ignored = (AlreadyAnswered, NotAsked) if is_disturbed else (AlreadyAnswered,)
+        while True:
+            with suppress(KeepersUnreachable):  # it has too few keepers until the fault is over
+                async for event in task.events():
+                    if event.state == "waiting_input" and event.text in self.answers:
+                        with suppress(*ignored):
+                            await task.answer(self.answers[event.text], question=event.text)
+                if (status := await task.refresh()).is_over and not status.is_provisional:
+                    return
+            await asyncio.sleep(SETTLE_S)

@@ -1,4 +1,4 @@
-"""A user's own task, killed after each of its steps."""
+"""A user's own task, with a fault of its node at each of its steps."""
 
 from __future__ import annotations
 
@@ -34,13 +34,46 @@ async def careless(ctx: TaskContext) -> str:
     return agent.node.name
 
 
+async def at_once(value: str) -> str:
+    return value
+
+
+@agent.task("order")
+async def order(ctx: TaskContext) -> str:
+    draft = await ctx.step("draft", at_once, "tea")
+    if all(await asyncio.gather(ctx.ask("Legal?", returns=bool), ctx.ask("Paid?", name="paid", returns=bool))):
+        await ctx.once("ship", search, draft)
+    return draft
+
+
+@agent.task("fickle")
+async def fickle(ctx: TaskContext) -> None:
+    await ctx.step(f"greet on {agent.node.name}", at_once, "hello")
+    await ctx.sleep(5.0)
+
+
 def test_a_good_task_survives() -> None:
     survived = survives(report, {"topic": "tea"}, answers={"Publish?": True})
-    assert survived.result == "tea leaves" and survived.kills >= 8
+    assert survived.result == "tea leaves" and survived.kills == survived.cuts == survived.freezes >= 8
+
+
+@pytest.mark.parametrize(("seed", "nodes"), [(0, 3), (1, 3), (2, 2), (3, 1)])
+def test_questions_are_answered_whatever_the_seed(seed: int, nodes: int) -> None:
+    assert survives(order, answers={"Legal?": True, "paid": True}, seed=seed, nodes=nodes).result == "tea"
+
+
+def test_another_path_is_found_although_the_result_is_the_same() -> None:
+    with pytest.raises(AssertionError, match=r"killed after step\('greet on n\d'\) took another path on replay"):
+        survives(fickle)
+
+
+def test_an_answer_of_the_wrong_type_is_reported() -> None:
+    with pytest.raises(Exception, match="wants another type"):
+        survives(order, answers={"Legal?": "perhaps", "paid": True})
 
 
 def test_a_careless_one_is_found() -> None:
-    with pytest.raises(AssertionError, match=r"its node killed after event 2 .* came to 'n\d', undisturbed to"):
+    with pytest.raises(AssertionError, match=r"its node killed at its start came to 'n\d', undisturbed to"):
         survives(careless)
 
 
