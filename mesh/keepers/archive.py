@@ -114,7 +114,7 @@ class Archive:
             try:
                 if self._repair.is_wanted and loop.time() >= rests_until:
                     rests_until = loop.time() + REST_S * await self._repair.sweep()
-                await self.copies.settle(self.world.rng)
+                await self.copies.repair_hinted(self.world.rng)
                 await self.store.forget(self.world.clock(), CLOSED_MAX)
                 if self._is_limited:
                     await self._repair.abandon(self.world.clock() - ABANDONED_MS)

@@ -128,7 +128,7 @@ class Blobs:
         question = Extend(there, there.seq, there.chain, [])
         kept = self._copies_in(await self._archive.questions.ask_all(keepers, question), there.id)
         if kept < min(copies, len(keepers)):
-            await self._archive.copies.mend(there.id)
+            await self._archive.copies.repair(there.id)
             kept = self._copies_in(await self._archive.questions.ask_all(keepers, question), there.id)
         return kept
 

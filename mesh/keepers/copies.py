@@ -36,8 +36,8 @@ TRIES = 4
 PAUSES_S = (0.5, 1.0, 2.0, 4.0, 8.0)  # while no keeper answers that is alive: its disk may be busy
 ON_ITS_WAY_S = 0.02  # a record may be sent to a keeper still: it is asked again before the record is sent by another
 PUSHED_S = 15.0  # then it is asked again, and goes on where it was
-OWED_MAX = 10_000  # records of which a keeper missed something; past it the sweep finds them later
-MENDED_AT_ONCE = 32
+HINTS_MAX = 10_000  # records of which a keeper missed something; past it the sweep finds them later
+REPAIRED_AT_ONCE = 32
 
 
 async def patiently(ask: Callable[[], Awaitable[T]]) -> T:
@@ -66,7 +66,7 @@ class Copies:
         """``push`` is the request to a member to send its copy to others."""
         self._node, self._push, self._placement, self._questions = node, push, placement, questions
         self._wanted: dict[str, int] = {}  # of records that have another number of copies than most
-        self._owed: dict[str, None] = {}
+        self._hints: dict[str, None] = {}
 
     def keepers(self, id: str) -> list[NodeId]:
         """Who keeps it."""
@@ -81,7 +81,7 @@ class Copies:
         self._wanted.pop(id, None)
         if copies != COPIES:
             self._wanted[id] = copies
-            if len(self._wanted) > OWED_MAX:
+            if len(self._wanted) > HINTS_MAX:
                 del self._wanted[next(iter(self._wanted))]
 
     async def read(self, id: str, after: int, *, watch: bool = False) -> Copy:
@@ -91,7 +91,7 @@ class Copies:
             answers = await self._questions.ask_all(holders, Read(id, -1), Read(id, after, watch))
             member, header = await self._best(id, answers)
             if any(answers[each].header is None for each in self.keepers(id) if each in answers):
-                self.owe(id)
+                self.hint(id)
             answer = answers.get(member) if member == holders[0] else await self._more(id, member, after)
             copy = Copy(header, after, b"" if answer is None else answer.chain)
             while answer is not None and answer.header is not None:
@@ -138,20 +138,20 @@ class Copies:
             done = {member: each for member, each in answers.items() if each.code == DONE}
             if done and len(done) == len(answers) and len({_chain(each) for each in done.values()}) == 1:
                 if len(done) + len(full) < len(keepers):
-                    self.owe(id)
+                    self.hint(id)
                 return done
             if not answers:
                 raise BlobsFull(id, full) if full else KeepersUnreachable(id, keepers)
             if not number and any(each.code == MISSING for each in answers.values()):
                 await asyncio.sleep(ON_ITS_WAY_S)
             else:
-                await self.mend(id)
+                await self.repair(id)
         if not done:
             behind = [each.header for each in answers.values() if each.code == BEHIND and each.header is not None]
             if isinstance(question, Append) and any(each.seq >= question.after for each in behind):
                 raise RecordFenced(id, behind[0].epoch[1], "went on without this owner on the other side of a cut")
             raise KeepersUnreachable(id, self._placement.away)
-        self.owe(id)
+        self.hint(id)
         return done
 
     def missing(self, id: str) -> MeshError:
@@ -159,34 +159,34 @@ class Copies:
         away = self._placement.away
         return KeepersUnreachable(id, away) if away else UnknownRecord(id)
 
-    async def mend(self, id: str) -> None:
+    async def repair(self, id: str) -> None:
         """Give every keeper the best copy that there is. Raises ``UnknownRecord`` and ``KeepersUnreachable``."""
         best, _ = await self._best(id, await self._questions.ask_all(self.holders(id), Read(id, -1)))
         others = [bytes(each) for each in self.keepers(id) if each != best]
         try:
             pushed = await self._node.request(best, self._push, [id, others], timeout=PUSHED_S)
         except MeshError as failed:
-            self.owe(id)
+            self.hint(id)
             raise KeepersUnreachable(id, [best]) from failed
         if len(pushed) < len(others):
-            self.owe(id)
+            self.hint(id)
 
-    def owe(self, id: str) -> None:
+    def hint(self, id: str) -> None:
         """A keeper may have missed something of it: see to that soon."""
-        if len(self._owed) < OWED_MAX:
-            self._owed[id] = None
+        if len(self._hints) < HINTS_MAX:
+            self._hints[id] = None
 
-    async def settle(self, rng: Random) -> None:
+    async def repair_hinted(self, rng: Random) -> None:
         """Mend what is owed."""
-        owed, self._owed = [*self._owed], {}
+        owed, self._hints = [*self._hints], {}
         rng.shuffle(owed)
-        for at in range(0, len(owed), MENDED_AT_ONCE):
-            part = owed[at : at + MENDED_AT_ONCE]
+        for at in range(0, len(owed), REPAIRED_AT_ONCE):
+            part = owed[at : at + REPAIRED_AT_ONCE]
             for id, wrong in zip(
-                part, await asyncio.gather(*map(self.mend, part), return_exceptions=True), strict=True
+                part, await asyncio.gather(*map(self.repair, part), return_exceptions=True), strict=True
             ):  # fmt: skip
                 if isinstance(wrong, MeshError) and not isinstance(wrong, UnknownRecord):
-                    self.owe(id)
+                    self.hint(id)
 
 
 def _headers(answers: Mapping[NodeId, Answer]) -> dict[NodeId, Header]:

@@ -15,7 +15,7 @@ from typing import Any
 
 from mesh import Closed, KeepersUnreachable, NodeId, UnknownRecord
 from mesh.keepers.copies import Copies, Copy
-from mesh.keepers.log import stand
+from mesh.keepers.log import version
 from mesh.keepers.questions import Questions
 from mesh.keepers.record_store import RecordStore
 from mesh.keepers.wire import Answer, Changed, Header, Read, decode_row
@@ -106,8 +106,8 @@ class Following:
                         first = min(first, copy.after)
                         del seen[copy.after - first :]
                         base = base if seen else copy.chain
-                if copy is not None and stand(copy.header) != shown:
-                    shown = stand(copy.header)
+                if copy is not None and version(copy.header) != shown:
+                    shown = version(copy.header)
                     seen += [each.chain for each in copy.lines]
                     yield copy
                     if copy.header.closed_ms:

@@ -9,7 +9,7 @@ from copy import copy
 
 from mesh import NodeId, StorageFault
 from mesh.keepers.base import UNOWNED
-from mesh.keepers.log import chained, joined_notes, lacks, rank, stand
+from mesh.keepers.log import chained, joined_notes, lacks, rank, version
 from mesh.keepers.record_store import RecordStore
 from mesh.keepers.wire import (
     BEHIND,
@@ -68,7 +68,7 @@ class Keeper:
         """Forget a record, unless it changed; whether it is gone."""
         async with self._turn:
             header = await self._store.header(known.id)
-            if header is not None and lacks(known, stand(header)):
+            if header is not None and lacks(known, version(header)):
                 return False
             if header is not None:
                 self._store.remove(header)
@@ -185,7 +185,7 @@ class Keeper:
     async def _choose(self, offer: Offer) -> Answer:
         """Which of the offered copies are wanted here."""
         now, wanted, expected = self._clock(), [], []
-        for place, each in enumerate(offer.stands):
+        for place, each in enumerate(offer.versions):
             if each.closed_ms and self._store.is_over(each.until_ms, now):
                 continue
             if each.id in self._damaged or lacks(await self._store.header(each.id), each):

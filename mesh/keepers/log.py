@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from hashlib import blake2b
 
 from mesh.keepers.base import Epoch
-from mesh.keepers.wire import Header, Line, Stand
+from mesh.keepers.wire import Header, Line, Version
 
 Rank = tuple[bool, Epoch, int, bytes]
 
@@ -42,20 +42,20 @@ def joined_notes(
     return notes
 
 
-def stand(header: Header) -> Stand:
+def version(header: Header) -> Version:
     """How far this copy is."""
     notes = 0
     if header.notes:
         names = "\0".join(sorted(header.notes)).encode()
         notes = int.from_bytes(blake2b(names, digest_size=6).digest(), "big")
-    return Stand(
+    return Version(
         header.id, header.closed_ms, header.last, header.seq, header.chain, header.epoch, notes, header.until_ms
     )  # fmt: skip
 
 
-def lacks(mine: Header | None, theirs: Stand) -> bool:
+def lacks(mine: Header | None, theirs: Version) -> bool:
     """Whether a copy that stands so has something that this one has not."""
     if mine is None:
         return True
     offered = theirs.closed_ms > 0, theirs.last, theirs.seq, theirs.chain
-    return offered > rank(mine) or theirs.epoch > mine.epoch or theirs.notes not in (0, stand(mine).notes)
+    return offered > rank(mine) or theirs.epoch > mine.epoch or theirs.notes not in (0, version(mine).notes)

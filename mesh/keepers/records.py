@@ -69,12 +69,12 @@ class KeptRecords:
         if not answers:
             raise KeepersUnreachable(id, keepers)
         if len(answers) < len(keepers):
-            self._copies.owe(id)
+            self._copies.hint(id)
         others = [each for each in self._copies.holders(id) if each not in keepers]
         found = await self._questions.ask_all(others, Read(id, -1)) if others else {}
         if all(each.header is None for each in [*answers.values(), *found.values()]):
             return Record(kind, id, seq=1, head=head, entries=[Entry(1, UNOWNED, body)], copies=len(answers))
-        await self._copies.mend(id)
+        await self._copies.repair(id)
         return await self.read(id)
 
     async def claim(self, id: str, epoch: Epoch) -> Record:
@@ -137,9 +137,9 @@ class KeptRecords:
                     ms, raw = answer.header.notes[name]
                     others = await self._questions.ask_all(keepers[at + 1 :], Note(id, name, raw, ms))
                     if len(others) < len(keepers) - 1 or any(each.code != DONE for each in others.values()):
-                        self._copies.owe(id)
+                        self._copies.hint(id)
                     return decode_value(raw)
-            await self._copies.mend(id)
+            await self._copies.repair(id)
         raise KeepersUnreachable(id, self._copies.keepers(id))
 
     async def read(self, id: str, after: int = 0) -> Record:

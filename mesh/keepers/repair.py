@@ -14,7 +14,7 @@ from contextlib import suppress
 
 from mesh import Closed, MeshError, NodeId, Request
 from mesh.keepers.keeper import Keeper
-from mesh.keepers.log import lacks, rank, stand
+from mesh.keepers.log import lacks, rank, version
 from mesh.keepers.placement import Placement, Seat, ranked
 from mesh.keepers.questions import Questions
 from mesh.keepers.record_store import RecordStore
@@ -119,7 +119,7 @@ class Repair:
         self, member: NodeId, headers: list[Header], foreign: dict[str, tuple[Header, set[NodeId]]]
     ) -> bool:
         """Give a member what it lacks of these; whether it has them all now."""
-        answer = await self._questions.ask(member, Offer([stand(each) for each in headers]))
+        answer = await self._questions.ask(member, Offer([version(each) for each in headers]))
         if isinstance(answer, MeshError):
             return False
         lacking = {*answer.expected}
@@ -149,7 +149,7 @@ class Repair:
             others = [each for each in self._placement.keepers(id, header.copies) if each != self._me]
             answers = await self._questions.ask_all(others, Read(id, -1)) if others else {}
             having = [
-                each for each, answer in answers.items() if answer.header and not lacks(answer.header, stand(header))
+                each for each, answer in answers.items() if answer.header and not lacks(answer.header, version(header))
             ]
             if having and ranked(id, [(each, True) for each in [*having, self._me]], 1) != [self._me]:
                 await self._keeper.drop(header)

@@ -135,7 +135,7 @@ class Extend(Struct, array_like=True, frozen=True, tag=7, gc=False):
     lines: list[Line]
 
 
-class Stand(Struct, array_like=True, frozen=True, gc=False):
+class Version(Struct, array_like=True, frozen=True, gc=False):
     """How far a copy is."""
 
     id: Word
@@ -152,7 +152,7 @@ class Offer(Struct, array_like=True, frozen=True, tag=8, gc=False):
     """Copies that the asker has. Answered by the places of those that are ``wanted``, and of those that are missing and
     not wanted now: others were asked for them already, or there is no room (``expected``)."""
 
-    stands: list[Stand]
+    versions: list[Version]
 
 
 Question: TypeAlias = Create | Claim | Append | Note | Read | Changed | Extend | Offer
