@@ -210,7 +210,7 @@ class Storage(Records, Protocol):
         """The same records, for offloaded work that reads a great deal of them."""
 
     def damaged(self) -> Sequence[tuple[str, bytes]]:
-        """Table and key of every record found broken so far."""
+        """Table and key of every record found broken so far, and not replaced or removed since."""
 
     def close(self) -> None: ...
 

@@ -104,7 +104,10 @@ class Store:
 
 
 class Scan:
-    """One way through a store. Each step is a look of its own: it may be called off and gone on with."""
+    """One way through a store. Each step is a look of its own: it may be called off and gone on with.
+
+    ``damaged``: the keys that were left out because they cannot be read, once the scan has ended.
+    """
 
     def __init__(self, name: str, store: bytes, prefix: str, storage: Storage, check: Callable[[], object]) -> None:
         self._name, self._storage, self._check = name, storage, check
@@ -113,6 +116,7 @@ class Scan:
         self._after = self._from + b"\xff"  # no text has that byte
         self._steps = 0
         self._has_ended = False
+        self.damaged: list[str] = []
 
     def __aiter__(self) -> Scan:
         return self
@@ -131,12 +135,13 @@ class Scan:
             self._has_ended = True
             damaged = [key for table, key in self._storage.damaged()
                        if table == records.STORE and self._from <= key < self._after]  # fmt: skip
+            self.damaged = [key[self._skipped :].decode(errors="replace") for key in damaged]
             if damaged:
                 raise _damaged(self._name, damaged)
         raise StopAsyncIteration
 
 
 def _damaged(store: str, keys: Sequence[bytes]) -> StorageFault:
-    names = ", ".join(repr(str(key[1 + key[0] :], "utf-8")) for key in keys[:NAMED])
+    names = ", ".join(repr(str(key[1 + key[0] :], "utf-8", "replace")) for key in keys[:NAMED])
     more = f" and {len(keys) - NAMED} more" if len(keys) > NAMED else ""
     return StorageFault(f"store {store!r}: {names}{more} cannot be read, for this disk damaged it. Put or delete it")

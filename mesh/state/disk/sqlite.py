@@ -217,6 +217,18 @@ class SqliteStorage:
                 raise
         except (sqlite3.Error, OSError) as refused:
             raise self.fault("write", refused) from refused
+        if self._damaged:
+            self._forget_damage(puts, cuts)
+
+    def _forget_damage(self, puts: Sequence[Put], cuts: Sequence[Cut]) -> None:
+        """A record that was replaced or removed is no longer damaged."""
+        for table, key, _ in puts:
+            self._damaged.pop((table, key), None)
+        for table, first, after in cuts:
+            is_one = after == first + b"\0"
+            for name, key in [(table, first)] if is_one else tuple(self._damaged):
+                if name == table and key and first <= key < after:  # the empty key stands for a salvaged table
+                    self._damaged.pop((name, key), None)
 
     def _insert(self, table: str, records: list[tuple[bytes, bytes]]) -> None:
         """Many in one statement: after each, this thread waits for the interpreter until a busy loop lets go of it."""

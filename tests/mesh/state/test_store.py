@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 from collections.abc import Awaitable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -111,6 +112,22 @@ def test_a_damaged_record_is_named_and_never_taken_for_none() -> None:
         assert seen == ["b"]
         world.run(store.delete("a"))
         assert world.run(content(store)) == {"b": 2}
+
+
+async def test_a_damaged_record_that_is_replaced_or_deleted_is_forgotten(tmp_path: Path) -> None:
+    """On a real disk it was named by every scan until the next start."""
+    async with Node("n", data=tmp_path, **QUIET) as node:
+        await node.store("jobs").update({"a": 1, "b": 2})
+    with closing(sqlite3.connect(tmp_path / "state.db")) as db, db:
+        db.execute(f'UPDATE "{records.STORE}" SET value = zeroblob(9)')
+    async with Node("n", data=tmp_path, **QUIET) as node:
+        store = node.store("jobs")
+        scan = store.scan()
+        with pytest.raises(StorageFault):
+            await anext(scan)
+        assert scan.damaged == ["a", "b"]
+        await store.update({"a": 3}, "b")
+        assert await content(store) == {"a": 3} and await store.get("b") is None
 
 
 async def test_more_than_the_journal_holds_waits_for_the_disk(tmp_path: Path) -> None:
