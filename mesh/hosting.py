@@ -5,7 +5,6 @@ from __future__ import annotations
 import builtins
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, cast, overload
 
 from crdt import Map
@@ -15,7 +14,6 @@ from mesh.handles import SharedState
 from mesh.messaging.content.received import Request
 from mesh.runtime import Runtime
 from mesh.transport.base import MILLISECOND
-from mesh.transport.offload import offloaded
 
 if TYPE_CHECKING:
     from mesh.agents.agent import Agent
@@ -190,15 +188,12 @@ class Hosting(SharedState):
 
     def _keeping(self, what: str) -> Keeping:
         """Records and blobs that some members keep for all."""
-        runtime = self._running(what)
+        self._running(what)
         if self._keepers is None:
             from mesh.keepers.lazy import Keeping
 
-            env, config = runtime.env, cast("Node", self)._config
-            self._keepers = Keeping(
-                cast("Node", self), env.spawn, lambda: env.now() // MILLISECOND, env.rng("keepers"),
-                partial(offloaded, env), config.state.blob_bytes_max,
-            )  # fmt: skip
+            node = cast("Node", self)
+            self._keepers = Keeping(node, self._context, node._config.state.blob_bytes_max)
             self._keepers.records.on_first("task", self._on_task)
         return self._keepers
 
@@ -237,6 +232,8 @@ class Hosting(SharedState):
         """The node is about to stop, and still answers: give what it holds to the members that stay."""
         if self._host is not None or self._keepers is not None:
             self._context.announce("stopping")
+        if self._keepers is not None:
+            await self._keepers.hand_over()
 
     def _end_hosting(self) -> None:
         """The node is about to stop."""

@@ -161,6 +161,16 @@ def record_readers(node: Any) -> Any:
     return node._keeping("a test").archive("records")._following._readers
 
 
+def announce(node: Any, status: str) -> None:
+    """Let a node show ``status`` to all members."""
+    node._context.announce(status)
+
+
+def keeping(node: Any) -> Any:
+    """The archives of a node: ``mesh.keepers.lazy.Keeping``."""
+    return node._keeping("a test")
+
+
 def record_store(node: Any, archive: str = "records") -> Any:
     """What a node keeps of all records, or "blobs"."""
     return node._keeping("a test").archive(archive).store

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from random import Random
-from typing import TypeVar
 
-from mesh import BlobsFull, KeepersUnreachable, MeshError, Node, NodeId, RecordFenced, UnknownRecord
+from msgspec.structs import replace
+
+from mesh import KeepersUnreachable, MeshError, Node, NodeId, RecordFenced, UnknownRecord
 from mesh.keepers.base import COPIES
+from mesh.keepers.batcher import LATER
 from mesh.keepers.log import rank
 from mesh.keepers.placement import Placement
 from mesh.keepers.questions import Questions
@@ -20,7 +21,6 @@ from mesh.keepers.wire import (
     DIFFERS,
     DONE,
     FENCED,
-    FULL,
     MISSING,
     Answer,
     Append,
@@ -30,23 +30,12 @@ from mesh.keepers.wire import (
     Read,
 )
 
-T = TypeVar("T")
-
 TRIES = 4
-PAUSES_S = (0.5, 1.0, 2.0, 4.0, 8.0)  # while no keeper answers that is alive: its disk may be busy
 ON_ITS_WAY_S = 0.02  # a record may be sent to a keeper still: it is asked again before the record is sent by another
 PUSHED_S = 15.0  # then it is asked again, and goes on where it was
 HINTS_MAX = 10_000  # records of which a keeper missed something; past it the sweep finds them later
 REPAIRED_AT_ONCE = 32
-
-
-async def patiently(ask: Callable[[], Awaitable[T]]) -> T:
-    """What ``ask`` returns, which may be repeated. Raises ``KeepersUnreachable`` when it did so several times."""
-    for pause in PAUSES_S:
-        with suppress(KeepersUnreachable):
-            return await ask()
-        await asyncio.sleep(pause)
-    return await ask()
+SINGLES_MAX = 256  # entries that are asked for one by one, at a time
 
 
 @dataclass(slots=True)
@@ -76,7 +65,13 @@ class Copies:
         """Its keepers, and who else may have a better copy."""
         return self._placement.holders(id, self._wanted.get(id, COPIES))
 
-    def want(self, id: str, copies: int) -> None:
+    async def first_keepers(self, id: str, copies: int) -> list[NodeId]:
+        """The keepers of a new record."""
+        await self._placement.probed()
+        self._want(id, copies)
+        return self.keepers(id)
+
+    def _want(self, id: str, copies: int) -> None:
         """So many copies of it are wanted."""
         self._wanted.pop(id, None)
         if copies != COPIES:
@@ -89,6 +84,10 @@ class Copies:
         for _ in range(TRIES):
             holders = self.holders(id)  # others perhaps, once they have answered
             answers = await self._questions.ask_all(holders, Read(id, -1), Read(id, after, watch))
+            if holders[0] in answers and answers[holders[0]].code == LATER:
+                del answers[holders[0]]
+                if (page := await self._more(id, holders[0], after)) is not None:
+                    answers[holders[0]] = page
             member, header = await self._best(id, answers)
             if any(answers[each].header is None for each in self.keepers(id) if each in answers):
                 self.hint(id)
@@ -102,8 +101,19 @@ class Copies:
         raise KeepersUnreachable(id, self.keepers(id))
 
     async def _more(self, id: str, member: NodeId, after: int) -> Answer | None:
+        """The next page. A member of protocol version 1 makes pages of many entries too large for a message: it is
+        asked for these one by one."""
         answer = await self._questions.ask(member, Read(id, after))
-        return None if isinstance(answer, MeshError) else answer
+        if isinstance(answer, MeshError) or answer.code != LATER:
+            return None if isinstance(answer, MeshError) else answer
+        asked = [self._questions.ask(member, Read(id, after + at, is_single=True)) for at in range(SINGLES_MAX)]
+        page: Answer | None = None
+        for each in await asyncio.gather(*asked):
+            if isinstance(each, MeshError) or not each.lines:
+                break
+            before = each if page is None else replace(page, lines=page.lines + each.lines)
+            page = replace(before, header=each.header, more=each.more)
+        return page
 
     async def _best(self, id: str, answers: Mapping[NodeId, Answer]) -> tuple[NodeId, Header]:
         """Who has the best copy, of the keepers that gave these answers or else of all."""
@@ -114,7 +124,7 @@ class Copies:
         if not found:
             raise self.missing(id)
         member = max(found, key=lambda each: rank(found[each]))
-        self.want(id, found[member].copies)
+        self._want(id, found[member].copies)
         return member, found[member]
 
     async def write(self, question: Claim | Append, first: Claim | None = None) -> dict[NodeId, Answer]:
@@ -132,16 +142,13 @@ class Copies:
                 if given.code in (FENCED, CLOSED, DIFFERS) and given.header is not None:
                     why = {CLOSED: "is closed", DIFFERS: "has other entries there"}.get(given.code, "")
                     raise RecordFenced(id, given.header.epoch[1], why)
-            full = [member for member, each in answers.items() if each.code == FULL]
-            for member in full:
-                del answers[member]
             done = {member: each for member, each in answers.items() if each.code == DONE}
             if done and len(done) == len(answers) and len({_chain(each) for each in done.values()}) == 1:
-                if len(done) + len(full) < len(keepers):
+                if len(done) < len(keepers):
                     self.hint(id)
                 return done
             if not answers:
-                raise BlobsFull(id, full) if full else KeepersUnreachable(id, keepers)
+                raise KeepersUnreachable(id, keepers)
             if not number and any(each.code == MISSING for each in answers.values()):
                 await asyncio.sleep(ON_ITS_WAY_S)
             else:
@@ -177,11 +184,11 @@ class Copies:
             self._hints[id] = None
 
     async def repair_hinted(self, rng: Random) -> None:
-        """Mend what is owed."""
-        owed, self._hints = [*self._hints], {}
-        rng.shuffle(owed)
-        for at in range(0, len(owed), REPAIRED_AT_ONCE):
-            part = owed[at : at + REPAIRED_AT_ONCE]
+        """Repair the records of which a keeper may have missed something."""
+        hinted, self._hints = [*self._hints], {}
+        rng.shuffle(hinted)
+        for at in range(0, len(hinted), REPAIRED_AT_ONCE):
+            part = hinted[at : at + REPAIRED_AT_ONCE]
             for id, wrong in zip(
                 part, await asyncio.gather(*map(self.repair, part), return_exceptions=True), strict=True
             ):  # fmt: skip

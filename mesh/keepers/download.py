@@ -5,59 +5,81 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator
-from functools import partial
+from contextlib import suppress
 
 from mesh import BlobDamaged, KeepersUnreachable, MeshError, NodeId
 from mesh.keepers.archive import Archive
-from mesh.keepers.base import UNOWNED
 from mesh.keepers.chunks import unpack
-from mesh.keepers.copies import patiently
-from mesh.keepers.log import chained
+from mesh.keepers.log import FIRST, chained
+from mesh.keepers.lookup import PAUSES_S, locate
 from mesh.keepers.questions import Outcome
-from mesh.keepers.wire import Read
+from mesh.keepers.wire import Header, Line, Read
 from mesh.transport.tasks import start_later
 
 AHEAD = 8  # parts of at most 160 KiB
 
 
 class Download:
-    """Of the blob ``id``, whose record has ``size`` entries: an empty one, then its parts."""
+    """Of the blob with that header. Its record has an empty entry, then its parts."""
 
-    def __init__(self, archive: Archive, id: str, size: int) -> None:
-        self._archive, self._id, self._size = archive, id, size
-        self._members = [*dict.fromkeys([*archive.copies.holders(id), *archive.placement.here])]
+    def __init__(self, archive: Archive, header: Header) -> None:
+        self._archive, self._id, self._size, self._copies = archive, header.id, header.seq, header.copies
+        self._members = self._candidates()
         self._coming: deque[asyncio.Task[Outcome]] = deque()  # from the first member, beginning with the next part
+
+    def _candidates(self) -> list[NodeId]:
+        placement = self._archive.placement
+        return [*dict.fromkeys(placement.holders(self._id, self._copies) + placement.here)]
 
     async def parts(self) -> AsyncGenerator[bytes, None]:
         """The data, in order. A part that one member lacks or has damaged comes from another, and so does the rest."""
-        chain = chained(b"", UNOWNED, [b""])[0].chain
+        line = FIRST
         try:
             for after in range(1, self._size):
-                body, chain = await patiently(partial(self._part, after, chain))
-                yield unpack(body)
+                line, data = await self._part(after, line)
+                yield data
         finally:
             self._forget()
 
-    async def _part(self, after: int, chain: bytes) -> tuple[bytes, bytes]:
-        """The part behind the entry ``after``, and the chain up to it."""
-        damaged = list[NodeId]()
-        for _ in range(len(self._members)):
-            for each in range(after + len(self._coming), min(after + AHEAD, self._size)):
-                asked = self._archive.questions.ask_beside(self._members[0], Read(self._id, each, is_single=True))
-                self._coming.append(start_later(asked, "part of a blob"))
-            answer = await self._coming[0]
-            if not isinstance(answer, MeshError) and answer.lines:
-                line = answer.lines[0]
-                if chained(chain, line.epoch, [line.body])[0].chain == line.chain:
+    async def _part(self, after: int, previous: Line) -> tuple[Line, bytes]:
+        """The entry behind ``after``, and its data."""
+        for pause in (*PAUSES_S, 0.0):
+            damaged, silent = list[NodeId](), list[NodeId]()
+            for _ in range(len(self._members)):
+                member = self._members[0]
+                for each in range(after + len(self._coming), min(after + AHEAD, self._size)):
+                    asked = self._archive.questions.ask_beside(member, Read(self._id, each, is_single=True))
+                    self._coming.append(start_later(asked, "part of a blob"))
+                answer = await self._coming[0]
+                if isinstance(answer, MeshError):
+                    silent.append(member)
+                elif answer.lines and (data := _checked(answer.lines[0], previous)) is not None:
                     self._coming.popleft()
-                    return line.body, line.chain
-                damaged.append(self._members[0])
-            self._forget()
-            self._members.append(self._members.pop(0))
+                    return answer.lines[0], data
+                elif answer.lines or answer.is_damaged:
+                    damaged.append(member)
+                self._forget()
+                self._members.append(self._members.pop(0))
+            if damaged and not silent:
+                break
+            if not silent:
+                await locate(self._archive, self._id)  # it raises if the blob was removed meanwhile
+            await asyncio.sleep(pause)
+            self._members = self._candidates()
         if damaged:
             raise BlobDamaged(self._id, damaged)
-        raise KeepersUnreachable(self._id, self._archive.copies.keepers(self._id))
+        raise KeepersUnreachable(self._id, silent or self._members)
 
     def _forget(self) -> None:
         while self._coming:
             self._coming.popleft().cancel()
+
+
+def _checked(line: Line, previous: Line) -> bytes | None:
+    """The data of a part, or None if it is damaged. Copies from different uploads have different chains: where they
+    meet, the checksum of the keeper's disk and the hash of the whole blob remain."""
+    is_same_upload = previous is FIRST or previous.epoch == line.epoch
+    if not is_same_upload or chained(previous.chain, line.epoch, [line.body])[0].chain == line.chain:
+        with suppress(ValueError):
+            return unpack(line.body)
+    return None

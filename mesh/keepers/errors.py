@@ -7,7 +7,15 @@ from collections.abc import Sequence
 from mesh.errors import MeshError, names_of
 from mesh.transport.identity import NodeId
 
-__all__ = ["BlobDamaged", "BlobsFull", "KeepersUnreachable", "RecordFenced", "UnknownBlob", "UnknownRecord"]
+__all__ = [
+    "BlobDamaged",
+    "BlobNotDeleted",
+    "BlobsFull",
+    "KeepersUnreachable",
+    "RecordFenced",
+    "UnknownBlob",
+    "UnknownRecord",
+]
 
 
 class UnknownRecord(MeshError):
@@ -21,9 +29,9 @@ class UnknownRecord(MeshError):
 class KeepersUnreachable(MeshError):
     """No keeper of ``record`` answers; ``nodes`` may have it. It may or may not have been written."""
 
-    def __init__(self, record: str, nodes: Sequence[NodeId]) -> None:
+    def __init__(self, record: str, nodes: Sequence[NodeId], why: str = "") -> None:
         super().__init__(
-            f"no keeper of {record!r} answers; it may be on {names_of(nodes)}. "
+            f"no keeper of {record!r} answers; {why or f'it may be on {names_of(nodes)}'}. "
             "Try again when one of them is reached; repeating is harmless"
         )
         self.record, self.nodes = record, tuple(nodes)
@@ -43,7 +51,7 @@ class UnknownBlob(MeshError):
     """No member keeps the blob ``blob``."""
 
     def __init__(self, blob: str, why: str = "") -> None:
-        why = why or "it was never put, or its time was over"
+        why = why or "it was never put, was deleted, or its time was over"
         super().__init__(f"no member keeps {blob}: {why}. Put the data again")
         self.blob = blob
 
@@ -59,12 +67,21 @@ class BlobDamaged(MeshError):
         self.blob, self.nodes = blob, tuple(nodes)
 
 
+class BlobNotDeleted(MeshError):
+    """``nodes`` run a release that cannot delete ``blob``, or cannot write to their disks. Nothing was changed."""
+
+    def __init__(self, blob: str, nodes: Sequence[NodeId], why: str) -> None:
+        super().__init__(f"{blob} was not deleted: {names_of(nodes)} {why}, then delete it again")
+        self.blob, self.nodes = blob, tuple(nodes)
+
+
 class BlobsFull(MeshError):
     """None of ``nodes`` has room for ``blob``. It was not kept."""
 
     def __init__(self, blob: str, nodes: Sequence[NodeId]) -> None:
         super().__init__(
             f"{blob} was not kept: {names_of(nodes)} have no room for it. "
-            "Raise `blob_bytes_max` there (NodeConfig(state=StateConfig(…))), or add a member with a disk"
+            "Delete other blobs, free their disks, raise `blob_bytes_max` there (NodeConfig(state=StateConfig(…))), "
+            "or add a member with a disk"
         )
         self.blob, self.nodes = blob, tuple(nodes)

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable
+from contextlib import suppress
 from copy import copy
+
+from msgspec.structs import replace
 
 from mesh import NodeId, StorageFault
 from mesh.keepers.base import UNOWNED
-from mesh.keepers.log import chained, joined_notes, lacks, rank, version
-from mesh.keepers.record_store import RecordStore
+from mesh.keepers.incoming import Incoming
+from mesh.keepers.log import chained, is_complete, joined_notes, lacks, local_until, rank, version
+from mesh.keepers.record_store import RecordStore, encoded_size
 from mesh.keepers.wire import (
     BEHIND,
     CLOSED,
@@ -30,14 +33,12 @@ from mesh.keepers.wire import (
     Offer,
     Question,
     Read,
+    Version,
+    encode,
 )
 
-ANSWER_BYTES_MAX = 192 << 10  # of entries, to all questions that came together: an answer has at most 256 KiB
+PAGE_BYTES_MAX = 250 << 10  # of headers and entries in one message, which has at most 256 KiB
 NOTES_BYTES_MAX = 48 << 10  # of a record: they travel with it
-EXPECTED_MAX = 100_000  # of them; past it some may be sent twice
-EXPECTED_MS = 10_000  # a copy that one member was asked for is not wanted of others for so long
-
-log = logging.getLogger("gossamer.keepers")
 
 
 class Keeper:
@@ -53,22 +54,22 @@ class Keeper:
         self._store, self._clock, self._watch, self._on_changed = store, clock, watch, changed
         self._turn = asyncio.Lock()
         self._bytes_left = 0
-        self._damaged: set[str] = set()  # records that this disk has lost in part: any copy is better
-        self._expected: dict[str, int] = {}
+        self._incoming = Incoming()
+        self.hand_overs = 0  # offers of stopping members, which rely on the copies here from then on
 
     async def ask(self, questions: list[Question], asker: NodeId) -> list[Answer]:
         """Their answers, once all that they changed is on disk. Raises ``StorageFault``: nothing was changed."""
         async with self._turn:
-            self._bytes_left = ANSWER_BYTES_MAX
+            self._bytes_left = PAGE_BYTES_MAX
             answers = [await self._answer(each, asker) for each in questions]
         await self._store.buffer.written()
         return answers
 
-    async def drop(self, known: Header) -> bool:
-        """Forget a record, unless it changed; whether it is gone."""
+    async def drop(self, known: Header, hand_overs: int | None = None) -> bool:
+        """Forget a record, unless it changed or the count of ``hand_overs`` did; whether it is gone."""
         async with self._turn:
             header = await self._store.header(known.id)
-            if header is not None and lacks(known, version(header)):
+            if header is not None and (lacks(known, version(header)) or hand_overs not in (None, self.hand_overs)):
                 return False
             if header is not None:
                 self._store.remove(header)
@@ -79,16 +80,16 @@ class Keeper:
             self._on_changed(question.id, question.row)
             return Answer(DONE)
         if isinstance(question, Offer):
-            return await self._choose(question)
-        id = question.header.id if isinstance(question, Extend) else question.id
-        try:
+            return await self._choose(question, asker)
+        with suppress(StorageFault):  # an entry is damaged, which the store has reported
             if isinstance(question, Extend):
-                return await self._extend(question)
-            return await self._about(question, None if id in self._damaged else await self._store.header(id), asker)
-        except StorageFault as fault:
-            log.warning("the record %r has to come from another keeper: %s", id, fault)
-            self._damaged.add(id)
-            return Answer(MISSING)
+                return await self._extend(question, await self._header(question.header.id), asker)
+            return await self._about(question, await self._header(question.id), asker)
+        return Answer(MISSING)
+
+    async def _header(self, id: str) -> Header | None:
+        """A damaged record counts as missing, so that any other copy replaces it."""
+        return None if id in self._store.damaged else await self._store.header(id)
 
     async def _about(
         self, question: Create | Claim | Append | Note | Read, header: Header | None, asker: NodeId
@@ -112,7 +113,7 @@ class Keeper:
                 return Answer(DONE, header.chain, answer.header, answer.lines, answer.more)
             case Note():
                 if question.name not in header.notes:
-                    if sum(len(raw) for _, raw in header.notes.values()) + len(question.body) > NOTES_BYTES_MAX:
+                    if len(encode(header.notes)) + len(question.body) > NOTES_BYTES_MAX:
                         return Answer(FULL)
                     header.notes = {**header.notes, question.name: (question.ms, question.body)}
                     self._store.put(header, header.seq)
@@ -124,10 +125,10 @@ class Keeper:
         """The record with what fits of its entries; its chain up to them."""
         if not 0 <= after <= header.seq:
             return Answer(DONE, header.chain, copy(header))
-        self._store.use(header.id, self._clock())
+        self._bytes_left -= len(encode(header))
         last = min(after + 1, header.seq) if is_single else header.seq
         lines = await self._store.lines(header, after, self._bytes_left, last)
-        self._bytes_left -= sum(len(each.body) for each in lines)
+        self._bytes_left -= sum(map(encoded_size, lines))
         return Answer(DONE, await self._chain(header, after), copy(header), lines, after + len(lines) < header.seq)
 
     async def _chain(self, header: Header, seq: int) -> bytes:
@@ -172,42 +173,63 @@ class Keeper:
         size = sum(len(each.body) for each in lines[known:])
         if not self._store.has_room(size):
             return Answer(FULL)
-        self._store.use(header.id, self._clock())
         header.size = size + (header.size if new.after else 0)
         header.epoch = header.last = new.epoch
         header.seq, header.chain = new.after + len(lines), lines[-1].chain
-        header.head, header.closed_ms, header.until_ms = new.head, new.closed_ms, new.until_ms
+        header.head, header.closed_ms, header.until_ms = new.head, 0, 0
+        if new.closed_ms:
+            self._keep(header, new, new.closed_ms)
         self._store.put(header, had, new.after + known, lines[known:])
         return Answer(DONE, header.chain)
 
+    def _keep(self, header: Header, theirs: Header | Append, sender_ms: int) -> None:
+        """Close ``header``, and keep it for at least the time that ``theirs`` has left."""
+        now = max(1, self._clock())
+        until = local_until(theirs, sender_ms, now)
+        if not header.closed_ms or until > header.until_ms:
+            header.closed_ms, header.until_ms = now, until
+
     # -- other keepers -----------------------------------------------------------------------------------------------
 
-    async def _choose(self, offer: Offer) -> Answer:
+    async def _choose(self, offer: Offer, asker: NodeId) -> Answer:
         """Which of the offered copies are wanted here."""
-        now, wanted, expected = self._clock(), [], []
+        now, answer = self._clock(), Answer(DONE)
+        self.hand_overs += offer.is_hand_over
         for place, each in enumerate(offer.versions):
-            if each.closed_ms and self._store.is_over(each.until_ms, now):
+            theirs = replace(each, until_ms=local_until(each, offer.now_ms, now))
+            if theirs.closed_ms and self._store.is_over(theirs.until_ms, now):
                 continue
-            if each.id in self._damaged or lacks(await self._store.header(each.id), each):
-                if self._store.is_nearly_full:
-                    expected.append(place)  # it is missing here, so whoever has it keeps it
-                elif now - self._expected.get(each.id, -EXPECTED_MS) < EXPECTED_MS:
-                    expected.append(place)
-                else:
-                    if len(self._expected) >= EXPECTED_MAX:
-                        self._expected.clear()
-                    self._expected[each.id] = now
-                    wanted.append(place)
-        return Answer(DONE, wanted=wanted, expected=expected)
+            mine = await self._header(theirs.id)
+            if self._refuses(mine, theirs, offer):
+                answer.expected.append(place)  # it is missing here, so a member of version 1 keeps its copy too
+                answer.refused.append(place)
+            elif not self._lacks(mine, theirs):
+                continue
+            elif is_complete(mine):
+                answer.wanted.append(place)  # only its header changes
+            elif self._incoming.sender(theirs.id) not in (None, asker):
+                answer.expected.append(place)
+            else:
+                self._incoming.expect(theirs.id, asker, theirs.size)
+                answer.wanted.append(place)
+        return answer
 
-    async def _extend(self, more: Extend) -> Answer:
+    def _refuses(self, mine: Header | None, theirs: Version, offer: Offer) -> bool:
+        """Whether this keeper can neither take the copy nor vouch for its own."""
+        return False
+
+    def _lacks(self, mine: Header | None, theirs: Version) -> bool:
+        return lacks(mine, theirs)
+
+    async def _extend(self, more: Extend, mine: Header | None, asker: NodeId) -> Answer:
         """Take in another member's copy, where it is the better one."""
         theirs, id = more.header, more.header.id
-        mine = None if id in self._damaged else await self._store.header(id)
         before = None if mine is None else copy(mine)
         if mine is None:
             mine = Header(theirs.kind, id, theirs.copies)
         had, is_better = mine.seq, rank(theirs) > rank(mine)
+        if is_complete(mine) and more.now_ms:  # a member of version 1 would go on sending until its copy is taken
+            is_better = False
         if is_better:
             if more.after > had or await self._chain(mine, more.after) != more.chain:
                 return Answer(BEHIND, mine.chain, None if before is None else before)
@@ -218,18 +240,17 @@ class Keeper:
             mine.seq, mine.chain = more.after + len(more.lines), more.chain
             if more.lines:
                 mine.last, mine.chain = more.lines[-1].epoch, more.lines[-1].chain
-            is_whole = mine.seq == theirs.seq
-            mine.head = theirs.head
-            mine.closed_ms, mine.until_ms = (theirs.closed_ms, theirs.until_ms) if is_whole else (0, 0)
+            mine.head, mine.closed_ms, mine.until_ms = theirs.head, 0, 0
         elif not mine.seq:
             return Answer(MISSING)  # only what others add to it was sent
-        if mine.closed_ms and theirs.closed_ms:
-            mine.until_ms = max(mine.until_ms, theirs.until_ms)
+        if theirs.closed_ms and (mine.closed_ms or mine.seq == theirs.seq):
+            self._keep(mine, theirs, more.now_ms)
         mine.copies = max(mine.copies, theirs.copies)
         mine.epoch, mine.notes = max(mine.epoch, theirs.epoch), joined_notes(mine.notes, theirs.notes)
         if mine != before:
             self._store.put(mine, had, more.after, more.lines if is_better else ())
-            self._damaged.discard(id)
         if mine.seq >= theirs.seq:
-            self._expected.pop(id, None)
+            self._incoming.end(id)
+        else:
+            self._incoming.expect(id, asker, theirs.size - mine.size)
         return Answer(DONE, mine.chain, copy(mine))

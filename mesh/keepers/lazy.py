@@ -1,35 +1,42 @@
-"""Creates the storage of records and of blobs when a node first needs it."""
+"""Creates the storage of records and of blobs when a node first needs it, and hands it over when the node stops."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from random import Random
+import asyncio
+import logging
+from contextlib import suppress
 
-from mesh import Node, Request
-from mesh.extension import Spawn
-from mesh.keepers.archive import Archive, World
+from mesh import MeshError, Node, Request
+from mesh.extension import Context
+from mesh.keepers.archive import Archive
 from mesh.keepers.base import Records
+from mesh.keepers.blob_archive import BlobArchive
 from mesh.keepers.blobs import Blobs
-from mesh.keepers.sources import Work
+from mesh.keepers.placement import Placement
+
+HAND_OVER_S = 20.0  # below the 30 s that Kubernetes leaves between SIGTERM and SIGKILL
+
+log = logging.getLogger("gossamer.keepers")
 
 
 class Keeping:
-    """Of one node. ``work`` runs a function off the loop. ``blob_bytes_max``: how much this node keeps of blobs."""
+    """The archives of one node. ``blob_bytes_max``: how much this node keeps of blobs."""
 
-    def __init__(
-        self, node: Node, spawn: Spawn, clock: Callable[[], int], rng: Random, work: Work, blob_bytes_max: int
-    ) -> None:
-        self._node, self._world, self._work = node, World(spawn, clock, rng), work
-        self._bytes_max = {"blobs": blob_bytes_max}
+    def __init__(self, node: Node, context: Context, blob_bytes_max: int) -> None:
+        self._node, self._context, self._blob_bytes_max = node, context, blob_bytes_max
+        self._placement = Placement(node, context)
         self.archives: dict[str, Archive] = {}
         self._blobs: Blobs | None = None
 
     def archive(self, name: str) -> Archive:
         """That for "records", or for "blobs"."""
-        found = self.archives.get(name)
-        if found is None:
-            found = self.archives[name] = Archive(self._node, name, self._world, self._bytes_max.get(name))
-        return found
+        if name not in self.archives:
+            self.archives[name] = (
+                BlobArchive(self._node, self._context, self._placement, self._blob_bytes_max)
+                if name == "blobs"
+                else Archive(self._node, name, self._context, self._placement)
+            )
+        return self.archives[name]
 
     async def answer(self, name: str, request: Request[bytes]) -> bytes:
         """Another node asks."""
@@ -44,10 +51,36 @@ class Keeping:
     def blobs(self) -> Blobs:
         """Large values."""
         if self._blobs is None:
-            self._blobs = Blobs(self._node, self.archive("blobs"), self._work)
+            self._blobs = Blobs(self._node, self.archive("blobs"))
         return self._blobs
+
+    async def hand_over(self, timeout_s: float = HAND_OVER_S) -> None:
+        """Announce that the node stops, and give its records and blobs to the members that stay: first one copy of
+        each, then the others. Call it while the node still answers.
+
+        It returns at once if no member stays, and gives up when nothing moves any more or after ``timeout_s``. All
+        copies also stay on this node. A warning counts those that no other member has confirmed.
+        """
+        self._context.announce("stopping")
+        placement, archives = self._placement, {**self.archives}
+        if not placement.is_leaving and not placement.away:
+            return
+        left = {name: await each.begin_hand_over() for name, each in archives.items()}
+        with suppress(TimeoutError, MeshError):
+            async with asyncio.timeout(timeout_s):
+                await asyncio.gather(*(each.repair.hand_over(left[name]) for name, each in archives.items()))
+                await asyncio.gather(*(each.repair.replicate() for each in archives.values()))
+        if not placement.is_leaving and not placement.away:
+            return  # the others have begun to stop too
+        has_disk = self._context.peers[self._context.id].has_disk
+        fate = "they stay on its disk until it starts again" if has_disk else "it has no disk, so they may be lost"
+        for name, sizes in left.items():
+            if sizes:
+                text = "this node stops, and no member that stays has confirmed %d of its %s (%d bytes): %s"
+                log.warning(text, len(sizes), name, sum(sizes.values()), fate)
 
     def close(self) -> None:
         """The node ends."""
+        self._placement.end()
         for each in self.archives.values():
             each.close()

@@ -4,6 +4,11 @@ An entry belongs to the epoch that wrote it. Where copies differ, after a cut in
 wins as a whole: what was closed stays closed, then the higher epoch of the last entry counts, then the longer log. This
 is the order in which Raft compares logs (Ongaro and Ousterhout 2014, section 5.4.1); the greatest of any number of
 copies is the same in whatever order they meet.
+
+A blob is a record of an empty entry and its parts. Its id is the hash of its data, so all complete copies are equally
+good. Each put raises its epoch. A delete leaves a tombstone with an epoch just above the highest that it saw: this
+removes the copies of earlier puts, and none of a later one. A tombstone has the form of an upload that has only begun,
+so that members of protocol version 1 find no data there, and upload it again.
 """
 
 from __future__ import annotations
@@ -11,8 +16,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from hashlib import blake2b
 
-from mesh.keepers.base import Epoch
-from mesh.keepers.wire import Header, Line, Version
+from mesh.keepers.base import UNOWNED, Epoch
+from mesh.keepers.wire import Append, Header, Line, Version
+
+BLOB = "blob"  # the kind of a blob's record
+FOREVER_MS = (1 << 53) - 1
+SLACK_MS = 1000  # by which two keepers' times to keep a record may differ: a message takes time
 
 Rank = tuple[bool, Epoch, int, bytes]
 
@@ -32,6 +41,36 @@ def chained(chain: bytes, epoch: Epoch, bodies: Iterable[bytes]) -> list[Line]:
     return lines
 
 
+FIRST = chained(b"", UNOWNED, [b""])[0]  # the entry that begins a blob
+
+
+def is_complete(header: Header | None) -> bool:
+    """Whether it is a blob that was sent to its end."""
+    return header is not None and header.kind == BLOB and header.closed_ms > 0
+
+
+def is_tombstone(copy: Header | Version | None) -> bool:
+    """Whether it stands for a deleted blob."""
+    return copy is not None and not copy.closed_ms and copy.until_ms > 0
+
+
+def supersedes(one: Header, other: Header) -> bool:
+    """Whether a reader that has found both copies believes ``one``."""
+    if is_tombstone(one) or is_tombstone(other) or (is_complete(one) and is_complete(other)):
+        return (one.epoch, one.closed_ms > 0) > (other.epoch, other.closed_ms > 0)
+    return rank(one) > rank(other)
+
+
+def local_until(copy: Header | Version | Append, sender_ms: int, now_ms: int) -> int:
+    """``copy.until_ms`` by the receiver's clock, so that only the remaining time passes between two nodes.
+
+    A sender whose clock was set back passes on no more time than it was given. ``sender_ms`` is 0 if it is unknown.
+    """
+    if not sender_ms or copy.until_ms in (0, FOREVER_MS):
+        return copy.until_ms
+    return min(max(1, now_ms + copy.until_ms - max(sender_ms, copy.closed_ms)), FOREVER_MS)
+
+
 def joined_notes(
     one: dict[str, tuple[int, bytes]], other: dict[str, tuple[int, bytes]]
 ) -> dict[str, tuple[int, bytes]]:
@@ -48,14 +87,25 @@ def version(header: Header) -> Version:
     if header.notes:
         names = "\0".join(sorted(header.notes)).encode()
         notes = int.from_bytes(blake2b(names, digest_size=6).digest(), "big")
-    return Version(
-        header.id, header.closed_ms, header.last, header.seq, header.chain, header.epoch, notes, header.until_ms
-    )  # fmt: skip
+    log = header.last, header.seq, header.chain
+    return Version(header.id, header.closed_ms, *log, header.epoch, notes, header.until_ms, header.size)
 
 
 def lacks(mine: Header | None, theirs: Version) -> bool:
-    """Whether a copy that stands so has something that this one has not."""
+    """Whether ``theirs`` has something that ``mine`` has not. Both have their times by the same clock.
+
+    A tombstone and a complete copy always lack each other: one of the two keepers has to remove what it holds.
+    """
     if mine is None:
         return True
+    if is_tombstone(theirs):
+        return theirs.epoch > mine.epoch or mine.closed_ms > 0
+    if is_tombstone(mine):
+        return theirs.closed_ms > 0
     offered = theirs.closed_ms > 0, theirs.last, theirs.seq, theirs.chain
-    return offered > rank(mine) or theirs.epoch > mine.epoch or theirs.notes not in (0, version(mine).notes)
+    return (
+        (offered > rank(mine) and not is_complete(mine))
+        or theirs.epoch > mine.epoch
+        or theirs.notes not in (0, version(mine).notes)
+        or (mine.closed_ms > 0 and theirs.until_ms > mine.until_ms + SLACK_MS)
+    )

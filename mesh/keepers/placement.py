@@ -5,15 +5,19 @@ Source: Thaler and Ravishankar 1998, "Using name-based mappings to increase hit 
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from hashlib import blake2b
 
-from mesh import Fact, Node, NodeId
+from mesh import MeshError, Node, NodeId, NoHandler
+from mesh.callbacks import Callbacks
+from mesh.extension import Context, Peer
+from mesh.keepers.wire import Names, encode
 
 REMEMBERED_MAX = 10_000  # records whose keepers are remembered, until a member comes or goes
-UNSETTLED_MS = 30_000  # how long copies may take to go where they belong once members came back (guess)
-
-Seat = tuple[NodeId, bool, int]  # a member, whether it has a disk, and its incarnation: which life of it this is
+UNSETTLED_S = 30.0  # how long copies may take to go where they belong once members came back (guess)
+PROBE_S = 5.0  # for the answer to a probe, and before the next one
 
 
 def ranked(id: str, members: Iterable[tuple[NodeId, bool]], copies: int) -> list[NodeId]:
@@ -31,65 +35,135 @@ def ranked(id: str, members: Iterable[tuple[NodeId, bool]], copies: int) -> list
 
 
 class Placement:
-    """Asks for the members once after each change. ``on_change`` is called then, ``clock`` is time in ms."""
+    """The members as one node sees them. ``on_change`` is called when they may have changed.
 
-    def __init__(self, node: Node, clock: Callable[[], int], on_change: Callable[[], object]) -> None:
-        self._node, self._clock, self._on_change = node, clock, on_change
-        self._seats: list[Seat] = []
+    Protocol version 1 covers a release without keepers, so each such member is probed with an empty request.
+    """
+
+    def __init__(self, node: Node, context: Context) -> None:
+        self._node, self._context = node, context
+        self.on_change = Callbacks[Callable[[], object]]()
         self._is_current = False
-        self._came: dict[NodeId, int] = {}  # when: members that were not here before
+        self._here: dict[NodeId, Peer] = {}
+        self._pool: dict[NodeId, Peer] = {}
+        self._came: dict[NodeId, float] = {}  # when: members that were not here before
         self._keepers: dict[tuple[str, int], list[NodeId]] = {}
-        self.end = node.observe(self._on_fact)
+        self._probes: dict[tuple[NodeId, int], asyncio.Event] = {}  # by incarnation; set after the first attempt
+        self._too_old: set[NodeId] = set()
+        self.end = context.on_members(self._changed)
 
-    def _on_fact(self, fact: Fact) -> None:
-        if fact.name.startswith("member."):
-            self._is_current = False
-            self._on_change()
+    def _changed(self) -> None:
+        self._is_current = False
+        self.on_change()
+
+    def _refresh(self) -> None:
+        if self._is_current:
+            return
+        present = [each for each in self._context.peers.values() if each.is_present]
+        self._probe_all([each for each in present if each.version == 1])
+        here, now = {each.id: each for each in present if each.id not in self._too_old}, self._context.clock()
+        self._came = {id: at for id, at in self._came.items() if id in here}
+        for id, each in here.items():
+            if id not in self._here or self._here[id].incarnation != each.incarnation:
+                self._came[id] = now
+        staying = [each for each in here.values() if each.status != "stopping"] or [*here.values()]
+        self._pool = {each.id: each for each in [each for each in staying if each.has_disk] or staying}
+        self._here, self._keepers, self._is_current = here, {}, True
+
+    # -- members -----------------------------------------------------------------------------------------------------
 
     @property
-    def seats(self) -> list[Seat]:
-        """Who is here. A suspect is, until it is known to be down."""
-        if not self._is_current:
-            before, now = {*self._seats}, self._clock()
-            self._seats = [
-                (each.id, each.has_disk, each.incarnation)
-                for each in self._node.members()
-                if each.state in ("alive", "suspect")
-            ]
-            self._came.update((seat[0], now) for seat in self._seats if seat not in before)
-            self._keepers, self._is_current = {}, True
-        return self._seats
+    def here(self) -> list[NodeId]:
+        """The members that may hold copies, this node included. A suspect is here until it is known to be down."""
+        self._refresh()
+        return [*self._here]
+
+    @property
+    def pool(self) -> dict[NodeId, Peer]:
+        """The members whose copies count: those that stay if any does, and of these those with a disk if any has."""
+        self._refresh()
+        return self._pool
+
+    @property
+    def away(self) -> list[NodeId]:
+        """Members that may come back, and have what no member here has."""
+        return [each.id for each in self._context.peers.values() if each.state in ("suspect", "down")]
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether this node stops, and another member stays."""
+        self._refresh()
+        me = self._context.id
+        return self._here[me].status == "stopping" and me not in self._pool
+
+    def accepts(self, member: NodeId) -> bool:
+        """Whether ``member`` gets new copies. One with a full disk does only if all disks are full."""
+        pool = self.pool
+        return member in pool and (pool[member].status != "full" or all(it.status == "full" for it in pool.values()))
+
+    # -- records -----------------------------------------------------------------------------------------------------
+
+    def order(self, id: str) -> list[NodeId]:
+        """The pool, by its rank for ``id``."""
+        pool = self.pool
+        return ranked(id, [(each, True) for each in pool], len(pool))
 
     def keepers(self, id: str, copies: int) -> list[NodeId]:
-        """Who keeps ``id``, the first one first."""
-        found = self._keepers.get((id, copies)) if self._is_current else None
+        """The members that new copies of ``id`` go to, the first one first."""
+        self._refresh()
+        found = self._keepers.get((id, copies))
         if found is None:
-            seats = self.seats
             if len(self._keepers) >= REMEMBERED_MAX:
                 self._keepers = {}
-            found = ranked(id, [(node, has_disk) for node, has_disk, _ in seats], copies)
-            self._keepers[id, copies] = found
+            found = self._keepers[id, copies] = [*filter(self.accepts, self.order(id))][:copies]
         return found
 
     def holders(self, id: str, copies: int) -> list[NodeId]:
         """Its keepers, and who else may have a better copy: in a cut each side had keepers of its own."""
         keepers = self.keepers(id, copies)
-        if not self._came or len(keepers) == len(self._seats):
+        if not self._came or len(keepers) == len(self._here):
             return keepers
-        since = self._clock() - UNSETTLED_MS
+        since = self._context.clock() - UNSETTLED_S
         self._came = {node: at for node, at in self._came.items() if at > since}
         sides: tuple[list[tuple[NodeId, bool]], ...] = [], []
-        for node, has_disk, _ in self._seats:
-            sides[node in self._came].append((node, has_disk))
+        for each in self._here.values():
+            sides[each.id in self._came].append((each.id, each.has_disk))
         others = ranked(id, sides[0], copies) + ranked(id, sides[1], copies)
         return [*dict.fromkeys(keepers + others)]
 
-    @property
-    def here(self) -> list[NodeId]:
-        """Their ids."""
-        return [node for node, _, _ in self.seats]
+    # -- older members -----------------------------------------------------------------------------------------------
 
-    @property
-    def away(self) -> list[NodeId]:
-        """Members that may come back, and have what nobody here has."""
-        return [each.id for each in self._node.members() if each.state in ("suspect", "down")]
+    async def probed(self) -> None:
+        """Return when each member of version 1 was asked once whether it keeps anything: within ``PROBE_S``."""
+        self._refresh()
+        for each in [*self._probes.values()]:
+            await each.wait()
+
+    def _probe_all(self, members: list[Peer]) -> None:
+        self._too_old &= {each.id for each in members}
+        before, self._probes = self._probes, {}
+        for key in [(each.id, each.incarnation) for each in members]:
+            self._probes[key] = before.get(key) or asyncio.Event()
+            if key not in before:
+                self._context.spawn(self._probe(key, self._probes[key]), "probe of an older member")
+
+    async def _probe(self, key: tuple[NodeId, int], asked: asyncio.Event) -> None:
+        member = key[0]
+        try:
+            while self._probes.get(key) is asked:
+                with suppress(MeshError):
+                    if await self._is_too_old(member) != (member in self._too_old):
+                        self._too_old ^= {member}
+                        self._changed()
+                    return
+                asked.set()
+                await asyncio.sleep(PROBE_S)
+        finally:
+            asked.set()
+
+    async def _is_too_old(self, member: NodeId) -> bool:
+        try:
+            await self._node.request(member, Names("records").ask, encode([]), timeout=PROBE_S)
+        except NoHandler:
+            return True
+        return False

@@ -10,6 +10,7 @@ changes while a commit is under way is in the next one.
 
 from __future__ import annotations
 
+import logging
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import suppress
@@ -18,22 +19,23 @@ from typing import Any
 
 from mesh import StorageFault, Store
 from mesh.keepers.id_filter import IdFilter
+from mesh.keepers.log import BLOB, FOREVER_MS
 from mesh.keepers.wire import Header, Line, Row, decode_line, decode_row, encode
 from mesh.keepers.write_buffer import REMOVED, WriteBuffer
 
-SPARE_BYTES = 32  # of a record on disk beside its key and value
+LINE_BYTES = 40  # at most, of an encoded entry beside its body and the id of its owner
 LIST_MAX = 400  # closed records in one value: 64 KiB at most
 SMALL_BYTES = 1024  # of all entries: up to that a record is one value on disk …
 SMALL_ENTRIES = 6  # … and that many entries: each change writes them anew
 READ_MAX = 1000  # closed records whose entries are remembered since they were read
-NEARLY = 0.9  # of the limit: from here on copies go that others have too …
-SPARE = 0.8  # … until so much of it is used
-FOREVER_MS = (1 << 53) - 1
+NEARLY = 0.9  # of the limit: the rest is for new blobs and last copies
+
+log = logging.getLogger("gossamer.keepers")
 
 
 class RecordStore:
     """``on_written`` is called with what changed, once that is on disk, and with all that was written, by key.
-    ``life`` is another one at each start."""
+    ``life`` is another one at each start. ``on_damage`` is called with the id of a record that is found damaged."""
 
     def __init__(
         self, store: Store, on_written: Callable[[dict[str, Header], dict[str, Any]], object], life: int,
@@ -42,7 +44,11 @@ class RecordStore:
         self._store, self._on_written, self._life, self._bytes_max = store, on_written, life, bytes_max
         self._size = 0
         self.sizes: dict[str, int] = {}  # bytes by record, where they are limited
-        self.used_ms: dict[str, int] = {}  # when one was last read, since the start
+        self.used: dict[str, float] = {}  # when one was last read or written since the start, in loop time
+        self._resized: set[str] = set()  # since the last commit began …
+        self._committing: set[str] = set()  # … and in it
+        self.damaged: set[str] = set()  # records of which a part cannot be read
+        self.on_damage: Callable[[str], object] = lambda id: None
         self._open: dict[str, Header] = {}
         self._small: dict[str, list[Line]] = {}  # all entries of open records that are one value …
         self._small_read: dict[str, list[Line]] = {}  # … and of closed ones that were looked at of late
@@ -58,14 +64,12 @@ class RecordStore:
 
     async def load(self) -> None:
         """Read what is open from disk."""
-        with suppress(StorageFault):  # it names those that are damaged: they come from other keepers
-            async for _, value in self._store.scan("o/"):
-                row = decode_row(value)
-                if row.header.id not in self._open:
-                    self._open[row.header.id] = row.header
-                    self.former.add(row.header.id)
-                    if row.lines:
-                        self._small[row.header.id] = row.lines
+        async for row in self._rows("o/"):
+            if row.header.id not in self._open:
+                self._open[row.header.id] = row.header
+                self.former.add(row.header.id)
+                if row.lines:
+                    self._small[row.header.id] = row.lines
         self._is_loaded = True
 
     async def count(self) -> None:
@@ -77,29 +81,64 @@ class RecordStore:
                 self._closed_ids.add(key.removeprefix("c/"))
             self._has_all_ids = self._is_loaded
         if self._bytes_max is not None:
-            self.sizes = {each.id: each.size async for each in self.headers()}
-            self._size = sum(self.sizes.values())
+            async for header in self.headers():
+                if header.id not in self.sizes:
+                    self._resize(header.id, header)
 
     # -- room --------------------------------------------------------------------------------------------------------
 
-    def has_room(self, more: int) -> bool:
-        """Whether so many bytes can be taken."""
-        return self._bytes_max is None or self._size + more <= self._bytes_max
+    def has_room(self, more: int, share: float = 1.0) -> bool:
+        """Whether ``more`` bytes fit into that share of the limit."""
+        return self._bytes_max is None or self._size + more <= self._bytes_max * share
 
     @property
-    def is_nearly_full(self) -> bool:
-        """Whether it is time to let others keep what they have too."""
-        return self._bytes_max is not None and self._size > self._bytes_max * NEARLY
+    def excess(self) -> int:
+        """By how many bytes closed records exceed ``NEARLY`` of the limit. An upload may still fail, and does not
+        count."""
+        if self._bytes_max is None or self.has_room(0, NEARLY):
+            return 0
+        return max(0, self._size - sum(each.size for each in self._open.values()) - int(self._bytes_max * NEARLY))
 
-    @property
-    def has_spare(self) -> bool:
-        """Whether enough of them went."""
-        return self._bytes_max is None or self._size < self._bytes_max * SPARE
+    def use(self, id: str, now: float) -> None:
+        """It was read or written."""
+        if id in self.sizes:
+            self.used[id] = now
 
-    def use(self, id: str, now_ms: int) -> None:
-        """It was read."""
-        if self._bytes_max is not None:
-            self.used_ms[id] = now_ms
+    def _resize(self, id: str, header: Header | None) -> None:
+        if self._bytes_max is None:
+            return
+        self._size -= self.sizes.pop(id, 0)
+        if header is None:
+            self.used.pop(id, None)
+        else:
+            self.sizes[id] = header.size
+            self._size += header.size
+
+    # -- damage ------------------------------------------------------------------------------------------------------
+
+    def report_damage(self, id: str) -> None:
+        """Note that a part of the record cannot be read."""
+        if id not in self.damaged:
+            log.warning("the copy of %r on this disk is damaged; it is repaired from other members", id)
+            self.damaged.add(id)
+            self.on_damage(id)
+
+    async def has_damaged_header(self, id: str) -> bool:
+        """Whether it was closed here, and its header cannot be read."""
+        try:
+            await self.buffer.get(f"c/{id}")
+        except StorageFault:
+            return True
+        return False
+
+    async def _rows(self, prefix: str) -> AsyncIterator[Row]:
+        scan = self._store.scan(prefix)
+        try:
+            async for _, value in scan:
+                yield decode_row(value)
+        except StorageFault:
+            for key in scan.damaged:
+                self.report_damage(key.removeprefix(prefix))
 
     # -- reading -----------------------------------------------------------------------------------------------------
 
@@ -114,19 +153,22 @@ class RecordStore:
     async def headers(self) -> AsyncIterator[Header]:
         """All records, as they are on disk, without those that are damaged."""
         for prefix in ("o/", "c/"):
-            with suppress(StorageFault):
-                async for _, value in self._store.scan(prefix):
-                    yield decode_row(value).header
+            async for row in self._rows(prefix):
+                yield row.header
 
     async def header(self, id: str) -> Header | None:
-        """The record, or None if it is not kept here."""
+        """The record, or None if it is not kept here or its header is damaged."""
         if (header := self._open.get(id)) is not None:
             return header
         if self._has_all_ids and id not in self._closed_ids:
             return None
-        raw = await self.buffer.get(f"c/{id}")
-        if raw is None and not self._is_loaded:
-            raw = await self.buffer.get(f"o/{id}")
+        try:
+            raw = await self.buffer.get(f"c/{id}")
+            if raw is None and not self._is_loaded:
+                raw = await self.buffer.get(f"o/{id}")
+        except StorageFault:
+            self.report_damage(id)
+            return None
         if raw is None:
             return None
         row = decode_row(raw)
@@ -141,22 +183,32 @@ class RecordStore:
         """All entries of an open record, if they are few and small; else none."""
         return self._small.get(id, ())
 
+    async def find_line(self, id: str, seq: int) -> Line | None:
+        """One entry, if it is here and sound, also where the header is damaged. ``header`` was called before."""
+        lines = self._small.get(id) or self._small_read.get(id)
+        if lines is not None and seq <= len(lines):
+            return lines[seq - 1]
+        try:
+            raw = await self.buffer.get(_key(id, seq))
+        except StorageFault:
+            self.report_damage(id)
+            return None
+        return None if raw is None else decode_line(raw)
+
     async def line(self, id: str, seq: int) -> Line:
         """One entry, of a record whose header was read. Raises ``StorageFault``."""
-        lines = self._small.get(id) or self._small_read.get(id)
-        if lines is not None:
-            return lines[seq - 1]
-        raw = await self.buffer.get(_key(id, seq))
-        if raw is None:
-            raise StorageFault(f"entry {seq} of the record {id!r} is missing on this disk")
-        return decode_line(raw)
+        line = await self.find_line(id, seq)
+        if line is None:
+            self.report_damage(id)
+            raise StorageFault(f"entry {seq} of the record {id!r} cannot be read on this disk")
+        return line
 
     async def lines(self, header: Header, after: int, bytes_max: int, last: int) -> list[Line]:
-        """Entries behind ``after`` up to ``last``, of at most so many bytes."""
+        """Entries behind ``after`` up to ``last``, of at most ``bytes_max`` in a message."""
         found: list[Line] = []
         for seq in range(after + 1, last + 1):
             line = await self.line(header.id, seq)
-            bytes_max -= len(line.body) + SPARE_BYTES
+            bytes_max -= encoded_size(line)
             if bytes_max < 0:
                 break
             found.append(line)
@@ -179,7 +231,11 @@ class RecordStore:
             for seq in range(header.seq + 1, had + 1):
                 self.buffer.set(_key(id, seq), REMOVED)
         row = encode(Row(header, small))
+        if not had and header.kind != BLOB:
+            self.damaged.discard(id)
         if not header.closed_ms:
+            if had and id not in self._open:  # a better copy replaces a closed one
+                self._remove_closed(id)
             self._open[id] = header
             if small:
                 self._small[id] = small
@@ -191,13 +247,18 @@ class RecordStore:
             if was_open or not had or not self._is_loaded:
                 self.closed += 1
                 self._closed_ids.add(id)
+            if was_open or not had:
+                self.damaged.discard(id)
             self.buffer.set(f"c/{id}", row)
             if header.until_ms < FOREVER_MS:
                 self._ends[header.until_ms // 1000].append(id)
         self._changed[id] = header
-        if self._bytes_max is not None:
-            self._size += header.size - self.sizes.get(id, 0)
-            self.sizes[id] = header.size
+        self._resized.add(id)
+        self._resize(id, header)
+
+    def replace_line(self, id: str, seq: int, line: Line) -> None:
+        """Write an entry of a large record again."""
+        self._put_lines(id, seq - 1, [line])
 
     def _put_lines(self, id: str, after: int, lines: Sequence[Line]) -> None:
         for seq, line in enumerate(lines, after + 1):
@@ -206,33 +267,61 @@ class RecordStore:
     def remove(self, header: Header) -> None:
         """Forget it."""
         id = header.id
-        self._size -= self.sizes.pop(id, 0)
-        self.used_ms.pop(id, None)
-        self._open.pop(id, None)
         if (self._small.pop(id, None) or self._small_read.pop(id, None)) is None:
             for seq in range(1, header.seq + 1):
                 self.buffer.set(_key(id, seq), REMOVED)
-        self.buffer.set(f"{'c' if header.closed_ms else 'o'}/{id}", REMOVED)
         if header.closed_ms:
-            self.closed -= 1
-            if self._has_all_ids:
-                self._closed_ids.remove(id)
+            self._remove_closed(id)
+        self._remove_rest(id)
+
+    async def purge(self, id: str) -> None:
+        """Forget it, with the entries that a damaged header has left behind."""
+        keys, scan = [f"c/{id}"], self._store.scan(f"e/{id}/")
+        if id in self.damaged:
+            with suppress(StorageFault):
+                async for key, _ in scan:
+                    keys.append(key)
+            keys += scan.damaged
+        if (header := await self.header(id)) is not None:
+            self.remove(header)
+        for key in keys:
+            self.buffer.set(key, REMOVED)
+        self._remove_rest(id)
+
+    def _remove_closed(self, id: str) -> None:
+        self.buffer.set(f"c/{id}", REMOVED)
+        self.closed -= 1
+        if self._has_all_ids:
+            self._closed_ids.remove(id)
+
+    def _remove_rest(self, id: str) -> None:
+        self.buffer.set(f"o/{id}", REMOVED)
+        self._open.pop(id, None)
+        self.damaged.discard(id)
+        self._resized.add(id)
+        self._resize(id, None)
         self.buffer.flush()
 
     async def forget(self, now_ms: int, closed_max: int) -> None:
-        """Remove closed records whose time is over, and the next ones while there are more than so many."""
-        async for key, ids in self._store.scan("x/"):
-            second = int(key.split("/")[1])
-            if second * 1000 + 999 > now_ms:
-                if self.closed <= closed_max:
-                    return
-                self.forgotten_ms = max(self.forgotten_ms, second * 1000 + 999)
-            for id in ids:
-                header = await self.header(id)
-                if header is not None and header.closed_ms and header.until_ms // 1000 == second:
-                    self.remove(header)
-            self.buffer.set(key, REMOVED)
-            await self.buffer.written()
+        """Remove closed records whose time is over, and the next ones while there are more than ``closed_max``."""
+        scan = self._store.scan("x/")
+        try:
+            async for key, ids in scan:
+                second = int(key.split("/")[1])
+                if second * 1000 + 999 > now_ms:
+                    if self.closed <= closed_max:
+                        return
+                    self.forgotten_ms = max(self.forgotten_ms, second * 1000 + 999)
+                for id in ids:
+                    header = await self.header(id)
+                    if header is not None and header.closed_ms and header.until_ms // 1000 == second:
+                        self.remove(header)
+                self.buffer.set(key, REMOVED)
+                await self.buffer.written()
+        except StorageFault:  # a sweep finds the records that a damaged list named
+            for key in scan.damaged:
+                self.buffer.set(key, REMOVED)
+                self.buffer.flush()
 
     def is_over(self, until_ms: int, now_ms: int) -> bool:
         """Whether a closed record that may be forgotten then is not kept here any more."""
@@ -246,6 +335,7 @@ class RecordStore:
                 self._commits += 1
                 self.buffer.set(f"x/{second:012d}/{self._life}-{self._commits}", ids[at : at + LIST_MAX])
         self._ends.clear()
+        self._committing, self._resized = self._resized, set()
         changed, self._changed = self._changed, {}
         return partial(self._on_written, changed)
 
@@ -256,6 +346,13 @@ class RecordStore:
         self._has_all_ids = False  # what was to be removed is still there: the disk is asked until the next start
         self._ends.clear()
         await self.load()
+        for id in sorted(self._committing | self._resized):
+            self._resize(id, await self.header(id))
+
+
+def encoded_size(line: Line) -> int:
+    """At most how many bytes it takes in a message."""
+    return len(line.body) + len(line.epoch[1].encode()) + LINE_BYTES
 
 
 def _key(id: str, seq: int) -> str:

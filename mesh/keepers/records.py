@@ -16,7 +16,7 @@ from mesh.callbacks import Callbacks
 from mesh.keepers.base import COPIES, UNOWNED, Entry, Epoch, Record
 from mesh.keepers.copies import TRIES, Copies, Copy
 from mesh.keepers.following import Following
-from mesh.keepers.log import rank
+from mesh.keepers.log import supersedes
 from mesh.keepers.questions import Questions
 from mesh.keepers.record_store import RecordStore
 from mesh.keepers.wire import (
@@ -35,6 +35,7 @@ from mesh.keepers.wire import (
 from mesh.transport.codec import decode_value, encode_value
 
 ENTRY_BYTES_MAX = 160 << 10  # of an entry: with head and notes it fits into one message
+LENGTH_BYTES = 5  # at most, in front of each entry in a message
 HEAD_BYTES_MAX = 16 << 10
 NOTE_BYTES_MAX = 16 << 10  # and of all notes of a record 48 KiB
 ID_CHARS_MAX = 128
@@ -63,8 +64,7 @@ class KeptRecords:
         check_id(id)
         raw = _encoded(body, ENTRY_BYTES_MAX)
         _encoded(head, HEAD_BYTES_MAX)
-        self._copies.want(id, copies)
-        keepers = self._copies.keepers(id)
+        keepers = await self._copies.first_keepers(id, copies)
         answers = await self._questions.ask_all(keepers, Create(kind, id, copies, raw, head))
         if not answers:
             raise KeepersUnreachable(id, keepers)
@@ -109,7 +109,7 @@ class KeptRecords:
         while raws:
             size = count = 0
             while count < len(raws) and (not count or size + len(raws[count]) <= ENTRY_BYTES_MAX):
-                size += len(raws[count])
+                size += len(raws[count]) + LENGTH_BYTES
                 count += 1
             part, raws = raws[:count], raws[count:]
             now = self._clock() if close and not raws else 0
@@ -166,7 +166,7 @@ class KeptRecords:
                 async with asyncio.timeout(LIST_S):
                     async for raw in self._node.stream(member.id, self._listing, kind):
                         for each in decode_headers(raw):
-                            if each.id not in found or rank(each) > rank(found[each.id]):
+                            if each.id not in found or supersedes(each, found[each.id]):
                                 found[each.id] = each
                 return True
             return False

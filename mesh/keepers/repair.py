@@ -1,163 +1,350 @@
-"""Repairs missing copies: sends them to the members that should have them, and deletes surplus ones.
+"""Sends this node's copies to the members that should have them, and removes those that are surplus.
 
-When a member comes or goes, other members become keepers of some records. Everybody who has a copy offers it to those
-that are new among its keepers; these say which they lack. A node that is no keeper any more forgets its copy once all
-keepers have it. A round that did not reach everybody is done again.
+A record belongs on the first members in its order that have it or can take it. Each node that holds a copy offers it to
+them, and passes over a member without room. It removes its own copy only if members of a better rank have confirmed
+theirs. The order is the same on all nodes, so no two nodes rely on each other, and the last copy stays.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import suppress
+from copy import copy
+from dataclasses import dataclass, field
+from enum import Enum, auto
 
-from mesh import Closed, MeshError, NodeId, Request
-from mesh.keepers.keeper import Keeper
-from mesh.keepers.log import lacks, rank, version
-from mesh.keepers.placement import Placement, Seat, ranked
+from msgspec.structs import replace
+
+from mesh import Closed, HandlerFailed, MeshError, NodeId, Request, StorageFault
+from mesh.extension import Context
+from mesh.keepers.base import COPIES
+from mesh.keepers.keeper import PAGE_BYTES_MAX, Keeper
+from mesh.keepers.log import BLOB, is_complete, is_tombstone, rank, supersedes, version
+from mesh.keepers.placement import Placement
 from mesh.keepers.questions import Questions
 from mesh.keepers.record_store import RecordStore
-from mesh.keepers.wire import DONE, FULL, Answer, Extend, Header, Offer, Read
+from mesh.keepers.wire import DONE, FULL, Answer, Extend, Header, Offer, Read, encode
 
-PAGE_BYTES_MAX = 176 << 10  # of a record's entries, sent at a time
-OFFERED_AT_ONCE = 500  # headers: some 60 KiB
+OFFERED_AT_ONCE = 500  # versions: some 100 KiB
 PUSHED_AT_ONCE = 32
 FAILURES_MAX = 3  # of a push: the copy there may change meanwhile
-ABANDONED_MS = 600_000  # a blob that was not sent to its end is kept for so long
+REST_S = 0.0003  # between sweeps, for each record: some ten times what it costs to look at it
+RETRY_S = (1.0, 60.0)  # after a sweep that did not reach a member; the pause doubles
+SWEEP_EVERY_S = 60.0  # for blobs: a copy may be lost, and room be freed, without a change of members …
+SWEEP_SHARE = 100  # … but at most once in so many rests
+STALLED_S = 5.0  # a hand-over ends when nothing has moved for so long (guess: others evict copies within 2 s)
+HAND_OVER_PAUSE_S = 0.25
+
+
+class Outcome(Enum):
+    """What became of a copy that was offered to a member."""
+
+    HELD = auto()  # the member has it
+    REFUSED = auto()  # it has no room, or writing to its disk fails
+    PENDING = auto()  # another node is sending it, or the copy here has to be repaired first
+    SILENT = auto()  # it did not answer
+
+
+@dataclass(slots=True)
+class Walk:
+    """The way of one copy through ``members``, until ``wanted`` of them hold it or may soon."""
+
+    header: Header
+    members: list[NodeId]
+    wanted: int
+    held: int = 0  # by other members
+    taken: int = 0  # of the wanted places: by those, by this node, and by members whose outcome is open
+
+
+@dataclass(slots=True)
+class Sweep:
+    """One pass over the records."""
+
+    is_hand_over: bool = False
+    is_settled: bool = True
+    silent: set[NodeId] = field(default_factory=set)  # they are not asked again in this pass
 
 
 class Repair:
-    """Sends this node's copies to other keepers."""
+    """Of one archive. ``is_periodic``: it also sweeps while the members stay the same."""
 
     def __init__(
-        self, me: NodeId, store: RecordStore, keeper: Keeper, questions: Questions, placement: Placement
+        self,
+        context: Context,
+        store: RecordStore,
+        keeper: Keeper,
+        questions: Questions,
+        placement: Placement,
+        *,
+        is_periodic: bool,
     ) -> None:
-        self._me, self._store, self._keeper, self._questions, self._placement = me, store, keeper, questions, placement
-        self._has_strays = False  # others took this node for a keeper, and sent it something
-        self._done: frozenset[Seat] = frozenset()  # who was here when everything was last where it belongs
+        self._context, self._me, self._is_periodic = context, context.id, is_periodic
+        self._store, self._keeper, self._questions, self._placement = store, keeper, questions, placement
+        self._swept: set[tuple[NodeId, int]] = set()  # the members at the last sweep, with their incarnations
+        self._due = self._rests_until = 0.0
+        self._pause_s = RETRY_S[0]
+        self._progress = 0  # grows with each page that is known to have arrived
+
+    # -- one record --------------------------------------------------------------------------------------------------
 
     async def on_push(self, request: Request[tuple[str, list[bytes]]]) -> list[bytes]:
         """Send a record to members; which of them have it now."""
         id, members = request.body
         with suppress(Closed):  # this node ends
-            return [each for each in members if await self.push(id, NodeId(each))]
+            return [each for each in members if await self._push(id, NodeId(each)) is Outcome.HELD]
         return []
 
-    async def push(self, id: str, member: NodeId) -> bool:
-        """Make the copy of ``member`` at least as good as the one here; whether that is so."""
-        theirs, failures = await self._ask(member, Read(id, -1)), 0
-        while theirs is not None and failures < FAILURES_MAX:
-            mine, their = await self._store.header(id), theirs.header
+    async def _push(self, id: str, member: NodeId) -> Outcome:
+        """Make the copy of ``member`` at least as good as the one here."""
+        answer, failures, sent = await self._questions.ask(member, Read(id, -1)), 0, 0
+        while isinstance(answer, Answer) and answer.code != FULL and failures < FAILURES_MAX:
+            mine, theirs = copy(await self._store.header(id)), answer.header
             if mine is None:
-                return False
-            after = 0
-            if their is not None and 0 < their.seq <= mine.seq and await self._chain(mine, their.seq) == their.chain:
-                after = their.seq
-            lines = await self._store.lines(mine, after, PAGE_BYTES_MAX, mine.seq)
-            theirs = await self._ask(member, Extend(mine, after, await self._chain(mine, after), lines))
-            if theirs is None or theirs.code == FULL:
-                return False
-            failures += theirs.code != DONE
-            if theirs.header is not None and rank(theirs.header) >= rank(mine):
-                if theirs.header.epoch > mine.epoch or theirs.header.notes != mine.notes:
-                    await self._keeper.ask([Extend(theirs.header, 0, b"", [])], self._me)
-                return True
-        return False
+                return Outcome.PENDING
+            if theirs is not None and _is_obsolete(mine, theirs):
+                await self._keeper.drop(mine)
+                return Outcome.HELD
+            try:
+                page = await self._page(mine, theirs)
+            except StorageFault:
+                return Outcome.PENDING
+            answer = await self._questions.ask(member, page)
+            is_taken = isinstance(answer, Answer) and answer.code == DONE
+            failures += not is_taken or page.after < sent
+            sent = page.after + len(page.lines)
+            self._progress += is_taken and bool(page.lines)
+            if is_taken and isinstance(answer, Answer) and (theirs := answer.header) is not None:
+                if is_tombstone(mine) or is_complete(theirs):
+                    return Outcome.HELD
+                if rank(theirs) >= rank(mine):
+                    await self._adopt(mine, theirs)
+                    return Outcome.HELD
+        if isinstance(answer, Answer):
+            return Outcome.REFUSED if answer.code == FULL else Outcome.PENDING
+        return Outcome.REFUSED if isinstance(answer, HandlerFailed) else Outcome.SILENT
+
+    async def _page(self, mine: Header, theirs: Header | None) -> Extend:
+        """What a member with the copy ``theirs`` needs next. Raises ``StorageFault``."""
+        now, after = self._context.now_ms(), 0
+        if theirs is not None and is_complete(theirs) and is_complete(mine):
+            return renewal(theirs, mine, now)
+        if theirs is not None and 0 < theirs.seq <= mine.seq and await self._chain(mine, theirs.seq) == theirs.chain:
+            after = theirs.seq
+        lines = await self._store.lines(mine, after, PAGE_BYTES_MAX - len(encode(mine)), mine.seq)
+        return Extend(mine, after, await self._chain(mine, after), lines, now)
 
     async def _chain(self, header: Header, seq: int) -> bytes:
         return (await self._store.line(header.id, seq)).chain if seq else b""
 
-    async def _ask(self, member: NodeId, question: Read | Extend) -> Answer | None:
-        answer = await self._questions.ask(member, question)
-        return answer if isinstance(answer, Answer) else None
+    async def _adopt(self, mine: Header, theirs: Header) -> None:
+        """Take the owner and the notes of another member's copy."""
+        if theirs.epoch > mine.epoch or theirs.notes != mine.notes:
+            joined = replace(mine, epoch=theirs.epoch, notes=theirs.notes)
+            with suppress(StorageFault):
+                await self._keeper.ask([Extend(joined, mine.seq, mine.chain, [])], self._me)
 
-    # -- everything --------------------------------------------------------------------------------------------------
+    # -- many records ------------------------------------------------------------------------------------------------
+
+    async def _place(self, walks: list[Walk], sweep: Sweep) -> None:
+        """Offer each copy to its members in turn."""
+        while True:
+            batches: dict[NodeId, list[Walk]] = defaultdict(list)
+            for walk in walks:
+                while walk.members and walk.taken < walk.wanted:
+                    walk.taken += 1
+                    if (member := walk.members.pop(0)) != self._me:
+                        batches[member].append(walk)
+            if not batches:
+                return
+            await asyncio.gather(*(self._offer(member, batch, sweep) for member, batch in batches.items()))
+
+    async def _offer(self, member: NodeId, walks: list[Walk], sweep: Sweep) -> None:
+        outcomes = await self._outcomes(member, [each.header for each in walks], sweep)
+        for walk, outcome in zip(walks, outcomes, strict=True):
+            if outcome is Outcome.HELD:
+                walk.held += 1
+            elif outcome is Outcome.REFUSED or (outcome is Outcome.SILENT and sweep.is_hand_over):
+                walk.taken -= 1
+            if outcome is Outcome.SILENT:
+                sweep.silent.add(member)
+            sweep.is_settled &= outcome in (Outcome.HELD, Outcome.REFUSED)
+
+    async def _outcomes(self, member: NodeId, headers: list[Header], sweep: Sweep) -> list[Outcome]:
+        """Give a member what it lacks of these."""
+        offer = Offer([*map(version, headers)], self._context.now_ms(), sweep.is_hand_over)
+        answer = None if member in sweep.silent else await self._questions.ask(member, offer)
+        if not isinstance(answer, Answer):
+            return [Outcome.SILENT] * len(headers)
+        wanted, expected, refused = {*answer.wanted}, {*answer.expected}, {*answer.refused}
+        peer = self._context.peers.get(member)
+        if sweep.is_hand_over and peer is not None and peer.version == 1:  # it does not say why it wants nothing
+            wanted |= expected
+        outcomes, pushes, accepts = [Outcome.HELD] * len(headers), [], self._placement.accepts(member)
+        for at in sorted(at for at in wanted | expected if 0 <= at < len(headers)):
+            if at in refused or not (accepts or is_tombstone(headers[at])):
+                outcomes[at] = Outcome.REFUSED
+            elif at in wanted:
+                pushes.append(at)
+            else:
+                outcomes[at] = Outcome.PENDING
+                self._progress += 1  # the member had a page of it, or its offer, within the last seconds
+        failure: Outcome | None = None
+        for start in range(0, len(pushes), PUSHED_AT_ONCE):
+            places = pushes[start : start + PUSHED_AT_ONCE]
+            if failure is None:
+                pushed = await asyncio.gather(*(self._push(headers[at].id, member) for at in places))
+                failure = next((each for each in (Outcome.SILENT, Outcome.REFUSED) if each in pushed), None)
+                sweep.is_settled &= failure is None
+            else:
+                pushed = [failure] * len(places)
+            for at, outcome in zip(places, pushed, strict=True):
+                outcomes[at] = outcome
+        return outcomes
+
+    async def _walks(self, wanted: Callable[[Header], int]) -> AsyncIterator[list[Walk]]:
+        """The copies here, in batches, each with the number of places that ``wanted`` gives it, if that is any."""
+        batch: list[Walk] = []
+        async for header in self._store.headers():
+            if self._is_over(header):
+                await self._keeper.drop(header)
+            elif not _is_upload(header) and not self._awaits_repair(header) and (count := wanted(header)):
+                order = self._placement.order(header.id)
+                batch.append(Walk(header, order, min(count, len(order))))
+            if len(batch) >= OFFERED_AT_ONCE:
+                yield batch
+                batch = []
+        yield batch
+
+    def _is_over(self, header: Header) -> bool:
+        return header.closed_ms > 0 and header.until_ms <= self._context.now_ms()
+
+    def _awaits_repair(self, header: Header) -> bool:
+        """A member that wanted this copy would wait for it in vain, and ask no other."""
+        return is_complete(header) and header.id in self._store.damaged
+
+    # -- while the node runs -----------------------------------------------------------------------------------------
 
     @property
-    def is_wanted(self) -> bool:
-        """Whether members came or went since everything was where it belongs, or something came that does not."""
-        return self._has_strays or self._done != frozenset(self._placement.seats)
+    def is_due(self) -> bool:
+        """Whether it is time for a sweep."""
+        now = self._context.clock()
+        return now >= self._rests_until and (now >= self._due or self._swept != self._members())
+
+    def _members(self) -> set[tuple[NodeId, int]]:
+        return {(each.id, each.incarnation) for each in self._placement.pool.values()}
 
     def look(self, changed: Iterable[Header]) -> None:
-        """These changed here."""
-        self._has_strays |= any(self._me not in self._placement.keepers(each.id, each.copies) for each in changed)
-
-    async def sweep(self) -> int:
-        """See to every record here; how many there are."""
-        now, self._has_strays = frozenset(self._placement.seats), False
-        before = [(node, has_disk) for node, has_disk, _ in self._done]
-        stayed = {node for node, _, _ in self._done & now}  # in the same life
-        is_whole, count = True, 0
-        batches: dict[NodeId, list[Header]] = defaultdict(list)
-        foreign: dict[str, tuple[Header, set[NodeId]]] = {}  # what does not belong here, and who has to have it
-        async for header in self._store.headers():
-            count += 1
-            new = self._placement.keepers(header.id, header.copies)
-            if self._me not in new:
-                foreign[header.id] = header, {*new}
-            elif self._done == now:
-                continue
-            else:
-                old = ranked(header.id, before, header.copies)
-                new = [each for each in new if each != self._me and not (each in old and each in stayed)]
-            for member in new:
-                batches[member].append(header)
-                if len(batches[member]) >= OFFERED_AT_ONCE:
-                    is_whole &= await self._offer(member, batches.pop(member), foreign)
-                    await self._drop(foreign)
-        for member, headers in batches.items():
-            is_whole &= await self._offer(member, headers, foreign)
-        await self._drop(foreign)
-        if is_whole and not foreign:
-            self._done = now
-        else:
-            self._has_strays = True
-        return count
-
-    async def _offer(
-        self, member: NodeId, headers: list[Header], foreign: dict[str, tuple[Header, set[NodeId]]]
-    ) -> bool:
-        """Give a member what it lacks of these; whether it has them all now."""
-        answer = await self._questions.ask(member, Offer([version(each) for each in headers]))
-        if isinstance(answer, MeshError):
-            return False
-        lacking = {*answer.expected}
-        for at in range(0, len(answer.wanted), PUSHED_AT_ONCE):
-            places = [each for each in answer.wanted[at : at + PUSHED_AT_ONCE] if 0 <= each < len(headers)]
-            pushed = await asyncio.gather(*(self.push(headers[each].id, member) for each in places))
-            lacking |= {place for place, is_there in zip(places, pushed, strict=True) if not is_there}
-        for place, header in enumerate(headers):
-            if place not in lacking and header.id in foreign:
-                foreign[header.id][1].discard(member)
-        return not lacking
-
-    async def abandon(self, before_ms: int) -> None:
-        """Forget what somebody began to send, and did not go on with since then."""
-        for header in self._store.open():
-            if self._store.used_ms.setdefault(header.id, before_ms + ABANDONED_MS) < before_ms:
-                await self._keeper.drop(header)
-
-    async def evict(self) -> None:
-        """Make room: forget the copies that were not read for longest, of what another keeper has too. The first of
-        those who have it never does, so the last copy stays."""
-        used = self._store.used_ms
-        for id in sorted(self._store.sizes, key=lambda id: used.get(id, 0)):
-            header = await self._store.header(id)
-            if header is None or not header.closed_ms:
-                continue
-            others = [each for each in self._placement.keepers(id, header.copies) if each != self._me]
-            answers = await self._questions.ask_all(others, Read(id, -1)) if others else {}
-            having = [
-                each for each, answer in answers.items() if answer.header and not lacks(answer.header, version(header))
-            ]
-            if having and ranked(id, [(each, True) for each in [*having, self._me]], 1) != [self._me]:
-                await self._keeper.drop(header)
-            if self._store.has_spare:
+        """These changed here: sweep soon if one belongs elsewhere, or if room has become short."""
+        for each in changed:
+            if not _is_upload(each) and (not self._is_keeper(each) or (each.closed_ms and self._store.excess)):
+                self.hasten()
                 return
 
-    async def _drop(self, foreign: dict[str, tuple[Header, set[NodeId]]]) -> None:
-        """Forget what all its keepers have by now."""
-        for id in [id for id, (_, missing) in foreign.items() if not missing]:
-            if await self._keeper.drop(foreign[id][0]):  # else it changed meanwhile, and the next look sees to it
-                del foreign[id]
+    def hasten(self) -> None:
+        """Sweep soon."""
+        self._due = 0.0
+
+    def _is_keeper(self, header: Header) -> bool:
+        return self._me in self._placement.keepers(header.id, _copies(header))
+
+    async def sweep(self) -> None:
+        """Bring every record here to the members that should have it."""
+        if self._swept != self._members():
+            self._swept, self._pause_s = self._members(), RETRY_S[0]
+        sweep, count, self._due = Sweep(), 0, math.inf
+        try:
+            async for walks in self._walks(_copies):
+                count += len(walks)
+                await self._place_and_drop(walks, sweep, lambda header: not self._is_keeper(header))
+            await self._evict(sweep)
+        except MeshError:
+            sweep.is_settled = False
+            raise
+        finally:
+            now = self._context.clock()
+            self._rests_until = now + REST_S * count
+            if self._is_periodic:
+                self._due = min(self._due, now + max(SWEEP_EVERY_S, SWEEP_SHARE * REST_S * count))
+            if not sweep.is_settled:
+                self._due = min(self._due, now + self._pause_s)
+            self._pause_s = RETRY_S[0] if sweep.is_settled else min(2 * self._pause_s, RETRY_S[1])
+
+    async def _place_and_drop(self, walks: list[Walk], sweep: Sweep, may_drop: Callable[[Header], bool]) -> None:
+        hand_overs = self._keeper.hand_overs  # a member that confirms its copy may stop later, and rely on this one
+        await self._place(walks, sweep)
+        for walk in walks:
+            if walk.held == walk.wanted and not self._placement.is_leaving and may_drop(walk.header):
+                sweep.is_settled &= await self._keeper.drop(walk.header, hand_overs)
+
+    async def _evict(self, sweep: Sweep) -> None:
+        """Make room: remove the copies that were not read for longest, if a member of a better rank has one."""
+        store = self._store
+        ids = sorted(store.sizes, key=lambda id: -store.used.get(id, 0.0)) if store.excess else []
+        while ids and (excess := store.excess):
+            walks: list[Walk] = []
+            while ids and len(walks) < OFFERED_AT_ONCE and excess > 0:
+                header = await store.header(ids.pop())
+                if header is not None and is_complete(header):
+                    order = self._placement.order(header.id)
+                    if ahead := order[: order.index(self._me)] if self._me in order else order:
+                        walks.append(Walk(header, ahead, 1))
+                        excess -= header.size
+            await self._place_and_drop(walks, sweep, lambda header: True)
+            await asyncio.sleep(0)
+
+    # -- when it stops -----------------------------------------------------------------------------------------------
+
+    async def sizes(self) -> dict[str, int]:
+        """Of the records that a hand-over has to move."""
+        headers = self._store.headers()
+        return {each.id: each.size async for each in headers if not _is_upload(each) and not self._is_over(each)}
+
+    async def hand_over(self, left: dict[str, int]) -> None:
+        """Give each record in ``left`` to one member that stays, and remove it from there when one confirms it."""
+        moved, failures = self._context.clock(), 0
+        while left and self._placement.is_leaving:
+            before, sweep = (self._progress, len(left)), Sweep(is_hand_over=True)
+            async for walks in self._walks(lambda header: header.id in left):
+                await self._place(walks, sweep)
+                for each in walks:
+                    if each.held:
+                        left.pop(each.header.id, None)
+            for id in [id for id in left if id not in self._store.damaged and not await self._store.header(id)]:
+                del left[id]  # its time was over
+            if before != (self._progress, len(left)):
+                moved, failures = self._context.clock(), 0
+            elif (failures := failures + 1) >= FAILURES_MAX and self._context.clock() - moved >= STALLED_S:
+                return
+            if left:
+                await asyncio.sleep(HAND_OVER_PAUSE_S)
+
+    async def replicate(self) -> None:
+        """After a hand-over: send the other copies too. The members that stay make up for what is left out."""
+        sweep = Sweep()
+        async for walks in self._walks(_copies):
+            if self._placement.is_leaving:
+                await self._place(walks, sweep)
+
+
+def renewal(theirs: Header, mine: Header, now_ms: int) -> Extend:
+    """What gives the complete blob ``theirs`` the epoch, the time and the number of copies of ``mine``."""
+    header = replace(theirs, copies=mine.copies, epoch=mine.epoch, closed_ms=mine.closed_ms, until_ms=mine.until_ms)
+    return Extend(header, theirs.seq, theirs.chain, [], now_ms)
+
+
+def _copies(header: Header) -> int:
+    """A reader asks the first ``COPIES`` members, whatever the number of a blob's copies: they have its tombstone."""
+    return COPIES if is_tombstone(header) else header.copies
+
+
+def _is_upload(header: Header) -> bool:
+    return header.kind == BLOB and not header.closed_ms and not is_tombstone(header)
+
+
+def _is_obsolete(mine: Header, theirs: Header) -> bool:
+    """Whether ``mine`` is a blob that was deleted, or the tombstone of one that was put again."""
+    are_opposed = (is_complete(mine) and is_tombstone(theirs)) or (is_tombstone(mine) and is_complete(theirs))
+    return are_opposed and supersedes(theirs, mine)

@@ -1,6 +1,10 @@
 """The messages to keepers and their answers, and the format of records on disk.
 
 Bodies stay as the writer encoded them: a keeper hashes and stores them, and only a reader decodes them.
+
+Members of protocol version 1 read these messages too. They ignore fields that are appended to a message, and refuse a
+whole request that has a question of an unknown kind. Wall times are by the sender's clock, which it sends as ``now_ms``
+(0 from version 1); see ``log.local_until``.
 """
 
 from __future__ import annotations
@@ -34,6 +38,8 @@ class Header(Struct, array_like=True, gc=False):
     ``epoch``: who owns it. ``last``: under which epoch its last entry was written. ``chain``: a hash of all entries so
     far, so that equal ones mean equal logs. ``closed_ms``: wall time, 0 while it is open. ``until_ms``: when it may be
     forgotten then. ``size``: bytes of its entries. ``notes``: when each was left, and what it says.
+
+    The ``epoch`` of a blob is that of its latest put. An open record with ``until_ms`` is a deleted blob's tombstone.
     """
 
     kind: Word
@@ -66,13 +72,14 @@ class Row(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Create(Struct, array_like=True, frozen=True, tag=1, gc=False):
-    """Begin a record, unless it exists."""
+    """Begin a record, unless it exists. ``size``: the bytes that a blob will take, which the keeper reserves."""
 
     kind: Word
     id: Word
     copies: Number
     body: Body
     head: dict[str, Any]
+    size: Number = 0
 
 
 class Claim(Struct, array_like=True, frozen=True, tag=2, gc=False):
@@ -133,6 +140,7 @@ class Extend(Struct, array_like=True, frozen=True, tag=7, gc=False):
     after: Number
     chain: Chain
     lines: list[Line]
+    now_ms: Number = 0
 
 
 class Version(Struct, array_like=True, frozen=True, gc=False):
@@ -146,13 +154,17 @@ class Version(Struct, array_like=True, frozen=True, gc=False):
     epoch: Epoch
     notes: Number
     until_ms: Number
+    size: Number = 0
 
 
 class Offer(Struct, array_like=True, frozen=True, tag=8, gc=False):
     """Copies that the asker has. Answered by the places of those that are ``wanted``, and of those that are missing and
-    not wanted now: others were asked for them already, or there is no room (``expected``)."""
+    not wanted now: others were asked for them already, or there is no room (``expected``). The latter are also
+    in ``refused``. ``is_hand_over``: the asker stops, and these may be the last copies."""
 
     versions: list[Version]
+    now_ms: Number = 0
+    is_hand_over: bool = False
 
 
 Question: TypeAlias = Create | Claim | Append | Note | Read | Changed | Extend | Offer
@@ -162,7 +174,8 @@ DONE, MISSING, FENCED, BEHIND, CLOSED, DIFFERS, FULL = range(7)  # 7 is ``batche
 
 class Answer(Struct, array_like=True, frozen=True, gc=False):
     """What came of a question, and the chain of the log at the place it is about. The record itself where that is asked
-    for, or where it is another than the asker thinks. ``more``: it has further entries than these."""
+    for, or where it is another than the asker thinks. ``more``: it has further entries than these.
+    ``is_damaged``: the keeper's copy of a blob cannot be read in full."""
 
     code: int
     chain: Chain = b""
@@ -171,6 +184,9 @@ class Answer(Struct, array_like=True, frozen=True, gc=False):
     more: bool = False
     wanted: list[int] = []
     expected: list[int] = []
+    refused: list[int] = []
+    is_damaged: bool = False
+    now_ms: Number = 0
 
 
 encode = msgspec.msgpack.Encoder().encode

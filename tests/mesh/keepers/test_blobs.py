@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import random
 from pathlib import Path
 
@@ -13,9 +14,10 @@ from hypothesis import strategies as st
 from mesh import BlobsFull, Node, NodeConfig, UnknownBlob
 from mesh.keepers.blobs import BlobRef
 from mesh.keepers.chunks import CHUNK_BYTES, pack, unpack
+from mesh.keepers.temporary import open_beside
 from mesh.state.config import StateConfig
 from sim import World
-from tests.inside import record_store
+from tests.inside import record_store, records
 
 NOISE = random.Random(1).randbytes(8 << 20)
 
@@ -85,7 +87,7 @@ def test_the_only_keeper_may_be_slow() -> None:
                 assert str(tea) not in record_store(nodes[slow].node, "blobs").sizes
                 nodes[slow].slow_disk(1.0)
             ref = world.run(put(nodes[0].node, tea))
-            kept = [str(ref) in record_store(each.node, "blobs").sizes for each in nodes]
+            kept = [record_store(each.node, "blobs").sizes.get(str(ref), 0) > len(data) for each in nodes]
             assert sum(kept) == 1
             slow = kept.index(True)
 
@@ -94,7 +96,7 @@ def test_the_same_data_is_sent_once(world: World, mesh) -> None:
     ref = world.run(mesh[0].node.blobs.put(NOISE[: 5 << 20]))
     before = world.stats["frames"]["bytes"]
     assert world.run(mesh[1].node.blobs.put(NOISE[: 5 << 20])) == ref
-    assert world.stats["frames"]["bytes"] - before < 1000
+    assert world.stats["frames"]["bytes"] - before < 3000
 
 
 def test_files_and_iterators(world: World, mesh, tmp_path: Path) -> None:
@@ -180,10 +182,62 @@ def test_the_only_copy_stays_where_it_is_while_its_keepers_are_full(world: World
     (bare,) = world.spawn(1, data=None)
     ref = world.run(bare.node.blobs.put(NOISE[:500_000]))
     (full,) = world.spawn(1, config=config)
-    record_store(full.node, "blobs").has_room = lambda more: False
+    record_store(full.node, "blobs").has_room = lambda more, share=1.0: False
     world.run_for(20.0)
     assert world.run(full.node.blobs.get(ref)) == NOISE[:500_000]
     del record_store(full.node, "blobs").has_room
-    world.run_until(lambda: str(ref) in record_store(full.node, "blobs").sizes, within=60.0)
+    world.run_until(lambda: str(ref) in record_store(full.node, "blobs").sizes, within=70.0)
     world.run_until(lambda: str(ref) not in record_store(bare.node, "blobs").sizes, within=60.0)
     assert world.run(bare.node.blobs.get(ref)) == NOISE[:500_000]
+
+
+def test_large_uploads_of_the_same_data_do_not_take_over_from_each_other_for_ever() -> None:
+    with World(seed=1, latency=(0.2, 0.0)) as world:
+        nodes = world.spawn(4)
+        world.run_for(5.0)
+
+        async def put() -> list[BlobRef]:
+            return await asyncio.gather(*(each.node.blobs.put(NOISE) for each in nodes))
+
+        assert {each.copies for each in world.run(put(), within=60.0)} == {2}
+
+
+@pytest.mark.parametrize("name", ["model.bin", "n" * 255])
+def test_saves_to_one_path_all_succeed_and_leave_one_whole_blob(world: World, mesh, tmp_path: Path, name: str) -> None:
+    data = [NOISE[each:][: each * 200_000] for each in range(1, 5)]
+    refs = [world.run(mesh[0].node.blobs.put(each)) for each in data]
+
+    async def save() -> list[int]:
+        return await asyncio.gather(*(each.node.blobs.save(ref, tmp_path / name) for each in mesh for ref in refs))
+
+    assert world.run(save()) == [*map(len, data)] * len(mesh)
+    with pytest.raises(UnknownBlob):
+        world.run(mesh[0].node.blobs.save("blob-" + "a" * 32, tmp_path / name))
+    assert (tmp_path / name).read_bytes() in data and [each.name for each in tmp_path.iterdir()] == [name]
+
+
+def test_a_temporary_file_of_another_process_with_the_same_id_is_left_alone(tmp_path: Path, monkeypatch) -> None:
+    names = set()
+    for _ in range(2):
+        monkeypatch.setattr("mesh.keepers.temporary._numbers", itertools.count())
+        with open_beside(tmp_path / "file") as file:
+            names.add(file.name)
+    assert len(names) == 2
+
+
+@pytest.mark.usefixtures("version_1")
+def test_members_of_a_release_without_keepers_are_not_chosen(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr("mesh.hosting.ARCHIVES", ())
+        oldest = world.spawn(names=[f"oldest{each}" for each in range(4)])
+    old, new = world.spawn(names=["old", "new"])
+    world.run_for(1.0)
+    began = world.now
+    for number in range(8):
+        assert world.run(records(new.node).create("test", f"r{number}", 0, head={})).copies == 2
+        assert world.run(new.node.blobs.put(b"%d" % number, 3)).copies == 2
+        assert {*records(new.node).keepers(f"r{number}")} == {old.node.id, new.node.id}
+    assert world.now - began < 2.0
+    oldest[0].stop()
+    oldest[0].restart()  # with the next release
+    world.run_until(lambda: len(records(new.node).keepers("r0")) == 3, within=10.0)

@@ -6,6 +6,8 @@ import asyncio
 from contextlib import aclosing
 
 import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
 
 from mesh import RecordFenced, UnknownRecord
 from mesh.keepers.base import Record
@@ -202,3 +204,40 @@ def test_a_damaged_copy_is_replaced_by_another(world: World, mesh) -> None:
     world.run_for(5.0)
     for id in ("open", "closed"):
         assert [entry.body for entry in world.run(records(mesh[1].node).read(id)).entries] == ["first", *bodies]
+
+
+@given(
+    shape=st.sampled_from([(90_000, 0), (5000, 30), (700, 1000), (3, 160_000)]),
+    owner=st.sampled_from(["a", "o" * 64]),
+    notes=st.sampled_from([0, 3]),
+)
+@example(shape=(90_000, 0), owner="o" * 64, notes=3)
+@example(shape=(3, 160_000), owner="o" * 64, notes=3)
+@settings(max_examples=2, deadline=None)
+def test_a_record_of_any_length_is_read_and_copied(shape: tuple[int, int], owner: str, notes: int) -> None:
+    """Pages were measured by their bodies alone, and did not fit into a message."""
+    (count, size), head = shape, {"text": "h" * 16_000}
+    bodies = [bytes(size) if size else 0] * count
+    with World(seed=1) as world:
+        (first,), (bare,) = world.spawn(1), world.spawn(1, data=None)
+        world.run_for(1.0)
+        outside = records(bare.node)
+        world.run(outside.create("test", "r", "first", head={}))
+        world.run(outside.append("r", bodies, epoch=(1, owner), after=1, head=head))
+        for number in range(notes):
+            world.run(outside.note("r", f"note {number}", bytes(16_000)))
+        (second,) = world.spawn(1)
+        world.run_until(lambda: [each.seq for each in records(second.node).kept("test")] == [count + 1], within=30.0)
+        first.kill()
+        assert [each.body for each in world.run(outside.claim("r", (2, owner))).entries] == ["first", *bodies]
+
+
+def test_a_long_record_is_read_from_a_keeper_whose_pages_are_too_large(world: World, monkeypatch) -> None:
+    """As those of protocol version 1 are."""
+    monkeypatch.setattr("mesh.keepers.record_store.encoded_size", lambda line: 1)
+    _, (bare,) = world.spawn(1), world.spawn(1, data=None)
+    world.run_for(1.0)
+    outside = records(bare.node)
+    world.run(outside.create("test", "r", 0, head={}))
+    world.run(outside.append("r", range(1, 4000), epoch=(1, "o" * 64), after=1, head={}))
+    assert [each.body for each in world.run(outside.read("r")).entries] == [*range(4000)]

@@ -1,0 +1,74 @@
+"""Finds out which members have a blob, and whether it was deleted."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from mesh import BlobDamaged, KeepersUnreachable, NodeId, UnknownBlob
+from mesh.keepers.archive import Archive
+from mesh.keepers.base import COPIES
+from mesh.keepers.log import is_complete, is_tombstone, supersedes
+from mesh.keepers.wire import Answer, Header, Read
+
+PAUSES_S = (0.5, 1.0, 2.0, 4.0, 8.0)  # while no keeper answers that is alive: its disk may be busy
+
+
+@dataclass(frozen=True, slots=True)
+class Lookup:
+    """The answers of some members about one blob. ``silent``: those that gave none."""
+
+    answers: dict[NodeId, Answer]
+    silent: list[NodeId]
+
+    @classmethod
+    async def ask(cls, archive: Archive, id: str, members: Sequence[NodeId]) -> Lookup:
+        """Ask ``members`` for their headers."""
+        answers = await archive.questions.ask_all(members, Read(id, -1))
+        return cls(answers, [each for each in members if each not in answers])
+
+    @property
+    def headers(self) -> dict[NodeId, Header]:
+        """Of complete copies, uploads and tombstones."""
+        return {member: each.header for member, each in self.answers.items() if each.header is not None}
+
+    @property
+    def complete(self) -> dict[NodeId, Header]:
+        """Of complete copies, whether or not another member has their tombstone."""
+        return {member: each for member, each in self.headers.items() if is_complete(each)}
+
+    @property
+    def damaged(self) -> list[NodeId]:
+        """The members that know their copy to be damaged."""
+        return [member for member, each in self.answers.items() if each.is_damaged]
+
+    @property
+    def best(self) -> Header | None:
+        """The header that counts."""
+        best = None
+        for each in sorted(self.headers.values(), key=is_complete):
+            if best is None or supersedes(each, best):
+                best = each
+        return best
+
+
+async def locate(archive: Archive, id: str) -> Header:
+    """The header of a complete copy. Raises ``UnknownBlob``, ``BlobDamaged`` and ``KeepersUnreachable``."""
+    placement = archive.placement
+    for pause in (*PAUSES_S, 0.0):
+        found = await Lookup.ask(archive, id, placement.holders(id, COPIES))
+        if not is_complete(found.best):
+            found = await Lookup.ask(archive, id, placement.here)
+        if (best := found.best) is not None and is_complete(best):
+            return best
+        if is_tombstone(best):
+            raise UnknownBlob(id, "it was deleted")
+        if not found.damaged and not found.silent:
+            break
+        await asyncio.sleep(pause)  # a keeper is rebuilding its header, or is slow
+    if found.damaged:
+        raise BlobDamaged(id, found.damaged)
+    if unreached := found.silent or placement.away:
+        raise KeepersUnreachable(id, unreached)
+    raise UnknownBlob(id, "" if best is None else "it was not sent to its end")

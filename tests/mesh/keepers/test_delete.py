@@ -1,0 +1,138 @@
+"""Deleted blobs stay away, and can be put again."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from mesh import BlobNotDeleted, KeepersUnreachable, UnknownBlob
+from mesh.keepers.wire import Extend, Read
+from sim import World
+from tests.inside import keeping, record_store
+from tests.mesh.keepers.disks import holders, noise
+
+DATA, DAY_S = noise(1), 86_400.0
+
+
+async def listed(node) -> list[str]:
+    return [str(each) async for each in node.blobs]
+
+
+@given(
+    offsets=st.lists(st.sampled_from([0.0, -DAY_S, DAY_S]), min_size=4, max_size=4),
+    steps=st.lists(st.tuples(st.sampled_from(["put", "delete", "away"]), st.integers(0, 3)), max_size=10),
+    pause_s=st.sampled_from([0.0, 3.0]),
+)
+@settings(max_examples=40, deadline=None)
+def test_the_last_put_or_delete_counts_whatever_the_clocks_and_whichever_node_is_away(
+    offsets: list[float], steps: list[tuple[str, int]], pause_s: float
+) -> None:
+    with World(seed=1) as world:
+        nodes = world.spawn(4)
+        for node, offset in zip(nodes, offsets, strict=True):
+            node.skew(offset).asked = False
+        world.run_for(1.0)
+        ref, is_there = world.run(nodes[0].node.blobs.put(DATA)), True
+
+        def check() -> None:
+            for each in [each.node for each in nodes if each.alive]:
+                assert world.run(listed(each)) == [str(ref)] * is_there
+                if is_there:
+                    assert world.run(each.blobs.get(ref)) == DATA
+                else:
+                    with pytest.raises(UnknownBlob, match="it was deleted"):
+                        world.run(each.blobs.get(ref))
+
+        for what, number in [*steps, ("away", None)]:
+            if what == "away":
+                for each in nodes:
+                    if not each.alive:
+                        each.restart()
+                world.run_for(3.0)
+                if number is not None:
+                    nodes[number].kill()
+            elif nodes[number].alive:
+                blobs = nodes[number].node.blobs
+                if what == "put":
+                    world.run(blobs.put(DATA))
+                else:
+                    assert world.run(blobs.delete(ref)) or not is_there
+                is_there = what == "put"
+            world.run_for(pause_s)
+            check()
+        world.run_for(5.0)
+        assert len(holders(nodes, DATA)) == 2 * is_there
+
+
+def test_a_tombstone_outlives_the_members_that_got_it(world: World) -> None:
+    first = world.spawn(3)
+    world.run_for(1.0)
+    ref = world.run(first[0].node.blobs.put(DATA, 3))
+    first[0].kill()
+    assert world.run(first[1].node.blobs.delete(ref))
+    (heir,) = world.spawn(1)
+    world.run_for(0.1)
+    for each in first[1:]:
+        each.stop()
+    first[0].restart()
+    for each in (first[0], heir):
+        with pytest.raises(UnknownBlob):
+            world.run(each.node.blobs.get(ref))
+    world.run_until(lambda: not holders(world.nodes[:1], DATA), within=5.0)
+
+
+def test_a_delete_that_reaches_no_copy_raises(world: World) -> None:
+    nodes = world.spawn(2)
+    world.run_for(1.0)
+    assert not world.run(nodes[0].node.blobs.delete("blob-" + "a" * 32))
+    ref = world.run(nodes[0].node.blobs.put(DATA, 1))
+    (keeper,) = holders(nodes, DATA)
+    (other,) = [each for each in nodes if each is not keeper]
+    with keeper.failing_disk(), other.failing_disk(), pytest.raises(BlobNotDeleted, match="cannot write"):
+        world.run(other.node.blobs.delete(ref))
+    assert world.run(other.node.blobs.get(ref)) == DATA
+    keeper.kill()
+    with pytest.raises(KeepersUnreachable):
+        world.run(other.node.blobs.delete(ref))
+
+
+def test_tombstones_are_bounded_in_number_and_in_time(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.keepers.blob_keeper.TOMBSTONES_MAX", 5)
+    nodes = world.spawn(3)
+    world.run_for(1.0)
+    blobs = nodes[0].node.blobs
+    refs = [str(world.run(blobs.put(noise(each)))) for each in range(12)]
+    for each in refs:
+        world.run(blobs.delete(each))
+        world.run_for(2.0)
+    world.run_for(130.0)
+    assert all({*record_store(each.node, "blobs").sizes} == {*refs[-5:]} for each in nodes)
+    for each in nodes:
+        each.skew(31 * DAY_S)
+    world.run_until(lambda: not any(record_store(each.node, "blobs").sizes for each in nodes), within=5.0)
+
+
+@pytest.mark.usefixtures("version_1")
+def test_a_blob_that_an_older_member_holds_is_not_deleted(world: World) -> None:
+    new, old = world.spawn(names=["new", "old"])
+    world.run_for(1.0)
+    ref = world.run(new.node.blobs.put(DATA))
+    with pytest.raises(BlobNotDeleted, match="Upgrade"):
+        world.run(new.node.blobs.delete(ref))
+    old.kill()
+    with pytest.raises(BlobNotDeleted, match="Upgrade"):
+        world.run(new.node.blobs.delete(ref))
+    assert holders(world.nodes, DATA) == world.nodes
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+def test_a_tombstone_stops_a_stale_copy_unless_an_older_member_sends_it(world: World, is_older: bool) -> None:
+    """The older member may have acknowledged a put of it since."""
+    (only,) = world.spawn(1)
+    ref = world.run(only.node.blobs.put(DATA))
+    keeper = keeping(only.node).archive("blobs").keeper
+    (copy,) = world.run(keeper.ask([Read(str(ref), 0)], only.node.id))
+    world.run(only.node.blobs.delete(ref))
+    world.run(keeper.ask([Extend(copy.header, 0, b"", copy.lines, 0 if is_older else copy.now_ms)], only.node.id))
+    assert world.run(listed(only.node)) == [str(ref)] * is_older
