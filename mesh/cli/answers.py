@@ -155,6 +155,8 @@ class Answers:
             case ask.BlobPut(path=path, copies=copies, keep=keep):
                 ref = await self._node.blobs.put(Path(path), copies, keep=keep)
                 return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
+            case ask.BlobDelete():
+                return await self._node.blobs.delete(request.ref)
             case ask.Cut():
                 self._needs_chaos()
                 self._node.chaos_cut([NodeId.parse(each) for each in request.nodes])

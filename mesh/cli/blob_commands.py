@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -17,11 +16,12 @@ if TYPE_CHECKING:
     from mesh.cli.control import Client
 
 PUT_WAIT_S = 86_400.0  # for a file of any size
+DELETE_WAIT_S = 60.0  # a node that has just started waits for the mesh, and a member may be slow
 STDIN = Path("-")
 
 
 @command("blob")
-@click.argument("action", type=click.Choice(("put", "get")))
+@click.argument("action", type=click.Choice(("put", "get", "delete")))
 @click.argument("what", metavar="FILE|REF")
 @click.option("--copies", type=click.IntRange(1, 16), default=2, show_default=True, help="put: on how many members.")
 @click.option("--keep", type=click.FloatRange(min=1), default=None, help="put: seconds after which it may go.")
@@ -31,14 +31,16 @@ def blob(
     action: str, what: str, copies: int, keep: float | None, output: Path | None, data: Path | None, mesh: str | None,
     as_json: bool,
 ) -> None:  # fmt: skip
-    """Keep a file on some members, or get it on any.
+    """Keep a file on some members, get it on any, or delete it.
 
     `put FILE` prints the reference that `get REF` takes; FILE may be - for standard input. What is kept already is not
-    sent again. Without -o the data goes to standard output.
+    sent again. Without -o the data goes to standard output. `delete REF` removes it from all members.
     """
     with client_of(data, mesh) as client:
         if action == "get":
             _get(client, what, output)
+        elif action == "delete":
+            _delete(client, what, Output(json=as_json))
         else:
             _put(client, Path(what), copies, keep, Output(json=as_json))
 
@@ -61,7 +63,7 @@ def _put(client: Client, file: Path, copies: int, keep: float | None, out: Outpu
             spool.unlink(missing_ok=True)
     out.value(kept, kept["ref"])
     if kept["copies"] < copies:
-        click.echo(f"on {kept['copies']} of {copies} members: no more with a disk are reached", err=True)
+        click.echo(f"on {kept['copies']} of {copies} members: no more with a disk and room are reached", err=True)
 
 
 def _get(client: Client, ref: str, output: Path | None) -> None:
@@ -71,11 +73,19 @@ def _get(client: Client, ref: str, output: Path | None) -> None:
             sys.stdout.buffer.write(part)
         sys.stdout.buffer.flush()
         return
-    unfinished = output.with_name(f".{output.name}.part")
+    from mesh.keepers.temporary import open_beside
+
+    target = open_beside(output)
+    unfinished = Path(target.name)
     try:
-        with unfinished.open("wb") as target:
+        with target:
             target.writelines(parts)
         unfinished.replace(output)
-    finally:
-        with suppress(OSError):
-            unfinished.unlink()
+    except BaseException:
+        unfinished.unlink(missing_ok=True)
+        raise
+
+
+def _delete(client: Client, ref: str, out: Output) -> None:
+    was_there = client.ask("blob-delete", wait=DELETE_WAIT_S, ref=ref)
+    out.value({"ref": ref, "deleted": was_there}, "deleted" if was_there else "no member has it")

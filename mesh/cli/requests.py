@@ -327,11 +327,17 @@ class BlobGet(Request, frozen=True, tag="blob-get"):
     ref: Name
 
 
+class BlobDelete(Request, frozen=True, tag="blob-delete"):
+    """Remove a blob from all members; answered with whether there was one."""
+
+    ref: Name
+
+
 AnyRequest: TypeAlias = (
     Status | Members | Explain | Invite | Leave | Retire
     | Get | Keys | Put | Increment | Add | Remove | Field | Text | Edit | Delete | DropSpace | Dump | Digest | Watch
     | Send | Ask | Publish | Subscribe | DeadLetters | Redeliver | PendingLetters | DiscardLetters
-    | Agents | Pools | Call | ExplainCall | CallStream | Drain | Cut | Heal | BlobPut | BlobGet
+    | Agents | Pools | Call | ExplainCall | CallStream | Drain | Cut | Heal | BlobPut | BlobGet | BlobDelete
     | TaskSubmit | TaskList | TaskShow | TaskWish | TaskAnswer | TaskWatch
 )  # fmt: skip
 AnyStream: TypeAlias = Watch | Subscribe | CallStream | BlobGet | TaskWatch
