@@ -27,6 +27,7 @@ SAMPLE_BYTES = 16  # of each part, by which it is found on a disk
 SMALL = NodeConfig(state=StateConfig(blob_bytes_max=2 * CHUNK_BYTES))
 DAY_S = 86_400.0
 SETTLED_WITHIN_S = 150.0  # a scrub begins after a minute, and so does a sweep
+SCRUBBED_S = 65.0  # after a start
 LATE_S = 20.0  # by which a blob may outlast its time
 
 
@@ -156,12 +157,13 @@ class Run:
             node.rot(10_000, spare)
         keys = b" ".join(key for node in self.running for _, key, _ in node.machine.disk.intact())
         for blob in self.blobs:
-            blob.may_outlast |= f"c/{blob.ref}".encode() not in keys
+            ends_before_repair = self.world.now - LATE_S < blob.until < self.world.now + SCRUBBED_S
+            blob.may_outlast |= ends_before_repair or f"c/{blob.ref}".encode() not in keys
         self.read()
         for node in self.running:  # so that each scrubs its disk soon
             node.kill()
             node.restart()
-        self.world.run_for(65.0)
+        self.world.run_for(SCRUBBED_S)
 
     def full_disk(self) -> None:
         """Writing fails on one node."""
