@@ -99,7 +99,7 @@ class BlobArchive(Archive):
                 await self.keeper.drop(header)
                 return
             is_restored = await self._copy(header, self.context.now_ms())
-        elif not is_tombstone(found.best) and await self.store.has_damaged_header(id):
+        elif not is_tombstone(header) and await self.store.has_damaged_header(id):
             is_restored = await self._restore_header(id, found)
         else:
             await self.keeper.discard(id)
@@ -114,7 +114,12 @@ class BlobArchive(Archive):
         for member, header in found.complete.items():
             if header is found.best:
                 return await self._copy(header, found.answers[member].now_ms)
-        rebuilt = None if found.silent else await self._rebuild(id)
+        if found.silent:
+            return False
+        rebuilt, best = await self._rebuild(id), found.best
+        if best is not None and is_tombstone(best) and (rebuilt is None or supersedes(best, rebuilt)):
+            await self.keeper.discard(id)
+            return False
         if rebuilt is None:
             return False
         log.warning("no member has the header of %s: it is now kept in three copies, until it is deleted", id)

@@ -134,6 +134,8 @@ class BlobKeeper(Keeper):
         return Answer(DONE, header.chain, copy(header), is_damaged=new.id in self._store.damaged)
 
     def _refuses(self, mine: Header | None, theirs: Version, offer: Offer) -> bool:
+        if mine is None and theirs.id in self._store.damaged:
+            return True  # a tombstone too: without the header it is not known which of the two is newer
         if is_tombstone(theirs) or (mine is not None and is_tombstone(mine) and mine.epoch > theirs.epoch):
             return False
         if theirs.id in self._store.damaged:
@@ -155,6 +157,9 @@ class BlobKeeper(Keeper):
             # A member of version 1 may have accepted a put without raising the epoch, so its copy always counts.
             if not theirs.closed_ms or (more.now_ms and mine.epoch > theirs.epoch):
                 return Answer(FENCED, mine.chain, copy(mine))
+            if more.now_ms and not more.lines:  # the blob was put again, on other members
+                self._store.remove(mine)
+                return Answer(MISSING)
             if more.after <= mine.seq:
                 mine.copies = theirs.copies
         if mine is not None and is_complete(mine):

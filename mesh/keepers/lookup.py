@@ -62,7 +62,7 @@ async def locate(archive: Archive, id: str) -> Header:
             found = await Lookup.ask(archive, id, placement.here)
         if (best := found.best) is not None and is_complete(best):
             return best
-        if is_tombstone(best):
+        if is_tombstone(best) and not found.damaged:  # a damaged copy may be of a later put
             raise UnknownBlob(id, "it was deleted")
         if not found.damaged and not found.silent:
             break

@@ -11,11 +11,11 @@ from mesh import BlobsFull, KeepersUnreachable, NodeId
 from mesh.keepers.archive import Archive
 from mesh.keepers.base import COPIES, UNOWNED
 from mesh.keepers.chunks import Fingerprint, pack
-from mesh.keepers.log import BLOB, FIRST, FOREVER_MS, is_complete
+from mesh.keepers.log import BLOB, FIRST, FOREVER_MS, is_complete, is_tombstone
 from mesh.keepers.lookup import PAUSES_S, Lookup
 from mesh.keepers.repair import renewal
 from mesh.keepers.sources import Source
-from mesh.keepers.wire import DONE, FENCED, FULL, Answer, Append, Create, Header
+from mesh.keepers.wire import DONE, FENCED, FULL, Answer, Append, Create, Extend, Header
 
 SMALL_BYTES = 16 << 10  # are packed at once, larger parts off the loop
 SHORT_TRIES = 3  # attempts after which fewer copies will do; repair makes the others
@@ -79,6 +79,17 @@ class Upload:
             del members[:missing]
         if targets:
             await self._send(targets)
+        if self._kept:
+            await self._remove_tombstones(found)
+
+    async def _remove_tombstones(self, found: Lookup) -> None:
+        """While the keepers are away, a reader would conclude from these that the blob is deleted."""
+        members = [each for each, header in found.headers.items() if is_tombstone(header) and each not in self._kept]
+        if members:
+            now, until = self._times()
+            header = Header(BLOB, self._id, self._copies, self._epoch, seq=self._name.parts + 1)
+            header.closed_ms, header.until_ms = now, until
+            await self._archive.questions.ask_all(members, Extend(header, header.seq, b"", [], now))
 
     def _times(self) -> tuple[int, int]:
         now = max(1, self._context.now_ms())

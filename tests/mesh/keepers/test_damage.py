@@ -78,3 +78,32 @@ def test_a_lost_part_is_reported_until_the_blob_is_put_again_or_deleted(world: W
         with pytest.raises(UnknownBlob):
             world.run(blobs.get(ref))
     assert all(map(is_sound, nodes))
+
+
+@pytest.mark.parametrize("is_put_again", [False, True])
+def test_a_tombstone_removes_a_copy_without_a_header_only_if_it_is_newer(world: World, is_put_again: bool) -> None:
+    """The tombstone of an earlier delete removed the sound parts of a later put; found by the scenario ``blobs``."""
+    nodes = world.spawn(3)
+    world.run_for(1.0)
+    ref = world.run(nodes[0].node.blobs.put(DATA))
+    keepers = holders(nodes, DATA)
+    (third,) = [each for each in nodes if each not in keepers]
+    if not is_put_again:
+        keepers[0].kill()
+    assert world.run(third.node.blobs.delete(ref))
+    if is_put_again:
+        third.kill()  # so it keeps its tombstone
+        world.run(keepers[0].node.blobs.put(DATA))
+    for each in holders(nodes, DATA):
+        damage(each, ref, HEADER)
+    for each in nodes:
+        if not each.alive:
+            each.restart()
+    world.run(third.node.wait_for_members(3))
+    if is_put_again:
+        assert world.run(third.node.blobs.get(ref)) == DATA
+    else:
+        with pytest.raises(UnknownBlob, match="it was deleted"):
+            world.run(third.node.blobs.get(ref))
+    world.run_for(70.0)
+    assert bool(holders(nodes, DATA)) == is_put_again and all(map(is_sound, nodes))

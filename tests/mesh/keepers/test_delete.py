@@ -136,3 +136,17 @@ def test_a_tombstone_stops_a_stale_copy_unless_an_older_member_sends_it(world: W
     world.run(only.node.blobs.delete(ref))
     world.run(keeper.ask([Extend(copy.header, 0, b"", copy.lines, 0 if is_older else copy.now_ms)], only.node.id))
     assert world.run(listed(only.node)) == [str(ref)] * is_older
+
+
+def test_a_blob_that_was_put_again_is_not_reported_as_deleted_while_its_keepers_are_away(world: World) -> None:
+    nodes = world.spawn(3)
+    world.run_for(1.0)
+    ref = world.run(nodes[0].node.blobs.put(DATA))
+    world.run(nodes[0].node.blobs.delete(ref))
+    world.run(nodes[0].node.blobs.put(DATA))
+    for each in holders(nodes, DATA):
+        each.kill()
+    (third,) = [each.node for each in nodes if each.alive]
+    for call in (third.blobs.get, third.blobs.delete):
+        with pytest.raises(KeepersUnreachable):
+            world.run(call(ref))
