@@ -213,8 +213,8 @@ class _Trial:
             except MeshError as failed:
                 result = f"{type(failed).__name__}: {task.known.error}"
             injecting.cancel()
-            for each in world.faults:
-                each.asked = False  # the task may end before a fault has had any effect
+            for injected in world.faults:
+                injected.asked = False  # the task may end before a fault has had any effect
             status = task.known
             skipped = observer.skipped(status.epoch, {*status.outcomes, *status.begun, *status.questions})
             return _Outcome(result, [*observer.points], observer.is_uncertain, skipped)
