@@ -11,7 +11,6 @@ import datetime
 import hashlib
 import os
 import ssl
-import sys
 import tempfile
 from collections.abc import Iterator
 
@@ -66,19 +65,29 @@ def client_context() -> ssl.SSLContext:
 
 @contextlib.contextmanager
 def _as_file(content: bytes) -> Iterator[str]:
-    """``ssl`` loads keys from files only: one in memory on Linux, else a 0600 one that is removed at once."""
-    if sys.platform == "linux":
-        descriptor = os.memfd_create("gossamer-tls")
-        try:
-            os.write(descriptor, content)
-            yield f"/proc/self/fd/{descriptor}"
-        finally:
-            os.close(descriptor)
-    else:
-        descriptor, path = tempfile.mkstemp(prefix="gossamer-")  # mkstemp makes it 0600
-        try:
-            os.write(descriptor, content)
-            os.close(descriptor)
-            yield path
-        finally:
-            os.unlink(path)  # noqa: PTH108
+    """``ssl`` loads keys from files only: one in memory if possible, else a 0600 one that is removed at once."""
+    with contextlib.ExitStack() as cleanup:
+        descriptor, path = _memory_file(cleanup) or _temporary_file(cleanup)
+        os.write(descriptor, content)
+        yield path
+
+
+def _memory_file(cleanup: contextlib.ExitStack) -> tuple[int, str] | None:
+    """None on macOS, in a Python that was built for an old C library, and in a sandbox without the call or /proc."""
+    create = getattr(os, "memfd_create", None)
+    if create is None:
+        return None
+    try:
+        descriptor = create("gossamer-tls")
+    except OSError:
+        return None
+    cleanup.callback(os.close, descriptor)
+    path = f"/proc/self/fd/{descriptor}"
+    return (descriptor, path) if os.access(path, os.R_OK) else None
+
+
+def _temporary_file(cleanup: contextlib.ExitStack) -> tuple[int, str]:
+    descriptor, path = tempfile.mkstemp(prefix="gossamer-")  # mkstemp makes it 0600
+    cleanup.callback(os.unlink, path)
+    cleanup.callback(os.close, descriptor)
+    return descriptor, path
