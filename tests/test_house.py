@@ -55,7 +55,7 @@ CORE_NEVER = frozenset(
 
 # The world beside ``Env``: clocks, randomness, threads. Only its two implementations hold the door.
 DOORS = (
-    "transport/system.py", "transport/threads.py", "transport/host_names.py", "mesh/agents/runner.py", "sim/*",
+    "transport/system.py", "transport/threads.py", "transport/host_names.py", "sim/*",
     "transport/switch_interval.py", "mesh/agents/threads.py",
     "mesh/gateway/http/tls.py",  # whether a certificate has expired
     "mesh/tasks/values.py", "mesh/tasks/failures.py",  # import the class UUID, and generate none

@@ -29,9 +29,9 @@ from mesh import (
 )
 from mesh.agents.conversation import Conversation
 from mesh.agents.directory import Directory, Offer
-from mesh.agents.parameters import plain
 from mesh.agents.provider_choice import LIMIT_USUAL, SECOND, Provider, Scheduler
 from mesh.agents.records import Entry, may_call
+from mesh.agents.values.plain import plain
 from mesh.agents.wire import FULL, INVALID, Answer, Ask, as_body, handler_name
 
 ASKED_MAX = 8  # providers that one call asks, refusals included

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 import logging
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
@@ -17,9 +16,10 @@ from mesh import AnotherThread, Node, NodeId, Request
 from mesh.agents import threads
 from mesh.agents.agent import HERE, Agent, Function, Loop, Work
 from mesh.agents.call import Call
-from mesh.agents.parameters import ArgumentsRefused, plain
+from mesh.agents.parameters import ArgumentsRefused
 from mesh.agents.provider_choice import LIMIT_USUAL
 from mesh.agents.records import Entry, may_call
+from mesh.agents.values.plain import plain
 from mesh.agents.wire import FULL, INVALID, OK, Answer, Ask, as_body, handler_name
 from mesh.blocking import Blocking
 
@@ -288,14 +288,6 @@ def _read(function: Function, request: Request[Any]) -> tuple[Call, dict[str, An
 async def _on_loop(work: Callable[[], Any]) -> Any:
     result = work()
     return await result if isinstance(result, Awaitable) else result
-
-
-async def result_of(function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
-    """What it returns, awaited if need be. A plain function runs in a thread."""
-    if inspect.iscoroutinefunction(function):
-        return await function(*arguments, **named)
-    value = await asyncio.to_thread(function, *arguments, **named)
-    return await value if isinstance(value, Awaitable) else value
 
 
 def _name(work: Callable[..., Any]) -> str:

@@ -26,24 +26,13 @@ from uuid import UUID
 
 import msgspec
 
-from mesh.agents.parameters import (
-    FIELDS,
-    KEYS,
-    LAX,
-    LIMITS,
-    SCALARS,
-    TYPES_CACHED,
-    Difference,
-    Mismatch,
-    annotations_of,
-    converter_of,
-    differences,
-    fields_of,
-    is_same,
-    plain,
-    resolved,
-    type_name,
-)
+from mesh.agents.values.conversion import Mismatch
+from mesh.agents.values.converter import converter_of
+from mesh.agents.values.differences import Difference, differences
+from mesh.agents.values.fields import TYPES_CACHED, fields_of
+from mesh.agents.values.hints import annotations_of, resolved, type_name
+from mesh.agents.values.plain import SCALARS, is_same, plain
+from mesh.agents.values.schema import FIELDS, KEYS, LAX, LIMITS
 
 DEPTH_MAX = 128  # levels of nesting; the decoder takes one of Python's 1,000 stack frames for each
 TEXT_CHARS_MAX = 1000  # of the reason in an error, which may quote a large value

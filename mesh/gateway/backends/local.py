@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from mesh import Agent
-from mesh.agents.parameters import plain
+from mesh.agents.values.plain import plain
 from mesh.gateway.backends.base import NoEndpoint, Reply, Turn
 from mesh.gateway.values import to_arguments, to_parts
 

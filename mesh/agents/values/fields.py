@@ -1,0 +1,108 @@
+"""The fields of dataclasses, structs, named tuples, attrs classes and pydantic models."""
+
+from __future__ import annotations
+
+import dataclasses
+import ipaddress
+import sys
+from collections.abc import Callable
+from functools import lru_cache
+from pathlib import PurePath
+from typing import Any, TypeVar
+
+import msgspec
+from msgspec import UNSET
+
+TYPES_CACHED = 1024  # a guess: more than a program has; bounds the memory of one that creates classes as it runs
+TEXT_TYPES = (PurePath, ipaddress.IPv4Address, ipaddress.IPv6Address, ipaddress.IPv4Network, ipaddress.IPv6Network)
+
+T = TypeVar("T")
+
+
+def cached(function: Callable[[Any], T]) -> Callable[[Any], T]:
+    """Decorate a function of one type, so that it runs once for each."""
+    return lru_cache(TYPES_CACHED)(function)
+
+
+def fields_of(value: Any) -> dict[str, Any] | None:
+    """The fields of a dataclass, struct or model by attribute name; None for any other value."""
+    if not has_fields(type(value)):
+        return None
+    keys = keys_of(type(value))
+    found = {name: getattr(value, name, UNSET) for name in keys.values() if name is not None}
+    extra = getattr(value, "__pydantic_extra__", None) or {}
+    return {name: each for name, each in found.items() if each is not UNSET} | extra
+
+
+@cached
+def has_fields(cls: type) -> bool:
+    return is_structure(cls) or bool(keys_of(cls))
+
+
+@cached
+def keys_of(cls: type) -> dict[str, str | None]:
+    """The keys that a plain form of ``cls`` may have, each with its attribute. None: a tag, or a computed field."""
+    if issubclass(cls, msgspec.Struct):
+        tag = cls.__struct_config__.tag_field
+        return dict(zip(cls.__struct_encode_fields__, cls.__struct_fields__, strict=True)) | (
+            {tag: None} if tag else {}
+        )
+    if dataclasses.is_dataclass(cls):
+        return {each.name: each.name for each in dataclasses.fields(cls)}
+    if hasattr(cls, "__attrs_attrs__"):
+        return {each.name: each.name for each in cls.__attrs_attrs__}
+    if issubclass(cls, tuple):
+        return {name: name for name in getattr(cls, "_fields", ())}
+    keys: dict[str, str | None] = {}
+    for name, field in getattr(cls, "model_computed_fields", {}).items():
+        keys |= {name: None, field.alias or name: None}
+    fields = model_fields(cls)
+    keys |= {field.serialization_alias: name for name, field in fields.items() if field.serialization_alias}
+    keys |= {name: name for name in fields}
+    return keys | {path[0]: name for name, field in fields.items() for path in alias_paths(field)}
+
+
+def optional_fields(cls: Any) -> set[str]:
+    """The fields that have a default."""
+    if issubclass(cls, msgspec.Struct):
+        defaults = zip(reversed(cls.__struct_fields__), reversed(cls.__struct_defaults__), strict=False)
+        return {name for name, default in defaults if default is not msgspec.NODEFAULT}
+    if dataclasses.is_dataclass(cls):
+        missing = dataclasses.MISSING
+        fields = dataclasses.fields(cls)
+        return {each.name for each in fields if each.default is not missing or each.default_factory is not missing}
+    if hasattr(cls, "__attrs_attrs__"):
+        return {each.name for each in cls.__attrs_attrs__ if each.default is not sys.modules["attr"].NOTHING}
+    return set(getattr(cls, "_field_defaults", ()))
+
+
+def model_fields(cls: Any) -> dict[str, Any]:
+    return dict(getattr(cls, "model_fields", {})) if is_model(cls) else {}
+
+
+def alias_paths(field: Any) -> list[list[Any]]:
+    """The places at which pydantic looks for a field that has an alias."""
+    aliases = getattr(field.validation_alias, "choices", [field.validation_alias])
+    return [getattr(each, "path", [each]) for each in aliases if each is not None]
+
+
+def is_structure(wanted: Any) -> bool:
+    return isinstance(wanted, type) and (
+        dataclasses.is_dataclass(wanted)
+        or is_typed_dict(wanted)
+        or issubclass(wanted, msgspec.Struct)
+        or is_model(wanted)
+    )
+
+
+def is_typed_dict(cls: type) -> bool:
+    return issubclass(cls, dict) and hasattr(cls, "__total__")  # also that of typing_extensions
+
+
+def is_model(wanted: Any) -> bool:
+    return hasattr(wanted, "model_validate") and hasattr(wanted, "model_json_schema")
+
+
+def is_text(cls: type) -> bool:
+    """Whether ``cls(str(value))`` is ``value``: paths, addresses, and pydantic's URLs."""
+    return issubclass(cls, TEXT_TYPES) or hasattr(cls, "unicode_string")

@@ -1,0 +1,68 @@
+"""Evaluates type hints, also those that are text, generic, or not defined at run time."""
+
+from __future__ import annotations
+
+import inspect
+import re
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from types import SimpleNamespace
+from typing import Any, TypeVar, get_args, get_origin, get_type_hints
+
+
+def annotations_of(owner: Any) -> dict[str, Any]:
+    """The annotations of a function or of one class as they were written: text stays text."""
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        return annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF)
+    return inspect.get_annotations(owner)
+
+
+class _Unresolved:
+    """Stands for a name in an annotation that is not defined at run time."""
+
+
+def resolved(annotation: Any, module: dict[str, Any], local: Mapping[str, Any]) -> Any:
+    """``annotation`` with its text evaluated. An undefined name becomes a class that cannot be checked."""
+    holder, names = SimpleNamespace(__annotations__={"it": annotation}), dict(local)
+    while True:
+        try:
+            return get_type_hints(holder, module, names, include_extras=True)["it"]
+        except NameError as error:
+            if error.name is None or error.name in names:
+                return _Unresolved
+            names[error.name] = _Unresolved
+        except Exception:  # noqa: BLE001 - an annotation is any expression
+            return _Unresolved
+
+
+def field_types(annotation: Any) -> dict[str, Any]:
+    """The annotations of a class and its bases, with the arguments of generic classes filled in."""
+    cls = get_origin(annotation) or annotation
+    scope = dict(zip(getattr(cls, "__parameters__", ()), get_args(annotation), strict=False))
+    hints: dict[str, Any] = {}
+    for base in reversed(vars(cls).get("__orig_bases__", cls.__bases__)):
+        if isinstance(get_origin(base) or base, type):
+            hints |= field_types(substituted(base, scope))
+    module = getattr(sys.modules.get(cls.__module__), "__dict__", {})
+    local = {name: each for name, each in vars(cls).items() if isinstance(each, type) and name not in module}
+    local |= {each.__name__: each for each in (cls, *vars(cls).get("__type_params__", ()))}
+    for name, each in annotations_of(cls).items():
+        hints[name] = substituted(resolved(each, module, local), scope)
+    return hints
+
+
+def substituted(annotation: Any, scope: dict[Any, Any]) -> Any:
+    if isinstance(annotation, TypeVar):
+        return scope.get(annotation, annotation)
+    if scope and get_origin(annotation) and (parameters := getattr(annotation, "__parameters__", ())):
+        with suppress(TypeError):
+            return annotation[tuple(scope.get(each, each) for each in parameters)]
+    return annotation
+
+
+def type_name(annotation: Any) -> str:
+    """An annotation as it is written, without the names of modules."""
+    return annotation.__name__ if isinstance(annotation, type) else re.sub(r"[\w.<>]+\.(?=\w)", "", repr(annotation))
