@@ -114,19 +114,19 @@ def call(
     from mesh.cli.values import parse
 
     out = Output(json=as_json)
-    wish = {
+    wanted = {
         "capability": capability, "arguments": parse(value), "version": version, "namespace": namespace, "agent": agent,
     }  # fmt: skip
     with client_of(data, mesh) as client:
         if is_explained:
             columns = ("agent", "node", "score", "performance", "match", "free", "reason")
-            out.table(client.ask("explain-call", **wish), columns)
+            out.table(client.ask("explain-call", **wanted), columns)
             return
         if not is_stream:
-            out.value(client.ask("call", wait=timeout + 5, timeout=timeout, retries=retries, **wish))
+            out.value(client.ask("call", wait=timeout + 5, timeout=timeout, retries=retries, **wanted))
             return
         with suppress(KeyboardInterrupt):
-            for item in client.stream("call-stream", **wish):
+            for item in client.stream("call-stream", **wanted):
                 if isinstance(item, str) and not as_json:
                     out.piece(item)
                 else:

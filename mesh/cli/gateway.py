@@ -12,7 +12,7 @@ from mesh import MembersMissing
 from mesh.cli.errors import ControlError, Misused
 from mesh.cli.gateways import Gateways, prepare
 from mesh.cli.output import EventLines
-from mesh.cli.up import Wish, end_by_signal, start_node, surface
+from mesh.cli.up import UpOptions, end_by_signal, start_node, surface
 from mesh.cli.up import main as run_until_left
 from mesh.cli.values import escape
 from mesh.transport.address import host_of
@@ -26,13 +26,13 @@ def main(invitation: dict[str, Any], secret_file: Path | None, *, as_json: bool,
     if wanted.a2a is wanted.mcp is None:
         raise Misused("no gateway was named", "add --a2a HOST:PORT or --mcp HOST:PORT")
     known = invitation["secret_file"]
-    wish = Wish(
+    options = UpOptions(
         name=None, beside=f"{invitation['name'].replace('.', '-')}-gateway", mesh=invitation["mesh"],
         secret_file=secret_file or (known and Path(known)), open=invitation["open"], listen=_place(invitation),
         join=tuple(invitation["addresses"]), discovery=invitation["discovery"], data=None, json=as_json, chaos=False,
         gateways=wanted,
     )  # fmt: skip
-    run_until_left(wish, partial(_run, beside=invitation["name"]))
+    run_until_left(options, partial(_run, beside=invitation["name"]))
 
 
 def _place(invitation: dict[str, Any]) -> str | None:
@@ -41,15 +41,15 @@ def _place(invitation: dict[str, Any]) -> str | None:
     return f"{hosts.pop()}:0" if len(hosts) == 1 else None
 
 
-async def _run(wish: Wish, lines: EventLines, *, beside: str) -> None:
+async def _run(options: UpOptions, lines: EventLines, *, beside: str) -> None:
     """Answer clients until it is told to end; then the members see it leave."""
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(surface)
     logging.getLogger("gossamer.facts").disabled = True  # the other node shows them
     over = asyncio.Event()
     end_by_signal(loop, over)
-    open_gateways = prepare(wish.gateways)
-    node, data = await start_node(wish)
+    open_gateways = prepare(options.gateways)
+    node, data = await start_node(options)
     try:
         try:
             await node.wait_for_members(2, JOIN_S)

@@ -74,21 +74,21 @@ class Gateways:
             raise ControlError(f"{failed.filename}: {failed.strerror}") from None
 
 
-def prepare(wish: Gateways) -> Callable[[Node], AbstractAsyncContextManager[dict[str, str]]]:
+def prepare(options: Gateways) -> Callable[[Node], AbstractAsyncContextManager[dict[str, str]]]:
     """Load what the wanted gateways need, before the node starts: it takes a second in which no node could answer.
 
     What is returned opens them for a node, and gives their URLs by kind. Raises ``ControlError``."""
-    kinds = {kind: load(kind) for kind in KINDS if getattr(wish, kind) is not None}
-    if not kinds and wish != Gateways():
+    kinds = {kind: load(kind) for kind in KINDS if getattr(options, kind) is not None}
+    if not kinds and options != Gateways():
         raise Misused("these options are for a gateway", "add --a2a HOST:PORT or --mcp HOST:PORT")
-    tls, callers = wish.tls, wish.callers
+    tls, callers = options.tls, options.callers
 
     @asynccontextmanager
     async def open_all(node: Node) -> AsyncIterator[dict[str, str]]:
         async with AsyncExitStack() as opened:
             urls = {}
             for kind, gateway in kinds.items():
-                urls[kind] = (await opened.enter_async_context(_opened(gateway, node, kind, wish, callers, tls))).url
+                urls[kind] = (await opened.enter_async_context(_opened(gateway, node, kind, options, callers, tls))).url
             yield urls
 
     return open_all
@@ -107,18 +107,18 @@ def load(kind: str) -> Any:
 
 @asynccontextmanager
 async def _opened(
-    gateway: Any, node: Node, kind: str, wish: Gateways, callers: Any, tls: Tls | None
+    gateway: Any, node: Node, kind: str, options: Gateways, callers: Any, tls: Tls | None
 ) -> AsyncIterator[Endpoint]:
-    address = getattr(wish, kind)
+    address = getattr(options, kind)
     try:
-        made = gateway(node, address, tokens=callers, no_auth=wish.no_auth, tls=tls)
+        made = gateway(node, address, tokens=callers, no_auth=options.no_auth, tls=tls)
     except ValueError as wrong:
         text = str(wrong)
         for call, typed in AS_TYPED.items():
             text = text.replace(call, typed)
         raise Misused(f"--{kind}: {text}", "see gossamer up --help") from None
     except OSError as failed:
-        raise ControlError(f"{wish.tokens}: {failed.strerror}", "gossamer secret > FILE makes a token") from None
+        raise ControlError(f"{options.tokens}: {failed.strerror}", "gossamer secret > FILE makes a token") from None
     try:
         await made.__aenter__()
     except OSError as failed:

@@ -49,10 +49,10 @@ def up(
 
     fetch_ahead()
     from mesh.cli.gateways import Gateways
-    from mesh.cli.up import Wish, main
+    from mesh.cli.up import UpOptions, main
 
     main(
-        Wish(
+        UpOptions(
             name=name, mesh=mesh, secret_file=secret_file, open=is_open, listen=listen, join=join,
             discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, agents=agents,
             gateways=Gateways(**gateways),

@@ -279,7 +279,7 @@ class TaskShow(TaskRequest, frozen=True, tag="task-show"):
     id: TaskId
 
 
-class TaskWish(TaskRequest, frozen=True, tag="task-wish"):
+class TaskCommand(TaskRequest, frozen=True, tag="task-wish"):
     """Pause, resume, cancel or retry it."""
 
     id: TaskId
@@ -332,7 +332,7 @@ AnyRequest: TypeAlias = (
     | Get | Keys | Put | Increment | Add | Remove | Field | Text | Edit | Delete | DropSpace | Dump | Digest | Watch
     | Send | Ask | Publish | Subscribe | DeadLetters | Redeliver | PendingLetters | DiscardLetters
     | Agents | Pools | Call | ExplainCall | CallStream | Drain | Cut | Heal | BlobPut | BlobGet
-    | TaskSubmit | TaskList | TaskShow | TaskWish | TaskAnswer | TaskWatch
+    | TaskSubmit | TaskList | TaskShow | TaskCommand | TaskAnswer | TaskWatch
 )  # fmt: skip
 AnyStream: TypeAlias = Watch | Subscribe | CallStream | BlobGet | TaskWatch
 

@@ -28,7 +28,7 @@ async def answer_task(node: Node, request: ask.TaskRequest) -> Any:
         case ask.TaskShow(id=id):
             task = await _found(node, id)
             return task_fields(node, task)
-        case ask.TaskWish(id=id, want=want, by=by):
+        case ask.TaskCommand(id=id, want=want, by=by):
             task = await _found(node, id)
             await getattr(task, want)(by)
             return task_fields(node, task)

@@ -139,18 +139,18 @@ def answer(
     Output(json=as_json).value(found, "answered")
 
 
-def _wish(name: str, text: str, done: str) -> None:
+def _add_command(name: str, text: str, done: str) -> None:
     @task.command(name=name, help=text)
     @_id
     @_by
     @node_options
-    def wish(id: str, by: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
+    def send(id: str, by: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
         with client_of(data, mesh) as client:
             found = client.ask("task-wish", id=id, want=name, by=by)
         Output(json=as_json).value(found, done)
 
 
-_wish("pause", "Let a task stop at its next step, and stay so.", "it pauses at its next step")
-_wish("resume", "Let a paused task go on.", "it goes on")
-_wish("cancel", "End a task where it stands.", "it is canceled")
-_wish("retry", "Send a failed task again; its finished steps stay.", "it is sent again")
+_add_command("pause", "Let a task stop at its next step, and stay so.", "it pauses at its next step")
+_add_command("resume", "Let a paused task go on.", "it goes on")
+_add_command("cancel", "End a task where it stands.", "it is canceled")
+_add_command("retry", "Send a failed task again; its finished steps stay.", "it is sent again")

@@ -51,7 +51,7 @@ OPEN_WARNING = "--open: anyone who can reach this node can join, and read and wr
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Wish:
+class UpOptions:
     """What ``up`` was asked for."""
 
     name: str | None
@@ -103,40 +103,40 @@ def read_secret(path: Path | None) -> str | None:
     return secret
 
 
-def candidates(wish: Wish) -> Iterator[tuple[str, Path]]:
+def candidates(options: UpOptions) -> Iterator[tuple[str, Path]]:
     """Names and data directories to try: the one that was named, else that of the host (or of the node beside), -2, -3
     …"""
-    if wish.name is not None or wish.data is not None:
-        name = wish.name or next(data_directories.names_after(socket.gethostname()))
-        yield name, wish.data or data_directories.data_directory(wish.mesh, name)
+    if options.name is not None or options.data is not None:
+        name = options.name or next(data_directories.names_after(socket.gethostname()))
+        yield name, options.data or data_directories.data_directory(options.mesh, name)
         return
-    for name in data_directories.names_after(wish.beside or socket.gethostname()):
-        yield name, data_directories.data_directory(wish.mesh, name)
+    for name in data_directories.names_after(options.beside or socket.gethostname()):
+        yield name, data_directories.data_directory(options.mesh, name)
 
 
-async def start_node(wish: Wish) -> tuple[Node, Path]:
-    """A started node, and its data directory. Raises ``ControlError`` when all wished-for directories are taken."""
-    secret = read_secret(wish.secret_file)
+async def start_node(options: UpOptions) -> tuple[Node, Path]:
+    """A started node, and its data directory. Raises ``ControlError`` when all its possible directories are taken."""
+    secret = read_secret(options.secret_file)
     taken = None
-    for name, data in candidates(wish):
+    for name, data in candidates(options):
         taken = data
         if _runs(data):
             continue
-        is_new = not (wish.name or wish.data or wish.beside) and not (data / KEY_FILE).exists()
+        is_new = not (options.name or options.data or options.beside) and not (data / KEY_FILE).exists()
         try:
             data.mkdir(parents=True, exist_ok=True, mode=0o700)
             node = Node(
-                name, mesh=wish.mesh, secret=secret, open=wish.open, listen=wish.listen, bootstrap=wish.join,
-                discovery=wish.discovery, data=str(data),
+                name, mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
+                bootstrap=options.join, discovery=options.discovery, data=str(data),
             )  # fmt: skip
-            for agent in wish.agents:
+            for agent in options.agents:
                 node.add(agent)
             await node.start()
         except StorageInUse:
             continue
         except DataOfAnotherMesh as failed:
             remedy = f"start it with --mesh {failed.owner or 'and its former name'}, or use another --data"
-            raise ControlError(f"data directory {data} belongs to another mesh than {wish.mesh}", remedy) from failed
+            raise ControlError(f"data directory {data} belongs to another mesh than {options.mesh}", remedy) from failed
         except KeyFileUnsafe as failed:
             raise ControlError(f"{failed.path}: {failed.trouble}", failed.remedy) from failed
         except UnknownDataFormat as failed:
@@ -153,8 +153,8 @@ async def start_node(wish: Wish) -> tuple[Node, Path]:
         except ValueError as failed:
             raise Misused(str(failed), "see gossamer up --help") from failed
         except OSError as failed:
-            raise ControlError(*_os_words(failed, wish, data)) from failed
-        if is_new and (resting := _resting(wish.mesh, data)):
+            raise ControlError(*_os_words(failed, options, data)) from failed
+        if is_new and (resting := _resting(options.mesh, data)):
             complain(
                 f"{name} is a new node, named after this host; an earlier one is not running: {', '.join(resting)}",
                 f"to start that one: gossamer up {resting[0]}",
@@ -163,13 +163,13 @@ async def start_node(wish: Wish) -> tuple[Node, Path]:
     raise ControlError(f"a node is already running with the data directory {taken}", "use another NAME, or --data")
 
 
-def _os_words(failed: OSError, wish: Wish, data: Path) -> tuple[str, str]:
+def _os_words(failed: OSError, options: UpOptions, data: Path) -> tuple[str, str]:
     """What the system refused, and what to do."""
     if failed.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.EACCES) and failed.filename is None:
         what = "the port is in use" if failed.errno == errno.EADDRINUSE else os.strerror(failed.errno)
-        return f"cannot listen at {wish.listen}: {what}", "choose another with --listen HOST:PORT (port 0: any)"
+        return f"cannot listen at {options.listen}: {what}", "choose another with --listen HOST:PORT (port 0: any)"
     if isinstance(failed, socket.gaierror):
-        return f"cannot listen at {wish.listen}: no such host", "give an address of this machine, or *:PORT for all"
+        return f"cannot listen at {options.listen}: no such host", "give an address of this machine, or *:PORT for all"
     if failed.errno == errno.ENETDOWN:
         return str(failed.strerror), "activate one: ip link set lo up"
     return f"cannot start in {data}: {failed.strerror or failed}", "check its owner and permissions, or use --data"
@@ -202,17 +202,17 @@ def end_by_signal(loop: asyncio.AbstractEventLoop, over: asyncio.Event) -> None:
             loop.add_signal_handler(signal.SIGHUP, over.set)
 
 
-async def run(wish: Wish, lines: EventLines) -> None:
+async def run(options: UpOptions, lines: EventLines) -> None:
     """Run a node until it is told to end; then the others see it leave."""
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(surface)
     logging.getLogger("gossamer.facts").disabled = True  # ``News`` shows them
     over = asyncio.Event()
     end_by_signal(loop, over)
-    if wish.open:
+    if options.open:
         complain(OPEN_WARNING, "use --secret-file to choose who joins")
-    open_gateways = prepare(wish.gateways)
-    node, data = await start_node(wish)
+    open_gateways = prepare(options.gateways)
+    node, data = await start_node(options)
     gc.freeze()
     gc.enable()
 
@@ -221,10 +221,10 @@ async def run(wish: Wish, lines: EventLines) -> None:
         fields = {"event": "message", "from": str(message.sender), "body": message.body}
         lines.event(fields, f"message from {news.called(message.sender)}: {show(message.body)}")
 
-    secret_file = wish.secret_file and str(wish.secret_file.absolute())
+    secret_file = options.secret_file and str(options.secret_file.absolute())
     server = ControlServer(
-        node, data, leave=over.set, errors=ROOTS, version=own_version(), chaos=wish.chaos,
-        invitation={"secret_file": secret_file, "open": wish.open, "discovery": wish.discovery},
+        node, data, leave=over.set, errors=ROOTS, version=own_version(), chaos=options.chaos,
+        invitation={"secret_file": secret_file, "open": options.open, "discovery": options.discovery},
     )  # fmt: skip
     news = News(node, lines, server)
     link, gateways = None, contextlib.AsyncExitStack()
@@ -245,9 +245,9 @@ async def run(wish: Wish, lines: EventLines) -> None:
             lines.say(f"{kind.upper()} clients: {url}")
         if sys.stdout.isatty():
             lines.say(HINT)
-        if wish.secret_file is None and not wish.open and wish.listen is None:
+        if options.secret_file is None and not options.open and options.listen is None:
             complain(REACH_OTHERS)
-        elif not wish.json:
+        elif not options.json:
             beside.append(asyncio.create_task(news.explain_if_alone()))
         telling = asyncio.create_task(news.tell(facts))
         beside += [telling, waiting := asyncio.create_task(over.wait())]
@@ -282,7 +282,7 @@ def surface(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     loop.default_exception_handler(context)
 
 
-def main(wish: Wish, work: Callable[[Wish, EventLines], Coroutine[Any, Any, None]] = run) -> None:
+def main(options: UpOptions, work: Callable[[UpOptions, EventLines], Coroutine[Any, Any, None]] = run) -> None:
     """Run the loop until the node has left: uvloop's where ``gossamer[speed]`` is installed, else asyncio's."""
     run_loop: Callable[[Coroutine[Any, Any, None]], None] = asyncio.run
     with contextlib.suppress(ImportError):
@@ -290,8 +290,8 @@ def main(wish: Wish, work: Callable[[Wish, EventLines], Coroutine[Any, Any, None
 
         if tuple(int(part) for part in version("uvloop").split(".")[:2]) >= UVLOOP_LEAST:
             run_loop = uvloop.run
-    with contextlib.closing(EventLines(json=wish.json)) as lines:
+    with contextlib.closing(EventLines(json=options.json)) as lines:
         try:
-            run_loop(work(wish, lines))
+            run_loop(work(options, lines))
         except KeyboardInterrupt:
             pass  # before the handler was set, or where the platform has none

@@ -39,7 +39,7 @@ OUTPUT, RESULT = "output", "result"  # artifacts: what it emitted as text, and w
 CONTROL = "urn:gossamer:task-control:1"
 """An extension of the protocol: what it has no words for. With it, each event has in its metadata under this name:
 ``seq`` (from 1, no holes), ``phase`` (the state in the mesh), ``progress`` (0 to 1), ``text``, ``attempt`` and
-``epoch``. A message to the task with ``{"do": "pause"}`` under this name (or ``resume``, ``retry``) is a wish."""
+``epoch``. A message to the task with ``{"do": "pause"}`` under this name (or ``resume``, ``retry``) is a command."""
 
 
 class View:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 CANCEL_S = 5.0  # a task that is called off has ended after so long, or it is reported as it is
 SAME_MAX = 100  # tasks that one message may begin
-WISHES = ("pause", "resume", "retry")
+COMMANDS = ("pause", "resume", "retry")
 
 
 class Tasks:
@@ -141,16 +141,16 @@ class Tasks:
         return await self.now(task, origin)
 
     async def tell(self, info: RequestInfo, task: TaskHandle, origin: Origin, message: Any) -> bool:
-        """Give a task a message: the answer to its question, or a wish of the extension. Whether it did not have that
-        one before."""
+        """Give a task a message: the answer to its question, or a command of the extension. Whether it did not have
+        that one before."""
         if message.context_id and message.context_id != origin.context:
             raise InvalidParamsError(f"the task {task.id} belongs to another context than {message.context_id!r}")
         content = blake2b(message.SerializeToString(deterministic=True), digest_size=4).hexdigest()
         by = f"{info.caller.name} (message {content})"  # the same one, sent again, is no second answer
         try:
-            wish = from_value(message.metadata).get(CONTROL)
-            if isinstance(wish, dict) and wish.get("do") in WISHES:
-                await getattr(task, wish["do"])(by=info.caller.name)
+            command = from_value(message.metadata).get(CONTROL)
+            if isinstance(command, dict) and command.get("do") in COMMANDS:
+                await getattr(task, command["do"])(by=info.caller.name)
                 return True
             asked = task.known.question
             is_raw = asked is not None and unpacked(asked.data) is not None

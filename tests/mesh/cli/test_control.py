@@ -252,7 +252,7 @@ async def test_a_request_that_the_node_does_not_know_names_both_versions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_released: bool
 ) -> None:
     """It was "Invalid value 'task-list' - at `$.do`". Released nodes still answer with only these words."""
-    monkeypatch.setattr(requests, "decode", msgspec.msgpack.Decoder(requests.Status | requests.TaskWish).decode)
+    monkeypatch.setattr(requests, "decode", msgspec.msgpack.Decoder(requests.Status | requests.TaskCommand).decode)
     if is_released:
         monkeypatch.setattr(
             "mesh.cli.server.ControlServer._refusal", lambda _, wrong: f"the request is not valid: {wrong}"
