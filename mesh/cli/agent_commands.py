@@ -27,7 +27,8 @@ def run(file: Path, **options: Any) -> None:
 
         from mesh.cli.crew import run as run_crew
 
-        asyncio.run(run_crew(file, _as_typed(options)))
+        grace_s = options.pop("grace")
+        asyncio.run(run_crew(file, _as_typed(options), grace_s))
         return
     from mesh.cli.program import agents_in
 

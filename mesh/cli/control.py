@@ -7,6 +7,8 @@ connection carries any number of requests, one after the other:
     answer   {"ok": VALUE}
              {"error": KIND, "text": …}
              {"started": true}, {"item": VALUE}*, {"end": true}      a stream; closing the connection ends it
+
+The answer to "leave" is followed by {"stopping": true} each second. The connection ends when the node has stopped.
 """
 
 from __future__ import annotations
@@ -201,15 +203,13 @@ class Client:
         return bytes(parts)
 
     def wait_closed(self, wait: float = ANSWER_WAIT_S) -> None:
-        """Return when the node has ended the conversation, as it does when it leaves."""
+        """Return when the node has left, and closed the connection. It may be silent for ``wait`` seconds."""
         self._socket.settimeout(wait)
         try:
             while self._socket.recv(1 << 16):
                 pass
         except TimeoutError:
-            raise Unanswered(
-                "the node has not stopped yet", "it may still be writing to disk; check again with gossamer status"
-            ) from None
+            raise Unanswered("the node has not stopped yet", "it may hang or be overloaded; check its output") from None
         except OSError:
             pass  # ended, only less politely
 

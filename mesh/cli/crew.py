@@ -13,16 +13,19 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
+import click
 import msgspec
 from msgspec import Meta
 
 from mesh.cli.errors import Misused
+from mesh.cli.options import GRACE_S, GRACE_VARIABLE, Seconds
 from mesh.cli.output import complain
+from mesh.cli.stopping import handle_signals, stop_timeout_s
 from mesh.cli.values import escape
 
 ENVIRONMENT = "GOSSAMER_AGENT"  # how a process learns what the crew's file says of its agent
 RESTART_MIN_S, RESTART_MAX_S = 1.0, 30.0  # wait before a restart, doubled each time; a run of RESTART_MAX_S resets it
-END_S = 10.0  # a process that was told to end has so long
+LAST_LINES_S = 1.0  # for the output of a process that has ended: a child of it may keep the pipe open
 LINE_BYTES_MAX = 1 << 20  # of what a process prints
 COLORS = (36, 33, 35, 32, 34, 31)
 
@@ -80,15 +83,24 @@ def read_crew(path: Path) -> Crew:
 
 
 class Member:
-    """One process of the crew."""
+    """One process of the crew. ``grace_s``: its ``--grace``."""
 
-    def __init__(self, name: str, role: Role, command: list[str], environment: Mapping[str, str], color: int) -> None:
+    def __init__(
+        self,
+        name: str,
+        role: Role,
+        command: list[str],
+        environment: Mapping[str, str],
+        color: int,
+        grace_s: float = GRACE_S,
+    ) -> None:
         self.name, self._role, self._command, self._environment = name, role, command, environment
         self._mark = f"\x1b[{color}m{name}\x1b[0m" if sys.stdout.isatty() and "NO_COLOR" not in os.environ else name
+        self._stop_timeout_s = stop_timeout_s(grace_s)
         self._process: asyncio.subprocess.Process | None = None
 
     async def run(self) -> None:
-        """Start it, and again as its role says, until this is cancelled."""
+        """Start it, and again as its role says. When this is cancelled, it stops the process gracefully."""
         wait, loop = RESTART_MIN_S, asyncio.get_running_loop()
         while True:
             began = loop.time()
@@ -106,12 +118,18 @@ class Member:
             stdin=asyncio.subprocess.DEVNULL, start_new_session=True, limit=LINE_BYTES_MAX,
         )  # fmt: skip
         assert process.stdout is not None
+        printing = asyncio.create_task(self._print(process.stdout))
         try:
-            while line := await self._next_line(process.stdout):
-                self._say(escape(line.decode(errors="replace").rstrip()))
+            await asyncio.shield(printing)  # it continues while the process stops
             return await process.wait()
         finally:
-            await self._end(process)
+            await self._stop(process)
+            await asyncio.wait([printing], timeout=LAST_LINES_S)
+            printing.cancel()
+
+    async def _print(self, output: asyncio.StreamReader) -> None:
+        while line := await self._next_line(output):
+            self._say(escape(line.decode(errors="replace").rstrip()))
 
     async def _next_line(self, output: asyncio.StreamReader) -> bytes:
         """Empty at the end of ``output``. Of a line over ``LINE_BYTES_MAX`` only the last part is left."""
@@ -121,14 +139,15 @@ class Member:
             except ValueError:
                 self._say(f"(a part of a line of over {LINE_BYTES_MAX >> 20} MiB is left out)")
 
-    async def _end(self, process: asyncio.subprocess.Process) -> None:
-        """Tell it to leave, and do not wait for ever."""
+    async def _stop(self, process: asyncio.subprocess.Process) -> None:
+        """Send SIGTERM, and kill a process that takes longer than a graceful stop can."""
         with suppress(ProcessLookupError):
             process.send_signal(signal.SIGTERM)
         try:
-            async with asyncio.timeout(END_S):
+            async with asyncio.timeout(self._stop_timeout_s):
                 await process.wait()
         except TimeoutError:
+            self._say(f"has not stopped within {self._stop_timeout_s:g} s, and is killed")
             self.kill()
             await process.wait()
 
@@ -143,40 +162,42 @@ class Member:
             print(f"{self._mark}  {text}", flush=True)
 
 
-def members_of(crew: Crew, path: Path, options: list[str]) -> Iterator[Member]:
-    """Each process of the crew, ready to be started."""
+def members_of(crew: Crew, path: Path, options: list[str], grace_s: float) -> Iterator[Member]:
+    """Each process of the crew, ready to be started. Raises ``Misused``."""
     for at, (name, role) in enumerate(crew.agents.items()):
         told = {"name": name, "namespace": crew.namespace, "callers": crew.callers(name), "config": role.config}
-        environment = {**os.environ, **role.env, ENVIRONMENT: json.dumps(told)}
+        environment = {**os.environ, GRACE_VARIABLE: str(grace_s), **role.env, ENVIRONMENT: json.dumps(told)}
+        try:
+            own_grace_s = Seconds().convert(environment[GRACE_VARIABLE], None, None)
+        except click.BadParameter as wrong:
+            raise Misused(f"{path}: agents.{name}.env.{GRACE_VARIABLE}: {wrong}", "give a number of seconds") from None
         for number in range(1, role.count + 1):
             called = name if role.count == 1 else f"{name}-{number}"
             file = str(path.parent / role.file)
             command = [sys.executable, "-u", "-m", "mesh.cli", "run", file, called, *options]
-            yield Member(called, role, command, environment, COLORS[at % len(COLORS)])
+            yield Member(called, role, command, environment, COLORS[at % len(COLORS)], own_grace_s)
 
 
-async def run(path: Path, options: list[str]) -> None:
-    """Run the crew until all have ended, or Ctrl-C or SIGTERM."""
-    crew = read_crew(path)
-    members = list(members_of(crew, path, options))
-    everybody = asyncio.gather(*(each.run() for each in members))
-    is_over = False
+async def run(path: Path, options: list[str], grace_s: float) -> None:
+    """Run the crew until all have ended, or Ctrl-C or SIGTERM. A second signal kills the processes."""
+    members = list(members_of(read_crew(path), path, options, grace_s))
+    running = [asyncio.create_task(each.run()) for each in members]
 
-    def end() -> None:
-        """Tell all to leave; the second time, end them at once."""
-        nonlocal is_over
-        if is_over:
-            for each in members:
-                each.kill()
-        else:
-            is_over = True
-            everybody.cancel()
+    def stop() -> None:
+        for each in running:
+            if not each.cancelling():  # a second cancel would interrupt its graceful stop
+                each.cancel()
 
-    loop = asyncio.get_running_loop()
-    for each in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(each) is not signal.SIG_IGN:  # nohup
-            loop.add_signal_handler(each, end)
-    try:
-        await everybody
-    except asyncio.CancelledError:
+    def kill(_: int) -> None:
+        for each in members:
+            each.kill()
+
+    handle_signals(stop, kill)
+    await asyncio.wait(running, return_when=asyncio.FIRST_EXCEPTION)
+    stop()
+    await asyncio.wait(running)
+    for each in running:
+        if not each.cancelled():
+            each.result()
+    if any(each.cancelled() for each in running):
         complain("the crew was stopped")

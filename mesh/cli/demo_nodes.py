@@ -20,13 +20,15 @@ from mesh.cli.control import ANSWER_BYTES_MAX, LENGTH, READS, REQUEST_BYTES_MAX,
 from mesh.cli.data_directories import socket_of
 from mesh.cli.errors import Unanswered, WentAway
 from mesh.cli.identity import new_secret
+from mesh.cli.options import GRACE_S, GRACE_VARIABLE
+from mesh.cli.stopping import stop_timeout_s
 from mesh.transport.tasks import start_later
 
 if TYPE_CHECKING:
     from typing import Self
 
 ANSWER_WAIT_S = 60.0  # a healthy node needs milliseconds; on a busy machine all takes a hundred times longer
-LEAVE_WAIT_S = 30.0
+LEAVE_WAIT_S = stop_timeout_s(GRACE_S)
 LINES_MAX = 20  # of a node's standard error that are shown when something did not hold
 
 
@@ -192,7 +194,7 @@ class Stage:
         path = os.pathsep.join(each for each in (root, os.environ.get("PYTHONPATH")) if each)
         # its own state folder: the user's commands do not see these nodes
         self.environment = {**os.environ, "PYTHONPATH": path, "XDG_STATE_HOME": str(self.folder / "state")}
-        for name in ("GOSSAMER_DATA", "GOSSAMER_SECRET_FILE"):
+        for name in ("GOSSAMER_DATA", "GOSSAMER_SECRET_FILE", GRACE_VARIABLE):
             self.environment.pop(name, None)
         return self
 

@@ -12,7 +12,8 @@ from mesh import MembersMissing
 from mesh.cli.errors import ControlError, Misused
 from mesh.cli.gateways import Gateways, prepare
 from mesh.cli.output import EventLines
-from mesh.cli.up import UpOptions, end_by_signal, start_node, surface
+from mesh.cli.stopping import handle_signals
+from mesh.cli.up import UpOptions, start_node, stop_node, surface
 from mesh.cli.up import main as run_until_left
 from mesh.cli.values import escape
 from mesh.transport.address import host_of
@@ -47,7 +48,7 @@ async def _run(options: UpOptions, lines: EventLines, *, beside: str) -> None:
     loop.set_exception_handler(surface)
     logging.getLogger("gossamer.facts").disabled = True  # the other node shows them
     over = asyncio.Event()
-    end_by_signal(loop, over)
+    handle_signals(over.set)
     open_gateways = prepare(options.gateways)
     node, data = await start_node(options)
     try:
@@ -71,4 +72,4 @@ async def _run(options: UpOptions, lines: EventLines, *, beside: str) -> None:
                 lines.say(f"{kind.upper()} clients: {url}")
             await over.wait()
     finally:
-        await node.stop()
+        await stop_node(node, options, lines)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from mesh.cli.gateway_commands import gateway_options
-from mesh.cli.options import PathName, client_of, command, node_options
+from mesh.cli.options import GRACE_S, GRACE_VARIABLE, PathName, Seconds, client_of, command, node_options
 from mesh.cli.output import Output
 
 if TYPE_CHECKING:
@@ -31,16 +31,24 @@ if TYPE_CHECKING:
 @click.option("--join", metavar="HOST:PORT", multiple=True, help="Address of another member. May be repeated.")
 @click.option("--no-discovery", is_flag=True, help="Do not search the LAN; use only --join and known peers.")
 @click.option("--data", type=PathName(file_okay=False), default=None, envvar="GOSSAMER_DATA", help="Data directory.")
+@click.option(
+    "--grace", type=Seconds(), default=GRACE_S, show_default=True, envvar=GRACE_VARIABLE,
+    help="Time for running steps of tasks to finish when the node stops.",
+)  # fmt: skip
 @click.option("--json", "as_json", is_flag=True, help="Print events as JSON, one per line. The first is ready.")
 @click.option("--chaos", is_flag=True, help="Let commands cut links on purpose, for demos and tests.")
 @gateway_options
 def up(
     name: str | None, mesh: str, secret_file: Path | None, is_open: bool, listen: str | None, join: tuple[str, ...],
-    no_discovery: bool, data: Path | None, as_json: bool, chaos: bool, agents: tuple[Agent, ...] = (), **gateways: Any,
+    no_discovery: bool, data: Path | None, grace: float, as_json: bool, chaos: bool, agents: tuple[Agent, ...] = (),
+    **gateways: Any,
 ) -> None:  # fmt: skip
     """Run a node here until Ctrl-C, SIGTERM or `gossamer leave`.
 
     With neither --secret-file nor --open it listens on this machine only. NAME defaults to the host's name.
+
+    When it stops, running steps of tasks may finish, and other members take over its tasks. A second Ctrl-C or SIGTERM
+    stops it at once.
     """
     if secret_file is not None and is_open:
         raise click.UsageError("--secret-file and --open cannot be combined")
@@ -55,7 +63,7 @@ def up(
         UpOptions(
             name=name, mesh=mesh, secret_file=secret_file, open=is_open, listen=listen, join=join,
             discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, agents=agents,
-            gateways=Gateways(**gateways),
+            grace_s=grace, gateways=Gateways(**gateways),
         )
     )  # fmt: skip
 
@@ -63,7 +71,10 @@ def up(
 @command()
 @node_options
 def leave(data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """Stop the running node. The other members see it leave."""
+    """Stop the running node. The other members see it leave.
+
+    The command returns when the node has stopped: its running steps have finished, and its tasks are handed over.
+    """
     with client_of(data, mesh) as client:
         client.ask("leave")
         client.wait_closed()

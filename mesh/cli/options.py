@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Callable
 from functools import partial
@@ -13,6 +14,9 @@ import click
 from mesh.cli.group import Command
 
 F = TypeVar("F", bound=Callable[..., Any])
+
+GRACE_S = 10.0  # as ``NodeConfig.grace_s``, which help must not import
+GRACE_VARIABLE = "GOSSAMER_GRACE"
 
 command = partial(click.command, cls=Command)
 
@@ -27,6 +31,21 @@ class PathName(click.Path):
         if value == "":  # a variable of the shell that is not set; it would be the current folder
             self.fail("it is empty", param, ctx)
         return super().convert(os.path.expanduser(value), param, ctx)  # noqa: PTH111 - stays as it is without a home
+
+
+class Seconds(click.FloatRange):
+    """A time from 0 to one day."""
+
+    name = "seconds"
+
+    def __init__(self) -> None:
+        super().__init__(min=0, max=86_400)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        seconds = super().convert(value, param, ctx)
+        if math.isnan(seconds):
+            self.fail(f"{value!r} is not a number", param, ctx)
+        return seconds
 
 
 def node_options(function: F) -> F:

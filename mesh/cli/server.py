@@ -9,7 +9,7 @@ import shutil
 import tempfile
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import msgspec
 
@@ -22,6 +22,7 @@ from mesh.cli.errors import ControlError
 
 CLIENTS_MAX = 512  # connections at once: a shell loop with & fits; beyond it the newest is told to come again
 HEARD_OUT_S = 1.0  # how long one that is turned away may go on speaking
+STOPPING_S = 1.0  # between signs of life to a `leave` that waits, so that its timeout does not run out
 THERE_S = 0.5  # how often it is looked whether a command that waits is still there
 
 # What a request can rightly end in, beside the roots of the packages, which the caller names. Anything else is a bug
@@ -56,6 +57,7 @@ class ControlServer:
         self._expected: tuple[type[Exception], ...] = (*EXPECTED, *errors, NotSo, ControlError)
         self._server: asyncio.Server | None = None
         self._clients: dict[asyncio.Task[None], None] = {}
+        self._leave_requests: list[asyncio.Task[None]] = []  # their connections stay open until the node has stopped
         self._elsewhere: Path | None = None  # where the socket really is, when the data directory cannot hold it
 
     async def start(self) -> None:
@@ -81,17 +83,19 @@ class ControlServer:
             os.umask(before)
 
     async def stop(self) -> None:
-        """Answer no more, and remove the socket."""
+        """Answer no more, and remove the socket. Commands that asked the node to leave continue to wait."""
         if self._server is None:
             return
         self._server.close()
-        for task in list(self._clients):
-            task.cancel()
-        await asyncio.gather(*self._clients, return_exceptions=True)
+        await _cancel([each for each in self._clients if each not in self._leave_requests])
         (self._data / SOCKET).unlink(missing_ok=True)
         if self._elsewhere is not None:
             shutil.rmtree(self._elsewhere, ignore_errors=True)  # whoever tidies /tmp may have come before
         self._server = None
+
+    async def end_leave_requests(self) -> None:
+        """The node has stopped: let ``gossamer leave`` return."""
+        await _cancel(self._leave_requests)
 
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
@@ -138,9 +142,17 @@ class ControlServer:
             raise
         await self._hand_over(writer, answer)
         if isinstance(request, ask.Leave):
-            self._leave()
-            return False
+            await self._leave_and_wait(writer)
         return True
+
+    async def _leave_and_wait(self, writer: asyncio.StreamWriter) -> NoReturn:
+        task = asyncio.current_task()
+        assert task is not None
+        self._leave_requests.append(task)
+        self._leave()
+        while True:
+            await asyncio.sleep(STOPPING_S)
+            await self._tell(writer, {"stopping": True})
 
     def _refusal(self, wrong: Exception) -> str:
         """Why a request cannot be decoded. Older commands print this text, and later ones look for ``wrong`` in it."""
@@ -211,6 +223,12 @@ class ControlServer:
         async for item in items:
             await self._tell(writer, {"item": item})
         await self._tell(writer, {"end": True})
+
+
+async def _cancel(tasks: list[asyncio.Task[None]]) -> None:
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
 
 
 def _error(kind: str, text: str) -> dict[str, str]:

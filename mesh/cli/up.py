@@ -8,7 +8,6 @@ import errno
 import gc
 import logging
 import os
-import signal
 import socket
 import sys
 from collections.abc import Callable, Coroutine, Iterator
@@ -26,9 +25,12 @@ from mesh.cli.event_lines import News
 from mesh.cli.gateways import Gateways, prepare
 from mesh.cli.output import EventLines, complain
 from mesh.cli.server import ControlServer
+from mesh.cli.stopping import handle_signals
 from mesh.cli.values import escape, show
 from mesh.cli.version import own_version
+from mesh.config import DEFAULT
 from mesh.errors import DataOfAnotherMesh, MeshError, UnknownDataFormat
+from mesh.hosting import HAND_OVER_S
 from mesh.transport.base import StorageFault, StorageInUse
 from mesh.transport.errors import KeyFileUnsafe, TransportError
 from mesh.transport.keyfile import KEY_FILE
@@ -36,6 +38,7 @@ from mesh.transport.mesh_keys import spelled, text_of
 
 SECRET_BYTES_MAX = 4096
 SECRET_CHARS_LEAST = 12  # below it people are warned; what a phrase is worth nobody can tell by its length
+STOP_NOTICE_S = 1.0  # a stop that takes longer prints what it waits for
 
 ROOTS = (CrdtError, MeshError, TransportError, StorageFault)  # of what a node's packages raise
 
@@ -47,6 +50,7 @@ REACH_OTHERS = (
 # (github.com/MagicStack/uvloop/issues/738).
 UVLOOP_LEAST = (0, 23)
 HINT = "try in another terminal: gossamer members, gossamer watch. Ctrl-C stops this node"
+STILL_RUNNING = "the node has stopped; waiting for a function that still runs. A second Ctrl-C or SIGTERM ends it"
 OPEN_WARNING = "--open: anyone who can reach this node can join, and read and write everything"
 
 
@@ -64,6 +68,7 @@ class UpOptions:
     data: Path | None
     json: bool
     chaos: bool
+    grace_s: float = DEFAULT.grace_s
     agents: tuple[Agent, ...] = ()
     gateways: Gateways = field(default_factory=Gateways)
     beside: str | None = None  # the node that this one serves: it is named after it, not after the host
@@ -188,18 +193,21 @@ def _runs(data: Path) -> bool:
     return True
 
 
-def end_by_signal(loop: asyncio.AbstractEventLoop, over: asyncio.Event) -> None:
-    """SIGTERM, Ctrl-C and a closed terminal end the node politely; a second Ctrl-C ends it at once."""
-
-    def interrupted() -> None:
-        over.set()
-        loop.remove_signal_handler(signal.SIGINT)
-
-    with contextlib.suppress(NotImplementedError):
-        loop.add_signal_handler(signal.SIGINT, interrupted)
-        loop.add_signal_handler(signal.SIGTERM, over.set)
-        if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # nohup
-            loop.add_signal_handler(signal.SIGHUP, over.set)
+async def stop_node(node: Node, options: UpOptions, lines: EventLines) -> None:
+    """Stop the node gracefully. If that takes more than a moment, print what it waits for."""
+    waits = f"up to {HAND_OVER_S:g} s for other members to take over its tasks"
+    if any(agent.tasks for agent in options.agents):
+        waits = f"up to {options.grace_s:g} s for running steps to finish, then {waits}"
+    notice = asyncio.get_running_loop().call_later(
+        STOP_NOTICE_S,
+        lines.event,
+        {"event": "stopping", "grace_s": options.grace_s, "hand_over_s": HAND_OVER_S},
+        f"waiting {waits}; a second Ctrl-C or SIGTERM stops at once",
+    )
+    try:
+        await node.stop(options.grace_s)
+    finally:
+        notice.cancel()
 
 
 async def run(options: UpOptions, lines: EventLines) -> None:
@@ -208,7 +216,7 @@ async def run(options: UpOptions, lines: EventLines) -> None:
     loop.set_exception_handler(surface)
     logging.getLogger("gossamer.facts").disabled = True  # ``News`` shows them
     over = asyncio.Event()
-    end_by_signal(loop, over)
+    handle_signals(over.set)
     if options.open:
         complain(OPEN_WARNING, "use --secret-file to choose who joins")
     open_gateways = prepare(options.gateways)
@@ -262,10 +270,12 @@ async def run(options: UpOptions, lines: EventLines) -> None:
             link.unlink(missing_ok=True)
         await gateways.aclose()
         await server.stop()
-        await node.stop()
+        await stop_node(node, options, lines)
+        await server.end_leave_requests()
         for task in beside:
             task.cancel()
         await asyncio.gather(*beside, return_exceptions=True)
+        loop.call_later(STOP_NOTICE_S, lines.say, STILL_RUNNING)  # asyncio waits for the threads of `to_thread`
 
 
 def surface(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:

@@ -220,8 +220,13 @@ async def served(data: Path, node: FakeNode | None = None, *, chaos: bool = Fals
     node = node or FakeNode()
     await asyncio.to_thread(data.mkdir, parents=True, exist_ok=True)
     stopping: list[asyncio.Task[None]] = []
+
+    async def stop() -> None:
+        await server.stop()
+        await server.end_leave_requests()
+
     server = ControlServer(
-        node, data, leave=lambda: stopping.append(asyncio.ensure_future(server.stop())), errors=(Clash, MeshError),
+        node, data, leave=lambda: stopping.append(asyncio.ensure_future(stop())), errors=(Clash, MeshError),
         version="0", chaos=chaos,
     )  # fmt: skip
     await server.start()
