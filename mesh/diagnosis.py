@@ -1,8 +1,8 @@
 """Finds out why other nodes are not reached, for ``gossamer doctor`` and errors. Pure, so that each cause has its test.
 
-``diagnose`` takes what the control socket answers to ``status``, ``members`` and ``explain``. The rows of ``explain``
-are those of ``node.explain()`` (kind "source", "candidate" or "disk"), and what the process noticed since it started
-(kind "refused", "clock", "misbehaved").
+``diagnose`` takes what the control socket answers to ``status``, ``members``, ``explain`` and ``agents``. The rows of
+``explain`` are those of ``node.explain()`` (kind "source", "candidate", "disk", "older" or "full"), and what the
+process noticed since it started (kind "refused", "clock", "misbehaved").
 """
 
 from __future__ import annotations
@@ -55,7 +55,9 @@ class Finding:
     remedy: str = ""
 
 
-def diagnose(status: Row, members: Sequence[Row], explained: Sequence[Row]) -> list[Finding]:
+def diagnose(
+    status: Row, members: Sequence[Row], explained: Sequence[Row], agents: Sequence[Row] = ()
+) -> list[Finding]:
     """Findings, the most telling first. All is well when none is "bad"."""
     others = [each for each in members if each["id"] != status["id"]]
     alive = [each for each in others if each["state"] == "alive"]
@@ -76,6 +78,7 @@ def diagnose(status: Row, members: Sequence[Row], explained: Sequence[Row]) -> l
     findings += _dials(met, explained, found_somebody=bool(alive))
     findings += _sources(explained, found_somebody=bool(others), refused=any(key[1] in REFUSALS for key in met))
     findings += _noticed(explained)
+    findings += _keepers(explained, agents)
     return findings
 
 
@@ -238,6 +241,32 @@ def _noticed(explained: Sequence[Row]) -> Iterator[Finding]:
             )
         elif row["kind"] == "misbehaved":
             yield Finding("bad", f"{row['member']} broke a rule: {row['rule']}", "check whether it has another version")
+
+
+def _keepers(explained: Sequence[Row], agents: Sequence[Row]) -> Iterator[Finding]:
+    """Members that cannot keep the records of tasks."""
+    for row in explained:
+        if row["kind"] == "full":
+            text = f"{row['name']} is full: it cannot write to its disk, so it keeps no new tasks and does not vote"
+            yield Finding("bad", text, "free disk space there; it then continues by itself")
+        elif row["kind"] == "older":
+            offered = sorted({name for each in agents if each["node"]["id"] == row["id"] for name in each["tasks"]})
+            yield from _older(row["name"], offered, is_present=row["state"] in ("alive", "suspect"))
+
+
+def _older(name: str, offered: Sequence[str], *, is_present: bool) -> Iterator[Finding]:
+    """Which tasks stay in format 2 because of this member, by the rules of ``TaskStore``."""
+    which = [f"the tasks that it offers ({', '.join(offered)})"] if offered else []
+    if is_present:
+        which += ["tasks that no agent offers yet", "tasks from before the upgrade"]
+    if which:
+        text = (
+            f"{name} runs an older version of gossamer, so some tasks stay in the old form (format 2), without the "
+            "guarantees of a majority: a `once` can run twice during a network partition. "
+            f"These are: {'; '.join(which)}"
+        )
+        remedy = f"upgrade gossamer on {name} and restart it; the tasks are then converted"
+        yield Finding("note", text, remedy)
 
 
 def _errors(errors: Any) -> list[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from abc import abstractmethod
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from dataclasses import dataclass, fields
 from typing import Any
 
@@ -15,6 +15,7 @@ from mesh.errors import MembersMissing, UnknownMember
 from mesh.protocol.facts import Dropped, Fact
 from mesh.protocol.members import MemberState
 from mesh.protocol.reasons import DropReason
+from mesh.protocol.record import PROTOCOL_VERSION
 from mesh.reader import Reader, Readers
 from mesh.runtime import Runtime
 from mesh.transport.base import Discovery
@@ -39,6 +40,17 @@ class Member:
         """The member as plain values, for JSON."""
         plain = {each.name: getattr(self, each.name) for each in fields(self) if each.name != "has_disk"}
         return plain | {"id": str(self.id), "addresses": list(self.addresses)}
+
+
+def _limited_members(runtime: Runtime) -> Iterator[dict[str, Any]]:
+    """Rows of ``explain`` for members with an older version of the protocol, or with a full disk."""
+    for each in runtime.stack.swim.table.by_name():
+        record = each.record
+        row = {"id": str(record.node), "name": record.name, "state": each.state.word, "version": record.version}
+        if record.version < PROTOCOL_VERSION:
+            yield {"kind": "older", **row}
+        if record.status == "full" and each.state.is_present:
+            yield {"kind": "full", **row}
 
 
 class FactReader(Reader[Fact]):
@@ -177,7 +189,7 @@ class Membership:
 
     def explain(self) -> list[dict[str, Any]]:
         """Why other nodes are reached, or are not: each way of discovery, each address with the result of the last
-        attempt, other processes with this node's key, and an error of the disk."""
+        attempt, other processes with this node's key, an error of the disk, and members that cannot keep tasks."""
         runtime = self._running("node.explain()")
         sources = [{"kind": "source", "source": each.name, **each.explain()} for each in self._sources]
         candidates = [{"kind": "candidate", **each} for each in runtime.dialer.explain()]
@@ -186,7 +198,8 @@ class Membership:
             {"kind": "refused", "address": each, "reason": KeyCopied.reason, "peer": me} for each in runtime.copies
         ]
         fault = runtime.spaces.journal.fault
-        return sources + candidates + copies + ([{"kind": "disk", "refused": str(fault)}] if fault else [])
+        disk = [{"kind": "disk", "refused": str(fault)}] if fault else []
+        return [*sources, *candidates, *copies, *disk, *_limited_members(runtime)]
 
     def chaos_cut(self, nodes: Iterable[NodeId]) -> None:
         """For demos and tests: close the links to ``nodes`` and refuse new ones, until ``chaos_heal``."""

@@ -13,7 +13,7 @@ import click
 
 from mesh.cli.gateway_commands import gateway_options
 from mesh.cli.options import GRACE_S, GRACE_VARIABLE, PathName, Seconds, client_of, command, node_options
-from mesh.cli.output import Output
+from mesh.cli.output import Output, complain
 
 if TYPE_CHECKING:
     from mesh import Agent
@@ -90,10 +90,17 @@ def retire(member: str, data: Path | None, mesh: str | None, as_json: bool) -> N
     Confirmations and clean-up continue without it, and durable messages to it become dead letters. Its logs are closed.
     If it returns after all, it is a member again and continues in new logs. Writes that only it had are not merged, but
     returned to it.
+
+    Tasks no longer wait for its vote. If it still runs, or if it alone knew that a step had begun, a `once` can run
+    again. Retire only a member that is stopped and lost for good.
     """
     with client_of(data, mesh) as client:
         client.ask("retire", member=member)
     Output(json=as_json).value(True, "retired")
+    complain(
+        f"warning: if {member} still runs, or alone knew that a step had begun, a `once` of a task can run again",
+        "make sure that it is stopped, and check the effects of the tasks that it ran",
+    )
 
 
 @command(name="id")
@@ -162,7 +169,7 @@ def _flat(value: Any) -> str:
 @command()
 @node_options
 def doctor(data: Path | None, mesh: str | None, as_json: bool) -> int:
-    """Show why other nodes are not found, and what to do.
+    """Show why other nodes are not found, what limits tasks, and what to do.
 
     Exit 0 if all is well (notes are harmless), 1 if something is wrong or no other member is alive.
     """
@@ -171,7 +178,9 @@ def doctor(data: Path | None, mesh: str | None, as_json: bool) -> int:
 
     with client_of(data, mesh) as client:
         told, listed, explained = client.ask("status"), client.ask("members"), client.ask("explain")
-    findings = diagnose(told, listed, explained)
+        has_older = any(each["kind"] == "older" for each in explained)
+        agents = client.ask("agents") if has_older else []
+    findings = diagnose(told, listed, explained, agents)
     rows = [{"is": each.level, "what": each.text, "remedy": each.remedy} for each in findings]
     full = {"well": all(each.level != "bad" for each in findings), "findings": rows, "explain": explained}
     out = Output(json=as_json)

@@ -1,0 +1,44 @@
+"""``gossamer doctor`` names the members that limit what tasks promise."""
+
+from __future__ import annotations
+
+import resource
+
+import pytest
+
+from tests.mesh.cli.nodes import Nodes, until
+
+OLDER = """
+import mesh.protocol.record
+from tests.mesh.cli.shop import agent
+mesh.protocol.record.PROTOCOL_VERSION = 1
+"""
+
+
+def test_an_older_member_is_named_until_it_is_upgraded(nodes: Nodes) -> None:
+    (nodes.folder / "older.py").write_text(OLDER)
+    nodes.start("ann", program=None)
+    bob = nodes.start("bob", program=str(nodes.folder / "older.py"))
+    until(lambda: nodes.json("agents", "--data", "ann"))
+    done = nodes.run("doctor", "--data", "ann")
+    assert done.returncode == 0
+    assert all(words in done.stdout for words in ("bob runs an older", "format 2", "pay", "upgrade gossamer on bob"))
+    bob.terminate()
+    bob.wait()
+    nodes.start("bob")
+    nodes.wait_for_all()
+    assert "older" not in nodes.run("doctor", "--data", "ann").stdout
+
+
+@pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="needs Linux to limit the files of a process")
+def test_a_full_member_is_named_until_it_can_write(nodes: Nodes) -> None:
+    nodes.start("ann", program=None)
+    bob = nodes.start("bob", program=None)
+    nodes.start("cal", program=None)
+    nodes.wait_for_all()
+    limits = resource.prlimit(bob.pid, resource.RLIMIT_FSIZE)
+    resource.prlimit(bob.pid, resource.RLIMIT_FSIZE, (0, limits[1]))
+    nodes.json("task", "submit", "paint", "--data", "ann")
+    until(lambda: "BAD   bob is full" in nodes.run("doctor", "--data", "ann").stdout)
+    resource.prlimit(bob.pid, resource.RLIMIT_FSIZE, limits)
+    until(lambda: nodes.run("doctor", "--data", "ann").returncode == 0)
