@@ -18,7 +18,7 @@ import os
 import re
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
@@ -44,6 +44,9 @@ READS = frozenset((
 ))  # fmt: skip
 """Requests that change nothing: asked again, on a new connection, when the first one ended before the answer."""
 ANSWER_WAIT_S = 30.0  # for a node that is busy; beyond it the node hangs, and the user is told
+# The node itself waits for members first: 10 s after its start, 10 s for a command, and up to three times 15 s for a
+# new task. Its error names the members that are missing, so it has to come first.
+TASK_WAIT_S = 120.0
 
 
 # How a node of any version refuses a request, or a choice in one, that it does not know. The words are msgspec's.
@@ -65,9 +68,19 @@ def pack(message: Any, bytes_max: int) -> bytes:
 def unpack(body: bytes) -> Any:
     """The message in ``body``. Raises ``Unanswered`` where it is none."""
     try:
-        return msgpack.unpackb(body, raw=False, strict_map_key=False)
+        with suppress(TypeError):  # a key is an array: the values of tasks may have tuples as keys
+            return msgpack.unpackb(body, raw=False, strict_map_key=False)
+        return msgpack.unpackb(body, raw=False, strict_map_key=False, object_pairs_hook=_with_tuple_keys)
     except (ValueError, TypeError, RecursionError) as wrong:
         raise Unanswered(f"cannot read the node's answer ({wrong})", "check whether it has another version") from None
+
+
+def _with_tuple_keys(pairs: Iterable[tuple[Any, Any]]) -> dict[Any, Any]:
+    return {_hashable(key): value for key, value in pairs}
+
+
+def _hashable(key: Any) -> Any:
+    return tuple(map(_hashable, key)) if isinstance(key, list) else key
 
 
 def result(answer: Any) -> Any:

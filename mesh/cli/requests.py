@@ -296,11 +296,23 @@ class TaskAnswer(TaskRequest, frozen=True, tag="task-answer"):
     by: Annotated[str, Meta(max_length=256)] = ""
 
 
+class TaskResolve(TaskRequest, frozen=True, tag="task-resolve"):
+    """Settle a ``once`` of a failed task: it continues with ``result``, or runs the step again."""
+
+    id: TaskId
+    step: str
+    result: Any = None
+    run_again: bool = False
+    by: Annotated[str, Meta(max_length=256)] = ""
+
+
 class TaskWatch(Request, frozen=True, tag="task-watch"):
-    """Its events, from the one after that number until it ends: a stream."""
+    """Its events, from the one after that number until it ends: a stream. With ``reasons``, items
+    ``{"reason": TEXT}`` between them say why it waits."""
 
     id: TaskId
     after: Annotated[int, Meta(ge=0)] = 0
+    reasons: bool = False
 
 
 class Cut(Request, frozen=True, tag="cut"):
@@ -332,7 +344,7 @@ AnyRequest: TypeAlias = (
     | Get | Keys | Put | Increment | Add | Remove | Field | Text | Edit | Delete | DropSpace | Dump | Digest | Watch
     | Send | Ask | Publish | Subscribe | DeadLetters | Redeliver | PendingLetters | DiscardLetters
     | Agents | Pools | Call | ExplainCall | CallStream | Drain | Cut | Heal | BlobPut | BlobGet
-    | TaskSubmit | TaskList | TaskShow | TaskCommand | TaskAnswer | TaskWatch
+    | TaskSubmit | TaskList | TaskShow | TaskCommand | TaskAnswer | TaskResolve | TaskWatch
 )  # fmt: skip
 AnyStream: TypeAlias = Watch | Subscribe | CallStream | BlobGet | TaskWatch
 

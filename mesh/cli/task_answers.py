@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Any
 
-from mesh import Node, TaskHandle, UnknownTask
+from mesh import Node, TaskEvent, TaskHandle, UnknownTask
 from mesh.cli import requests as ask
 
 ID_CHARS = 20  # of a whole id; the beginning is enough where only one task has it
+REASON_S = 2.0  # a watcher is told why a task waits when it has had no event for this long
 
 
 async def answer_task(node: Node, request: ask.TaskRequest) -> Any:
@@ -20,7 +22,7 @@ async def answer_task(node: Node, request: ask.TaskRequest) -> Any:
                 request.name, request.arguments, key=request.key, namespace=request.namespace,
                 priority=request.priority, ttl=request.ttl, version=request.version,
             )  # fmt: skip
-            return task_fields(node, task)
+            return {**task_fields(node, task), "copies": task.copies}
         case ask.TaskList():
             tasks = await node.tasks()
             rows = [{**each.as_dict(), "node": _name(node, each.node)} for each in tasks]
@@ -34,7 +36,12 @@ async def answer_task(node: Node, request: ask.TaskRequest) -> Any:
             return task_fields(node, task)
         case ask.TaskAnswer(id=id, value=value, question=question, by=by):
             task = await _found(node, id)
+            question = task.question if question is None else question
             await task.answer(value, by, question=question)
+            return {**task_fields(node, task), "answered": question}
+        case ask.TaskResolve(id=id, step=step, result=result, run_again=run_again, by=by):
+            task = await _found(node, id)
+            await task.resolve(step, result, run_again=run_again, by=by)
             return task_fields(node, task)
     raise TypeError(f"{type(request).__name__} is no request about tasks")
 
@@ -43,11 +50,34 @@ async def watch_task(node: Node, request: ask.TaskWatch) -> AsyncGenerator[Any, 
     """Events of a task, until it ends."""
     task = await _found(node, request.id)
     async with aclosing(task.events(request.after)) as events:
-        async for event in events:
-            yield {
-                "id": task.id, "seq": event.seq, "state": event.state, "progress": event.progress, "text": event.text,
-                "epoch": event.epoch, "node": _name(node, event.node), "value": event.value,
-            }  # fmt: skip
+        while True:
+            coming, told = asyncio.ensure_future(anext(events, None)), ""
+            try:
+                while request.reasons and not (await asyncio.wait([coming], timeout=REASON_S))[0]:
+                    if task.reason not in ("", told):
+                        yield {"reason": (told := task.reason)}
+                event = await coming
+            finally:
+                coming.cancel()
+                await asyncio.gather(coming, return_exceptions=True)
+            if event is None:
+                return
+            yield _event_fields(node, task, event)
+
+
+def _event_fields(node: Node, task: TaskHandle, event: TaskEvent) -> dict[str, Any]:
+    """An event as ``task watch --json`` prints it."""
+    return {
+        "id": task.id,
+        "seq": event.seq,
+        "state": event.state,
+        "progress": event.progress,
+        "text": event.text,
+        "epoch": event.epoch,
+        "node": _name(node, event.node),
+        "value": event.value,
+        "provisional": task.known.is_provisional and event.seq >= task.known.seq,
+    }
 
 
 async def _found(node: Node, id: str) -> TaskHandle:
@@ -65,15 +95,18 @@ async def _found(node: Node, id: str) -> TaskHandle:
 def task_fields(node: Node, task: TaskHandle) -> dict[str, Any]:
     """A task as ``task show --json`` prints it."""
     status = task.known
+    steps, can_resolve = list(status.steps), status.state == "failed" and not status.is_final
     return {
         "id": task.id, "name": status.task.name, "namespace": status.task.namespace, "state": task.state,
         "progress": status.progress, "text": status.text, "question": task.question,
         "data": status.question and status.question.data, "reason": task.reason, "result": status.result,
         "error": status.error, "attempts": [{"error": each.error, "at_ms": each.at_ms} for each in status.attempts],
-        "steps": list(status.steps), "arguments": status.task.arguments, "version": status.version,
+        "steps": steps, "arguments": status.task.arguments, "version": status.version,
         "by": status.task.by, "submitted_ms": status.task.at_ms, "began_ms": status.began_ms,
         "ended_ms": status.ended_ms, "events": status.seq, "epoch": status.epoch[0],
-        "node": _name(node, status.epoch[1]),
+        "node": _name(node, status.epoch[1]), "provisional": status.is_provisional,
+        "questions": [{"name": each.name, "data": each.data, "schema": each.returns} for each in status.open_questions],
+        "unresolved": sorted(status.begun.difference(steps)) if can_resolve else [],
     }  # fmt: skip
 
 

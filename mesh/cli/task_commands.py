@@ -10,7 +10,7 @@ import click
 
 from mesh.cli.group import Group
 from mesh.cli.options import client_of, node_options
-from mesh.cli.output import Output
+from mesh.cli.output import Output, complain
 
 ENDS = {"completed": 0, "failed": 1, "canceled": 1, "rejected": 1}  # exit codes of a watcher
 
@@ -19,10 +19,16 @@ task = Group(
     help="Long work that is submitted once and ends, whatever dies meanwhile.",
     no_args_is_help=True,
     lazy={},
-    sections={"Tasks": ("submit", "list", "show", "watch", "answer", "pause", "resume", "cancel", "retry")},
+    sections={"Tasks": ("submit", "list", "show", "watch", "answer", "pause", "resume", "cancel", "retry", "resolve")},
 )
 _id = click.argument("id")
 _by = click.option("--by", default="", help="Who wants it; the node's name by default.")
+
+
+def _ask(client: Any, do: str, /, **fields: Any) -> Any:
+    from mesh.cli.control import TASK_WAIT_S
+
+    return client.ask(do, wait=TASK_WAIT_S, **fields)
 
 
 @task.command()
@@ -47,11 +53,13 @@ def submit(
 
     out = Output(json=as_json)
     with client_of(data, mesh) as client:
-        found = client.ask(
-            "task-submit", name=name, arguments=parse(value), key=key, priority=priority, ttl=ttl, version=version,
-            namespace=namespace,
+        found = _ask(
+            client, "task-submit", name=name, arguments=parse(value), key=key, priority=priority, ttl=ttl,
+            version=version, namespace=namespace,
         )  # fmt: skip
         out.value(found, found["id"])
+        if found.get("copies") == 1 and not as_json:
+            complain("only one member has this task on disk", "it is copied when other members are reached")
         return _watch(client, out, found["id"], 0) if is_watched else 0
 
 
@@ -64,10 +72,8 @@ def list_(
     state: str | None, version: str | None, name: str | None, data: Path | None, mesh: str | None, as_json: bool
 ) -> None:
     """List tasks of all nodes, the newest first."""
-    from mesh.cli.output import complain
-
     with client_of(data, mesh) as client:
-        found = client.ask("task-list")
+        found = _ask(client, "task-list")
     wanted = {"state": state, "version": version, "name": name}
     rows = [row for row in found["tasks"] if all(each in (None, row[field]) for field, each in wanted.items())]
     shown = [{**row, "progress": f"{row['progress']:.0%}", "about": _about(row)} for row in rows]
@@ -85,20 +91,20 @@ def _about(row: dict[str, Any]) -> str:
 @node_options
 def show(id: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
     """Show all that is known of a task: why it waits, what failed, what came out."""
-    from mesh.cli.values import show as text_of
+    from mesh.cli.task_details import print_details
 
     out = Output(json=as_json)
     with client_of(data, mesh) as client:
-        found = client.ask("task-show", id=id)
+        found = _ask(client, "task-show", id=id)
     if as_json:
         out.value(found)
-        return
-    for field, value in found.items():
-        if field.endswith("_ms") or value in (None, "", [], {}):
-            continue
-        if field == "attempts":
-            value = "; ".join(each["error"] for each in value)
-        out.note(f"{field:10} {text_of(value)}", hang=11)
+    else:
+        print_details(out, found, _node_words(data, mesh))
+
+
+def _node_words(data: Path | None, mesh: str | None) -> list[str]:
+    """The options with which a suggested command reaches the same node."""
+    return [word for name, each in (("--data", data), ("--mesh", mesh)) if each for word in (name, str(each))]
 
 
 @task.command()
@@ -116,27 +122,58 @@ def _watch(client: Any, out: Output, id: str, after: int) -> int:
 
     state = ""
     with suppress(KeyboardInterrupt), TaskView(out) as view:
-        for event in client.stream("task-watch", id=id, after=after):
-            state = event["state"]
-            view.event(event)
+        for item in client.stream("task-watch", id=id, after=after, reasons=not out.json):
+            if "reason" in item:
+                view.reason(item["reason"])
+            else:
+                state = item["state"]
+                view.event(item)
     return ENDS.get(state, 0)
 
 
 @task.command()
 @_id
 @click.argument("value")
-@click.option("--question", default=None, help="Which one, if it asked several.")
+@click.option("--question", metavar="NAME", default=None, help="Which one, if several are open; by default the first.")
 @_by
 @node_options
 def answer(
     id: str, value: str, question: str | None, by: str, data: Path | None, mesh: str | None, as_json: bool
 ) -> None:
     """Answer what a task asks: gossamer task answer ID true. The first answer counts."""
-    from mesh.cli.values import parse
+    from mesh.cli.values import escape, parse
 
     with client_of(data, mesh) as client:
-        found = client.ask("task-answer", id=id, value=parse(value), question=question, by=by)
-    Output(json=as_json).value(found, "answered")
+        found = _ask(client, "task-answer", id=id, value=parse(value), question=question, by=by)
+    text = "answered"
+    if found.get("questions"):
+        text += f" {found['answered']!r}; still open: {', '.join(repr(each['name']) for each in found['questions'])}"
+    Output(json=as_json).value(found, escape(text))
+
+
+@task.command()
+@_id
+@click.argument("step")
+@click.option("--result", metavar="VALUE", default=None, help="It had its effect: continue with this as its result.")
+@click.option("--run-again", is_flag=True, help="It had no effect: run it again.")
+@_by
+@node_options
+def resolve(
+    id: str, step: str, result: str | None, run_again: bool, by: str, data: Path | None, mesh: str | None, as_json: bool
+) -> None:
+    """Settle an uncertain `once` of a failed task, and let the task continue.
+
+    STEP began, and has no recorded result. Check first whether it had its effect. `gossamer task show ID` names it.
+    VALUE must have the type that the step returns.
+    """
+    from mesh.cli.values import parse
+
+    if (result is not None) == run_again:
+        raise click.UsageError("give either --result VALUE or --run-again")
+    value = None if result is None else parse(result)
+    with client_of(data, mesh) as client:
+        found = _ask(client, "task-resolve", id=id, step=step, result=value, run_again=run_again, by=by)
+    Output(json=as_json).value(found, "the step runs again" if run_again else "the task continues with this result")
 
 
 def _add_command(name: str, text: str, done: str) -> None:
@@ -146,7 +183,7 @@ def _add_command(name: str, text: str, done: str) -> None:
     @node_options
     def send(id: str, by: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
         with client_of(data, mesh) as client:
-            found = client.ask("task-wish", id=id, want=name, by=by)
+            found = _ask(client, "task-wish", id=id, want=name, by=by)
         Output(json=as_json).value(found, done)
 
 

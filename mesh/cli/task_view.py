@@ -7,6 +7,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from mesh.cli.output import Output
+from mesh.cli.task_details import PROVISIONAL
 from mesh.cli.values import escape, show
 
 if TYPE_CHECKING:
@@ -47,7 +48,13 @@ class TaskView:
             self._say(f"{state}{where}{percent}{f': {text}' if text else ''}")
             if event["value"] is not None:
                 self._say(show(event["value"]))
+        if event.get("provisional"):
+            self._say(f"provisional: {PROVISIONAL}")
         self._shown = state, text, node
+
+    def reason(self, text: str) -> None:
+        """Show why the task waits."""
+        self._say(f"({escape(text)})")
 
     def _say(self, text: str) -> None:
         if self._bar is not None:

@@ -128,7 +128,7 @@ def test_what_may_be_asked_twice_changes_nothing() -> None:
     writes = {name for name, each in kinds.items() if issubclass(each, requests.Write)}
     others = {"leave", "retire", "send", "request", "publish", "redeliver", "cut", "heal", "watch", "subscribe"}
     others |= {"drop-space", "discard-letters", "call", "call-stream", "drain", "blob-put", "blob-get"}
-    others |= {"task-submit", "task-wish", "task-answer", "task-watch"}
+    others |= {"task-submit", "task-wish", "task-answer", "task-resolve", "task-watch"}
     assert READS | writes | others == set(kinds) and not READS & (writes | others)
 
 
