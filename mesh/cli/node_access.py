@@ -17,6 +17,7 @@ from mesh.agents.records import Capability
 from mesh.cli import data_directories
 from mesh.cli.control import ANSWER_BYTES_MAX, LENGTH, REQUEST_BYTES_MAX, pack, result, unknown_to_node, unpack
 from mesh.cli.errors import ControlError, NoNode, Unanswered, UnknownRequest
+from mesh.cli.task_details import open_questions
 from mesh.cli.version import own_version
 from mesh.gateway.mesh_access import CALL_S, Described, Event, Offer, offers_of
 
@@ -46,8 +47,11 @@ class ControlAccess:
             async for event in events:
                 yield SimpleNamespace(**event)
 
-    async def answer(self, id: str, value: Any) -> None:
-        await self._ask("task-answer", id=id, value=value)
+    async def questions(self, id: str) -> list[str]:
+        return [each["name"] for each in open_questions(await self._ask("task-show", id=id))]
+
+    async def answer(self, id: str, value: Any, question: str | None = None) -> None:
+        await self._ask("task-answer", id=id, value=value, question=question)
 
     async def cancel(self, id: str) -> None:
         await self._ask("task-wish", id=id, want="cancel")

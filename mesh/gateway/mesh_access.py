@@ -62,8 +62,11 @@ class MeshAccess(Protocol):
     def events(self, id: str, after: int = 0) -> AsyncGenerator[Event, None]:
         """What happens to a task after an event, until it ends."""
 
-    async def answer(self, id: str, value: Any) -> None:
-        """Answer what a task asks."""
+    async def questions(self, id: str) -> list[str]:
+        """The questions that a task waits for now, the oldest first."""
+
+    async def answer(self, id: str, value: Any, question: str | None = None) -> None:
+        """Answer that question of a task, or the oldest one."""
 
     async def cancel(self, id: str) -> None:
         """Call a task off."""
@@ -106,8 +109,11 @@ class NodeAccess:
             async for event in events:
                 yield event
 
-    async def answer(self, id: str, value: Any) -> None:
-        await self._node.task(id).answer(value)
+    async def questions(self, id: str) -> list[str]:
+        return [each.name for each in (await self._node.task(id).refresh()).open_questions]
+
+    async def answer(self, id: str, value: Any, question: str | None = None) -> None:
+        await self._node.task(id).answer(value, question=question)
 
     async def cancel(self, id: str) -> None:
         await self._node.task(id).cancel()

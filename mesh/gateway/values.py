@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import math
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -18,8 +19,17 @@ class NoPlace(ValueError):
 
 
 def to_json(value: Any) -> Any:
-    """``value`` of what JSON knows: bytes as base64, and numbers that are not finite by their names in protobuf."""
-    return _finite(msgspec.to_builtins(value, str_keys=True))
+    """``value`` of what JSON knows: bytes as base64, and numbers that are not finite by their names in protobuf.
+    A key that has no usual text, such as a tuple, becomes its JSON."""
+    try:
+        return _finite(msgspec.to_builtins(value, str_keys=True))
+    except TypeError:
+        if isinstance(value, dict):
+            keys = (key if isinstance(key, str) else json.dumps(key) for key in map(to_json, value))
+            return dict(zip(keys, map(to_json, value.values()), strict=True))
+        if isinstance(value, list | tuple):
+            return [*map(to_json, value)]
+        raise
 
 
 def _finite(value: Any) -> Any:

@@ -22,7 +22,7 @@ from a2a.types import (
 
 from mesh import Agent, Fatal, Part, TaskContext
 from mesh.gateway.a2a.parts import to_outside
-from mesh.gateway.a2a.raw import packed, unpacked
+from mesh.gateway.a2a.raw import fragments, packed, unpacked
 from mesh.gateway.a2a.task_view import ASKING, ENDED
 from mesh.gateway.external_functions import as_word
 from mesh.gateway.values import to_parts
@@ -104,11 +104,15 @@ class _Queue(EventQueue):
                 await self.enqueue_event(TaskStatusUpdateEvent(status=event.status))
             case TaskArtifactUpdateEvent():
                 append_artifact_to_task(self.current, event)
-                self._ctx.emit(packed(event))
+                self._emit(event)
             case TaskStatusUpdateEvent():
                 self.current.status.CopyFrom(event.status)
                 if event.status.state not in ASKING:  # that one is asked when the turn has ended
-                    self._ctx.emit(packed(event))
+                    self._emit(event)
+
+    def _emit(self, event: Any) -> None:
+        for each in fragments(event):
+            self._ctx.emit(each)
 
 
 def _user(parts: list[Part]) -> Any:

@@ -143,8 +143,11 @@ class Handler(RequestHandler):
                 for each in held or () if view.message is None else ():
                     yield task, view, each
                 held = None
+                is_open = any(each.name == view.question for each in task.known.open_questions)
+                if view.is_asking and not is_open and not is_new and isinstance(event, TaskStatusUpdateEvent):
+                    continue  # an event from before the answer
                 yield task, view, event
-                if view.is_asking:
+                if view.is_asking and is_open:
                     return
 
     async def _stream(

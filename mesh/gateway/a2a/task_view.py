@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from a2a.server.tasks.task_manager import append_artifact_to_task
@@ -19,7 +20,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from mesh import Part
 from mesh.gateway.a2a.parts import to_outside
-from mesh.gateway.a2a.raw import unpacked
+from mesh.gateway.a2a.raw import Fragments, unpacked
 from mesh.gateway.values import to_parts
 
 STATES = {
@@ -43,9 +44,17 @@ CONTROL = "urn:gossamer:task-control:1"
 
 
 class View:
-    """Takes in events, gives the updates that each one means, and the task as it is now."""
+    """Takes in events, gives the updates that each one means, and the task as it is now.
 
-    def __init__(self, id: str, context_id: str, history: list[Any], *, control: bool = False) -> None:
+    A task of A2A has one question at a time. Of several this shows the oldest, which is the one that a message answers.
+    ``is_question``: whether the task has asked a question of that name.
+    """
+
+    def __init__(
+        self, id: str, context_id: str, history: list[Any], is_question: Callable[[str], bool], *, control: bool = False
+    ) -> None:
+        self._is_question, self._fragments = is_question, Fragments()
+        self.question = ""  # the name of the last one that was shown
         self._ids = {"task_id": id, "context_id": context_id}
         self._control = control
         self.seq, self.state, self._has_begun = 0, TaskState.TASK_STATE_SUBMITTED, False
@@ -73,8 +82,17 @@ class View:
 
     def take(self, event: Any) -> list[Any]:
         """What clients are told of ``event``."""
-        raw = unpacked(event.value)
-        updates = self._mesh(event) if raw is None else self._executor(event, raw)
+        value, was_asking = self._fragments.join(event.value), self.is_asking
+        if value is None and event.value is not None:
+            updates = [self._status(None)] if self._control else []
+        elif (raw := unpacked(value)) is not None:
+            updates = self._executor(event, raw)
+        elif was_asking and event.state == "waiting_input":
+            updates = self._while_asking(event)
+        else:
+            updates = self._mesh(event)
+        if self.is_asking and not was_asking:
+            self.question = event.text
         self.seq, self._epoch = event.seq, event.epoch
         for each in (*updates, self._task):
             if self._control:
@@ -121,6 +139,12 @@ class View:
             updates.append(self._status(said))
         return updates
 
+    def _while_asking(self, event: Any) -> list[Any]:
+        """Another branch of the task asks too, or reports something. The open question stays."""
+        if event.value is not None and not self._is_question(event.text):
+            return self._artifacts(event)
+        return [TaskStatusUpdateEvent(status=self._task.status, **self._ids)] if self._control else []
+
     def _status(self, said: Any) -> Any:
         reached = status(self.state, said)
         self._task.status.CopyFrom(reached)
@@ -129,6 +153,9 @@ class View:
     def _words(self, event: Any) -> Any:
         """What the task says with this event: its question, its error, or what it does."""
         if self.is_asking:
+            history = self._task.history
+            if event.text == self.question and history and history[-1].role == Role.ROLE_AGENT:
+                del history[-1]  # it had no answer, and is open again
             return self._message(Role.ROLE_AGENT, [Part(text=event.text), *to_parts(event.value)])
         is_new = event.text not in ("", self._told) and event.epoch == self._epoch  # an owner begins with other words
         if event.state in ("failed", "rejected") or (is_new and event.state == "processing"):

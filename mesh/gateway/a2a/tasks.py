@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncGenerator
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import aclosing, contextmanager, suppress
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
 from a2a.utils.errors import (
+    A2AError,
     InternalError,
     InvalidParamsError,
     TaskNotCancelableError,
@@ -17,13 +18,14 @@ from a2a.utils.errors import (
     UnsupportedOperationError,
 )
 
-from mesh import AlreadyAnswered, MeshError, Node, NotAsked, TaskOver, UnknownTask
+from mesh import AlreadyAnswered, MeshError, Node, NoQuorum, NotAsked, TaskOver, UnfitValue, UnknownTask
 from mesh.gateway.a2a.parts import from_outside, from_value
 from mesh.gateway.a2a.raw import packed, unpacked
 from mesh.gateway.a2a.request_info import RequestInfo
 from mesh.gateway.a2a.task_origins import USED, Origin, kept_origin, origin_of
 from mesh.gateway.a2a.task_view import CONTROL, View
 from mesh.gateway.mesh_access import Offer
+from mesh.tasks.entries import Answered
 
 if TYPE_CHECKING:
     from mesh.tasks.handle import TaskHandle
@@ -110,7 +112,7 @@ class Tasks:
         is_new: bool = True,
     ) -> AsyncGenerator[tuple[View, list[Any]], None]:  # fmt: skip
         """As ``follow``, with all updates of one event together."""
-        view = View(task.id, origin.context, origin.history, control=control)
+        view = View(task.id, origin.context, origin.history, lambda name: name in task.known.questions, control=control)
         status = task.known if task.known.seq else await task.refresh()
         first = max(1, least, status.seq if after is None else min(after, status.seq)) if is_new else least
         try:
@@ -129,12 +131,8 @@ class Tasks:
     async def cancel(self, info: RequestInfo, id: str) -> Any:
         """Call a task off, wherever it runs; it as it is then."""
         task, origin = await self.named(info, id)
-        try:
+        with _refusals(task, TaskNotCancelableError):
             await task.cancel(by=info.caller.name)
-        except TaskOver as over:
-            raise TaskNotCancelableError(str(over)) from None
-        except MeshError as failed:
-            raise InternalError(str(failed)) from failed
         with suppress(TimeoutError, MeshError):
             async with asyncio.timeout(CANCEL_S):
                 await task.result()
@@ -147,23 +145,42 @@ class Tasks:
             raise InvalidParamsError(f"the task {task.id} belongs to another context than {message.context_id!r}")
         content = blake2b(message.SerializeToString(deterministic=True), digest_size=4).hexdigest()
         by = f"{info.caller.name} (message {content})"  # the same one, sent again, is no second answer
-        try:
+        with _refusals(task, UnsupportedOperationError):
             command = from_value(message.metadata).get(CONTROL)
             if isinstance(command, dict) and command.get("do") in COMMANDS:
                 await getattr(task, command["do"])(by=info.caller.name)
                 return True
+            entries = (each.entry for each in task.known.outcomes.values())
+            if any(isinstance(each, Answered) and each.by == by for each in entries):
+                return False  # it must not answer the next question too
             asked = task.known.question
             is_raw = asked is not None and unpacked(asked.data) is not None
-            await task.answer(packed(message) if is_raw else _answer(message, asked and asked.returns), by=by)
-        except AlreadyAnswered as before:
-            if before.by != by:
-                raise UnsupportedOperationError(str(before)) from None
-            return False
-        except (NotAsked, TaskOver) as wrong:
-            raise UnsupportedOperationError(str(wrong)) from None
-        except MeshError as failed:
-            raise InternalError(str(failed)) from failed
+            value = packed(message) if is_raw else _answer(message, asked and asked.returns)
+            try:
+                await task.answer(value, by=by, question=None if asked is None else asked.name)
+            except AlreadyAnswered as before:
+                if before.by != by:
+                    raise
+                return False
         return True
+
+
+@contextmanager
+def _refusals(task: TaskHandle, refused: type[A2AError]) -> Iterator[None]:
+    """Raise errors of A2A for those of a command. ``refused``: for one that the task does not accept now."""
+    try:
+        yield
+    except NoQuorum as failed:
+        data = {"cause": "NO_QUORUM", "mayTakeEffect": "true" if failed.may_take_effect else "false"}
+        raise refused(str(failed), data=data) from None
+    except (AlreadyAnswered, NotAsked, TaskOver) as failed:
+        raise refused(str(failed)) from None
+    except UnfitValue as failed:
+        raise InvalidParamsError(str(failed)) from None
+    except UnknownTask:
+        raise TaskNotFoundError(f"there is no task {task.id!r}") from None
+    except MeshError as failed:
+        raise InternalError(str(failed)) from failed
 
 
 def snapshot(view: View, task: TaskHandle) -> Any:

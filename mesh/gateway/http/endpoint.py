@@ -67,6 +67,9 @@ class Endpoint(ABC):
         """What clients get of a request that the guard refuses, as JSON."""
         return {"error": text}
 
+    def _before_close(self) -> None:  # noqa: B027 - a hook
+        """Called while clients are still connected."""
+
     async def __aenter__(self) -> Self:
         async with AsyncExitStack() as opened:
             listening = listen(self._address)
@@ -75,6 +78,7 @@ class Endpoint(ABC):
             app = await opened.enter_async_context(self._application())
             guard = RequestChecks(app, self._admission, hosts=self._hosts, public=self.public, explain=self._explain)
             await opened.enter_async_context(serving(guard, listening, self._tls))
+            opened.callback(self._before_close)
             self._opened = opened.pop_all()
         return self
 

@@ -20,7 +20,7 @@ from mesh.gateway.http.endpoint import Endpoint
 from mesh.gateway.http.request_checks import CALLER, App
 from mesh.gateway.http.server import beside
 from mesh.gateway.mcp.content import output_schema, to_result
-from mesh.gateway.mcp.task_tools import ANSWER, answer, run
+from mesh.gateway.mcp.task_tools import ANSWER, TaskTools
 from mesh.gateway.mesh_access import MeshAccess, NodeAccess, Offer
 
 TOOL_CHARS_MAX = 128
@@ -38,6 +38,7 @@ class ToolServer:
 
     def __init__(self, access: Opened, *, name: str) -> None:
         self._access = access
+        self._tasks = TaskTools()
         self._bus = InMemorySubscriptionBus()
         self._listeners = ListenHandler(self._bus)
         self.server = Server(
@@ -54,11 +55,11 @@ class ToolServer:
         access = self._access(ctx.request)
         offer = next((each for each in (await access.offers()).values() if tool_name(each.name) == params.name), None)
         if offer is None and params.name == ANSWER.name:
-            return await answer(ctx, access, params.arguments or {})
+            return await self._tasks.answer(ctx, access, params.arguments or {})
         if offer is None:
             raise MCPError(types.INVALID_PARAMS, f"no agent offers {params.name!r} now; list the tools again")
         if offer.is_task:
-            return await run(ctx, access, offer, params.arguments or {})
+            return await self._tasks.run(ctx, access, offer, params.arguments or {})
         try:
             if offer.streams:
                 value: Any = await self._collect(ctx, access, offer, params.arguments or {})
@@ -86,7 +87,8 @@ class ToolServer:
                 await self._bus.publish(ToolsListChanged())
 
     def close(self) -> None:
-        """End the streams of those who follow the list."""
+        """End the streams of those who follow the list, and the calls that wait for tasks. The tasks continue."""
+        self._tasks.close()
         self._listeners.close()
 
     async def run_stdio(self) -> None:
@@ -102,6 +104,8 @@ def _no_headers(name: str) -> None:
 class MCPGateway(Endpoint):
     """Offers the agents of the mesh as tools, at ``/mcp``. See ``Endpoint``."""
 
+    _tools: ToolServer
+
     @property
     def url(self) -> str:
         return f"{super().url}/mcp"
@@ -110,10 +114,11 @@ class MCPGateway(Endpoint):
     async def _application(self) -> AsyncIterator[App]:
         tools = ToolServer(self._access, name=f"gossamer {self._node.mesh_name}")
         async with beside(tools.follow(NodeAccess(self._node))):
-            try:
-                yield tools.server.streamable_http_app(stateless_http=True, transport_security=GUARDED)
-            finally:
-                tools.close()
+            self._tools = tools
+            yield tools.server.streamable_http_app(stateless_http=True, transport_security=GUARDED)
+
+    def _before_close(self) -> None:
+        self._tools.close()
 
     def _access(self, request: Any) -> MeshAccess:
         return NodeAccess(self._node, request.scope[CALLER].namespace)
