@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from mesh.cli.gateway_commands import gateway_options
-from mesh.cli.options import PathName, client_of, command, node_options
-from mesh.cli.output import Output
+from mesh.cli.options import GRACE_S, GRACE_VARIABLE, PathName, Seconds, client_of, command, node_options
+from mesh.cli.output import Output, complain
 
 if TYPE_CHECKING:
     from mesh import Agent
@@ -31,16 +31,24 @@ if TYPE_CHECKING:
 @click.option("--join", metavar="HOST:PORT", multiple=True, help="Address of another member. May be repeated.")
 @click.option("--no-discovery", is_flag=True, help="Do not search the LAN; use only --join and known peers.")
 @click.option("--data", type=PathName(file_okay=False), default=None, envvar="GOSSAMER_DATA", help="Data directory.")
+@click.option(
+    "--grace", type=Seconds(), default=GRACE_S, show_default=True, envvar=GRACE_VARIABLE,
+    help="Time for running steps of tasks to finish when the node stops.",
+)  # fmt: skip
 @click.option("--json", "as_json", is_flag=True, help="Print events as JSON, one per line. The first is ready.")
 @click.option("--chaos", is_flag=True, help="Let commands cut links on purpose, for demos and tests.")
 @gateway_options
 def up(
     name: str | None, mesh: str, secret_file: Path | None, is_open: bool, listen: str | None, join: tuple[str, ...],
-    no_discovery: bool, data: Path | None, as_json: bool, chaos: bool, agents: tuple[Agent, ...] = (), **gateways: Any,
+    no_discovery: bool, data: Path | None, grace: float, as_json: bool, chaos: bool, agents: tuple[Agent, ...] = (),
+    **gateways: Any,
 ) -> None:  # fmt: skip
     """Run a node here until Ctrl-C, SIGTERM or `gossamer leave`.
 
     With neither --secret-file nor --open it listens on this machine only. NAME defaults to the host's name.
+
+    When it stops, running steps of tasks may finish, and other members take over its tasks. A second Ctrl-C or SIGTERM
+    stops it at once.
     """
     if secret_file is not None and is_open:
         raise click.UsageError("--secret-file and --open cannot be combined")
@@ -49,13 +57,13 @@ def up(
 
     fetch_ahead()
     from mesh.cli.gateways import Gateways
-    from mesh.cli.up import Wish, main
+    from mesh.cli.up import UpOptions, main
 
     main(
-        Wish(
+        UpOptions(
             name=name, mesh=mesh, secret_file=secret_file, open=is_open, listen=listen, join=join,
             discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, agents=agents,
-            gateways=Gateways(**gateways),
+            grace_s=grace, gateways=Gateways(**gateways),
         )
     )  # fmt: skip
 
@@ -63,7 +71,10 @@ def up(
 @command()
 @node_options
 def leave(data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """Stop the running node. The other members see it leave."""
+    """Stop the running node. The other members see it leave.
+
+    The command returns when the node has stopped: its running steps have finished, and its tasks are handed over.
+    """
     with client_of(data, mesh) as client:
         client.ask("leave")
         client.wait_closed()
@@ -79,10 +90,17 @@ def retire(member: str, data: Path | None, mesh: str | None, as_json: bool) -> N
     Confirmations and clean-up continue without it, and durable messages to it become dead letters. Its logs are closed.
     If it returns after all, it is a member again and continues in new logs. Writes that only it had are not merged, but
     returned to it.
+
+    Tasks no longer wait for its vote. If it still runs, or if it alone knew that a step had begun, a `once` can run
+    again. Retire only a member that is stopped and lost for good.
     """
     with client_of(data, mesh) as client:
         client.ask("retire", member=member)
     Output(json=as_json).value(True, "retired")
+    complain(
+        f"warning: if {member} still runs, or alone knew that a step had begun, a `once` of a task can run again",
+        "make sure that it is stopped, and check the effects of the tasks that it ran",
+    )
 
 
 @command(name="id")
@@ -151,7 +169,7 @@ def _flat(value: Any) -> str:
 @command()
 @node_options
 def doctor(data: Path | None, mesh: str | None, as_json: bool) -> int:
-    """Show why other nodes are not found, and what to do.
+    """Show why other nodes are not found, what limits tasks, and what to do.
 
     Exit 0 if all is well (notes are harmless), 1 if something is wrong or no other member is alive.
     """
@@ -160,7 +178,9 @@ def doctor(data: Path | None, mesh: str | None, as_json: bool) -> int:
 
     with client_of(data, mesh) as client:
         told, listed, explained = client.ask("status"), client.ask("members"), client.ask("explain")
-    findings = diagnose(told, listed, explained)
+        has_older = any(each["kind"] == "older" for each in explained)
+        agents = client.ask("agents") if has_older else []
+    findings = diagnose(told, listed, explained, agents)
     rows = [{"is": each.level, "what": each.text, "remedy": each.remedy} for each in findings]
     full = {"well": all(each.level != "bad" for each in findings), "findings": rows, "explain": explained}
     out = Output(json=as_json)
