@@ -240,9 +240,10 @@ class _Trial:
         while True:
             with suppress(KeepersUnreachable):  # it has too few keepers until the fault is over
                 async for event in task.events():
-                    if event.state == "waiting_input" and event.text in self.answers:
+                    asked = event.text if event.text in self.answers else event.question or ""
+                    if event.question is not None and asked in self.answers:
                         with suppress(*ignored):
-                            await task.answer(self.answers[event.text], question=event.text)
+                            await task.answer(self.answers[asked], question=event.text)
                 if (status := await task.refresh()).is_over and not status.is_provisional:
                     return
             await asyncio.sleep(SETTLE_S)

@@ -23,6 +23,7 @@ BENCHES = {
     "messages": "a million messages, latency, questions; Zenoh, ZeroMQ, NATS",
     "agents": "a call by capability, beside node.request and Ray",
     "tasks": "short tasks through three processes, beside Ray; one is cut off",
+    "task_release": "short and three-step tasks, beside the release 457a18f",
     "gateways": "processor time of an A2A call, beside a2a-sdk's own server",
     "takeover": "a new agent is found; a kill with calls under way",
     "letters": "durable messages, and a flood to a slow reader",

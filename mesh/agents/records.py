@@ -31,7 +31,8 @@ def check_word(what: str, name: str) -> str:
 
 
 class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Something that an agent can do. ``arguments`` and ``result`` are JSON schemas, made from the annotations."""
+    """Something that an agent can do. ``arguments`` and ``result`` are JSON schemas, made from the annotations.
+    ``keep_ms``: of a task, how long it stays after its end; 0 for the default."""
 
     name: Word
     version: Annotated[str, Meta(max_length=WORD_CHARS_MAX)] = "1"
@@ -41,6 +42,7 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     description: Annotated[str, Meta(max_length=DESCRIPTION_CHARS_MAX)] = ""
     arguments: dict[str, Any] = msgspec.field(default_factory=dict)
     result: dict[str, Any] = msgspec.field(default_factory=dict)
+    keep_ms: Annotated[int, Meta(ge=0, le=1 << 53)] = 0
 
     def described(self, function: Callable[..., Any], parameters: Any) -> Capability:
         """With what ``function`` says of itself."""

@@ -34,7 +34,6 @@ class TaskFunction:
     limit: int | None = None
     cron: Cron | None = None
     exclusive: bool = False
-    keep_ms: int = 0  # 0: the default
 
 
 def declare(
@@ -63,11 +62,12 @@ def declare(
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"{function!r} is a generator: a task returns its result, and sends parts of it by `ctx.emit`")
     parameters, text = Parameters(function, TaskContext), None if version is None else str(version) or None
+    keep_ms = 0 if keep_s is None else max(1, round(min(keep_s, KEEP_MAX_S) * 1000))
     return TaskFunction(
         name=name,
         call=function,
         parameters=parameters,
-        offer=Capability(name, version=text or "").described(function, parameters),
+        offer=Capability(name, version=text or "", keep_ms=keep_ms).described(function, parameters),
         version=text,
         timeout=timeout,
         stalled=stalled,
@@ -75,7 +75,6 @@ def declare(
         limit=limit,
         cron=None if cron is None else Cron(cron),
         exclusive=bool(exclusive),
-        keep_ms=0 if keep_s is None else max(1, round(min(keep_s, KEEP_MAX_S) * 1000)),
     )
 
 

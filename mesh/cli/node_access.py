@@ -45,7 +45,7 @@ class ControlAccess:
     async def events(self, id: str, after: int = 0) -> AsyncGenerator[Event, None]:
         async with aclosing(self._stream("task-watch", id=id, after=after)) as events:
             async for event in events:
-                yield SimpleNamespace(**event)
+                yield SimpleNamespace(**{"question": None, **event})  # an older node sends none
 
     async def questions(self, id: str) -> list[str]:
         return [each["name"] for each in open_questions(await self._ask("task-show", id=id))]

@@ -73,6 +73,7 @@ def _event_fields(node: Node, task: TaskHandle, event: TaskEvent) -> dict[str, A
         "state": event.state,
         "progress": event.progress,
         "text": event.text,
+        "question": event.question,
         "epoch": event.epoch,
         "node": _name(node, event.node),
         "value": event.value,
@@ -105,7 +106,10 @@ def task_fields(node: Node, task: TaskHandle) -> dict[str, Any]:
         "by": status.task.by, "submitted_ms": status.task.at_ms, "began_ms": status.began_ms,
         "ended_ms": status.ended_ms, "events": status.seq, "epoch": status.epoch[0],
         "node": _name(node, status.epoch[1]), "provisional": status.is_provisional,
-        "questions": [{"name": each.name, "data": each.data, "schema": each.returns} for each in status.open_questions],
+        "questions": [
+            {"name": each.name, "text": each.text or each.name, "data": each.data, "schema": each.returns}
+            for each in status.open_questions
+        ],
         "unresolved": sorted(status.begun.difference(steps)) if can_resolve else [],
     }  # fmt: skip
 

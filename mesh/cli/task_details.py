@@ -31,7 +31,7 @@ def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None
         out.note(" " * INDENT + escape(shlex.join(["gossamer", "task", verb, task["id"], *words, *options])))
 
     for question in open_questions(task):
-        _print_field(out, "question", question["name"])
+        _print_field(out, "question", question.get("text", question["name"]))
         if question["data"] is not None:
             _print_field(out, "data", question["data"])
         suggest("answer", "VALUE", "--question", question["name"])

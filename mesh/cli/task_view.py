@@ -37,7 +37,7 @@ class TaskView:
         if self._out.json:
             self._out.value(event)
             return
-        state, text, node = event["state"], escape(str(event["text"])), escape(event["node"])
+        state, text, node = event["state"], escape(str(event.get("question") or event["text"])), escape(event["node"])
         if self._bar is not None:
             self._bar.update(0, completed=event["progress"], state=state, text=text)
         if event["value"] is not None and state == "processing":

@@ -30,9 +30,10 @@ class Client:
 
     def send(self, member: bytes, question: Question, raw: bytes = b"") -> asyncio.Future[Answer | MeshError] | None:
         """Ask one member without waiting; None if it is absent."""
-        if self.is_closed or not self.members.is_present(member):
+        peer = self.members.peer(member)
+        if self.is_closed or peer is None or not peer.is_present:
             return None
-        return self._batcher.ask(NodeId(member), question, raw)
+        return self._batcher.ask(peer.id, question, raw)
 
     async def ask(self, member: bytes, question: Question) -> Answer | None:
         """The answer of one member. Raises ``Closed``."""

@@ -317,7 +317,7 @@ class Keeper:
             if row is None or row.header.promised:
                 self.fresh.discard(key)
             if key in self._watches:  # without all keepers an end may never be committed
-                is_whole = row is not None and all(map(self._members.is_able, row.header.config.keepers))
+                is_whole = row is not None and self._members.are_able(row.header.config.keepers)
                 self._watches.fire(key, Watch.CHANGE if is_whole else Watch.COMMIT)
             self.on_change(key)
 

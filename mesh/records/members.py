@@ -17,6 +17,7 @@ MINORITY_S = 30.0  # a minority continues after the other keepers were silent fo
 UNKNOWN_S = 10.0  # or this long after the start of its node, for keepers that it has not heard of since
 REPLACE_S = 60.0  # a keeper that is silent, or cannot write, is replaced after this long
 RESTART_S = 5.0  # one whose process ended after this long, if another member can take its place
+VERDICTS_MAX = 4096
 
 
 class Members:
@@ -29,9 +30,11 @@ class Members:
         self._usable: list[NodeId] = []
         self._full_since: dict[NodeId, float] = {}
         self._waiting: dict[asyncio.Future[None], None] = {}
+        self._verdicts: dict[tuple[bytes, ...], tuple[bytes | None, bool]] = {}  # see ``_verdict``
         self.close = context.on_members(self._on_members)
 
     def _on_members(self) -> None:
+        self._verdicts.clear()
         for each in self._waiting:
             _wake(each)
 
@@ -157,14 +160,28 @@ class Members:
 
     def coordinator(self, config: Config) -> bytes | None:
         """The keeper that acts for a record: it changes its keepers, and finds a node for its task."""
-        members = config.members
-        able = next((each for each in members if self.is_able(each)), None)
-        return able or next((each for each in members if self.is_present(each)), None)
+        return self._verdict(config.members)[0]
+
+    def are_able(self, members: tuple[bytes, ...]) -> bool:
+        """Whether all of them can vote."""
+        return self._verdict(members)[1]
+
+    def _verdict(self, members: tuple[bytes, ...]) -> tuple[bytes | None, bool]:
+        """The coordinator among these keepers, and whether all can vote. Many records have the same keepers."""
+        if (found := self._verdicts.get(members)) is None:
+            if len(self._verdicts) >= VERDICTS_MAX:
+                self._verdicts.clear()
+            able = [*filter(self.is_able, members)]
+            first = next(iter(able or filter(self.is_present, members)), None)
+            found = self._verdicts[members] = first, len(able) == len(members)
+        return found
 
     # -- majorities --------------------------------------------------------------------------------------------------
 
     def missing(self, config: Config) -> list[bytes]:
         """The keepers that cannot vote, if the others are no majority; else none."""
+        if self.are_able(config.members):
+            return []
         able = [each for each in config.members if self.is_able(each)]
         return [] if is_majority(config, able) else [each for each in config.members if each not in able]
 

@@ -323,7 +323,9 @@ class Assigner:
             else self._store.journal(task.header)
         )
         if entry is not None:
-            entry = replace(entry, at_ms=await self._records.clock.now_ms())
+            agents = [each for each in self._directory.records() if each.namespace == head.namespace]
+            keep_ms = max([0, *(offer.keep_ms for each in agents for offer in each.tasks if offer.name == head.name)])
+            entry = replace(entry, at_ms=await self._records.clock.now_ms(), keep_ms=keep_ms)
 
         def is_as_judged() -> bool:
             status = journal.status

@@ -42,7 +42,7 @@ class Attempt:
     def __init__(self, own: Ownership, timeout: float | None, stalled: float | None) -> None:
         self.own, self.journal = own, own.journal
         self.names, self.errors, self.activity = Names(), Errors(), Activity()
-        self.limits = TimeLimits(timeout, stalled, self._on_timeout)
+        self.limits = TimeLimits(timeout, stalled, self._on_timeout if timeout or stalled else None)
         self.why: Interruption | None = None
         self.too_long: TookTooLong | None = None
         self.unfit = ""  # why the code here cannot continue the task
@@ -291,14 +291,14 @@ class Attempt:
 
     def add(self, entry: AnyEntry) -> None:
         """Write an entry soon."""
-        self.own.reports.flush()
+        self.own.flush_reports()
         self.journal.add(entry)
 
     async def write(
         self, operation: Operation, entry: AnyEntry | None, *, decision: bool = False, patient: bool = False
     ) -> int:
         """Write an entry, and return its number of copies. See ``Journal.write``."""
-        self.own.reports.flush()
+        self.own.flush_reports()
         copies = await self.written(operation, self.journal.write(entry, decision=decision, patient=patient))
         self.limits.heartbeat()
         return copies
@@ -361,7 +361,7 @@ class Attempt:
             if not is_by_engine and task is not None and task.cancelling():
                 self.errors.add(operation.name, error, "cancel")
                 if operation.name not in self.status.cancelled:
-                    self.own.reports.flush()
+                    self.own.flush_reports()
                     after_ms = round((self._loop.time() - self._began) * 1000)
                     self._cancelled = self.journal.write(Cancelled(operation.name, after_ms))
                 self._replay_on()

@@ -114,7 +114,9 @@ class TaskContext:
         ``TimeoutError`` after ``timeout`` seconds without an answer; a later one is refused.
         """
         seconds = None if timeout is None else _seconds("a timeout", timeout)
-        return self._operate(name or question, lambda it: operations.ask(self._attempt, it, data, returns, seconds))
+        return self._operate(
+            name or question, lambda it: operations.ask(self._attempt, it, question, data, returns, seconds)
+        )
 
     # -- for watchers ------------------------------------------------------------------------------------------------
 

@@ -111,13 +111,15 @@ class OnceStarted(Entry, frozen=True, tag="once"):
 
 
 class Asked(Entry, frozen=True, tag="asked"):
-    """The task waits for an answer. ``stored``: the question's data. ``returns``: the JSON schema of an answer."""
+    """The task waits for an answer. ``stored``: the question's data. ``returns``: the JSON schema of an answer.
+    ``text``: the question, if it has another name."""
 
     name: str
     stored: Raw = NOTHING
     returns: Any = None
     until_ms: int | None = None
     timeout_ms: int = 0
+    text: str = ""
 
     @property
     def data(self) -> Any:
@@ -163,7 +165,7 @@ class Cancelled(Entry, frozen=True, tag="cancelled"):
 
 class Cleared(Entry, frozen=True, tag="cleared"):
     """Undoes something: the ``start`` of a ``once`` that did not run after all, a ``cancel`` that the function does not
-    repeat, or an ``answer`` that does not fit the question's type."""
+    repeat, or an ``answer`` or a resolved result that does not fit its type."""
 
     operation: str
     what: Literal["start", "cancel", "answer"]
@@ -225,6 +227,7 @@ class Ended(Entry, frozen=True, tag="ended"):
     error: str = ""
     requests: int = 0
     clears: tuple[str, ...] = ()
+    keep_ms: int = 0  # for a task that has not started
 
 
 class Requested(Entry, frozen=True, tag="requested"):

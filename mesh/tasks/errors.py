@@ -16,10 +16,11 @@ class Uncertain(MeshError, Fatal):
     """The ``once`` called ``step`` began, and has no recorded outcome: it may or may not have had its effect. It is not
     run again. Catch this and check, or settle it with ``gossamer task resolve`` after the task has failed."""
 
-    def __init__(self, step: str) -> None:
+    def __init__(self, step: str, note: str = "") -> None:
         super().__init__(
             f"the step {step!r} was begun before and did not end; it may have had its effect, and is not repeated. "
             "Check that, then `gossamer task resolve ID STEP --result VALUE` or `--run-again`; or catch `Uncertain`"
+            + (note and f". {note}")
         )
         self.step = step
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
 from collections.abc import AsyncGenerator, Callable, Generator, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -48,7 +49,9 @@ class TaskHandle:
     def status(self) -> Status:
         """All that is known of it: attempts, steps, times."""
         if self._following is None and (not self.known.is_over or self.known.is_provisional):
-            self._following = self._tasks.spawn(self._follow(), "task handle")
+            twin = TaskHandle(self._tasks, self.id)
+            twin._history = self._history
+            self._following = self._tasks.spawn(twin._follow(weakref.ref(self)), "task handle")
         return self.known
 
     @property
@@ -114,10 +117,16 @@ class TaskHandle:
                 with suppress(KeepersUnreachable, UnknownBlob):
                     status.show(entry, with_stored(entry, Raw(await source.load(entry.stored))))
 
-    async def _follow(self) -> None:
+    async def _follow(self, user: weakref.ref[TaskHandle]) -> None:
+        """Keep the history of that handle up to date, until the task has ended or the handle was dropped."""
+
+        def is_done() -> bool:
+            return user() is None or (self.known.is_over and not self.known.is_provisional)
+
         with suppress(MeshError):
-            await self._until(lambda: self.known.is_over and not self.known.is_provisional, for_end=False)
-        self._following = None
+            await self._until(is_done, for_end=False)
+        if (handle := user()) is not None:
+            handle._following = None
 
     async def _until(self, holds: Callable[[], bool], *, for_end: bool) -> Source:
         """Read on until ``holds``."""

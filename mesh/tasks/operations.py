@@ -29,6 +29,7 @@ from mesh.tasks.replay import Operation
 from mesh.tasks.status import Outcome
 
 STEP_TRIES, STEP_AGAIN_S = 3, 1.0  # a step that raises is tried again after this long, doubled each time
+QUESTION_CHARS_MAX = 16_000  # a longer question with a name is cut
 SLEEP_RECORDED_S = 1.0  # a shorter sleep that is cut short begins anew
 CONFIRM_AFTER_S = (0.1, 1.0, 1.0)  # a ``once`` whose start was committed longer ago asks the majority again
 
@@ -59,6 +60,7 @@ class Step:
         self._wanted = values.result_type(function)
         self._raw: bytes | None = None  # what the function returned in this call
         self._error: Exception | None = None  # or raised
+        self._note = ""  # for ``Uncertain``
 
     async def result(self, *, is_once: bool) -> Any:
         """Run it, or replay it."""
@@ -71,6 +73,10 @@ class Step:
             try:
                 value = values.decode(raw, self._wanted)
             except values.ValueUnfit as wrong:
+                if self._name in attempt.status.resolved:
+                    self._note = f"The result that was given for it was refused: {wrong}"[:1000]
+                    await attempt.write(operation, Cleared(self._name, "answer", self._note))
+                    return await self.result(is_once=True)
                 attempt.unfit = f"the recorded result of the step {self._name!r} does not fit the code here: {wrong}"
                 await attempt.stop_here("moved")
             await attempt.deliver(operation, outcome)
@@ -107,7 +113,7 @@ class Step:
         if self._name in attempt.status.begun:
             await attempt.write(operation, None, decision=True)  # a majority may hold its result
             if self._name not in attempt.status.outcomes:
-                self._error = Uncertain(self._name)
+                self._error = Uncertain(self._name, self._note)
                 return await self._record()
             return attempt.status.outcomes[self._name]
         await attempt.safe_point(operation)
@@ -165,10 +171,11 @@ async def _outcome_of(attempt: Attempt, operation: Operation) -> Outcome:
     return outcome
 
 
-async def ask(attempt: Attempt, operation: Operation, data: Any, returns: Any, timeout: float | None) -> Any:
+async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, returns: Any, timeout: float | None) -> Any:
     """Ask a question, or replay it. Raises ``TimeoutError``."""
     name, loop = operation.name, asyncio.get_running_loop()
     stored = Raw(encoded(data, f"the data of the question {name!r}"))
+    text = "" if text == name else str(text).encode(errors="replace").decode()[:QUESTION_CHARS_MAX]
     try:
         schema = None if returns is None else values.answer_schema(returns)
     except values.ValueUnfit as wrong:
@@ -178,10 +185,10 @@ async def ask(attempt: Attempt, operation: Operation, data: Any, returns: Any, t
         asked, ends = attempt.status.questions.get(name), None
         if asked is None and timeout is not None:
             ends, timeout_ms = loop.time() + timeout, round(timeout * 1000)
-            asked = Asked(name, stored, schema, await attempt.own.clock.now_ms() + timeout_ms, timeout_ms)
+            asked = Asked(name, stored, schema, await attempt.own.clock.now_ms() + timeout_ms, timeout_ms, text)
         elif asked is not None and asked.until_ms is not None:
             ends = await _loop_time(attempt, asked.until_ms, asked.timeout_ms)
-        await attempt.write(operation, asked or Asked(name, stored, schema))
+        await attempt.write(operation, asked or Asked(name, stored, schema, text=text))
         seconds = None if ends is None else ends - loop.time()
         await attempt.wait(operation, lambda: name in attempt.status.outcomes, seconds)
         if name not in attempt.status.outcomes:

@@ -37,6 +37,11 @@ class Ownership:
     def reports(self) -> ProgressReports:
         return ProgressReports(self.journal)
 
+    def flush_reports(self) -> None:
+        """Call it before any other entry is written."""
+        if "reports" in self.__dict__:
+            self.reports.flush()
+
     # -- waiting -----------------------------------------------------------------------------------------------------
 
     async def wait(self, holds: Callable[[], object], seconds: float | None = None) -> bool:

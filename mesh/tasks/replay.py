@@ -5,7 +5,6 @@ The shell in ``attempt`` reports what the function does, and carries out what fo
 
 from __future__ import annotations
 
-from collections import Counter
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, TypeAlias
 
@@ -81,7 +80,7 @@ class Names:
 
     def __init__(self) -> None:
         self._used: set[str] = set()
-        self._sleeps = Counter[str]()  # since the last checkpoint
+        self._sleeps: dict[str, int] = {}  # since the last checkpoint
         self._sleeping: set[str] = set()
         self.slept = 0  # sleeps without a name since the last checkpoint
 
@@ -122,7 +121,7 @@ class Names:
             return TIMER + str(self.slept)
         kind = f"{TIMER}in/{parent.name if parent else ''}/{duration_ms}/"
         while True:
-            self._sleeps[kind] += 1
+            self._sleeps[kind] = self._sleeps.get(kind, 0) + 1
             if (operation := f"{kind}{self._sleeps[kind]}") not in self._sleeping:
                 self._sleeping.add(operation)
                 return operation

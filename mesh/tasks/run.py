@@ -104,12 +104,12 @@ class Run:
             arguments = await self._unhurried(own.load(self.status.task.stored))
             function.parameters.read(values.decode(arguments), None)
         except (ArgumentsRefused, values.ValueUnfit, Fatal) as wrong:
-            await self._finish(self._refuse(wrong))
+            await self._finish(self._refuse(wrong, function))
             return
         if cause in ("closed", "lost"):  # the task may have caused that, and may end this process too
             await journal.replace_dead_keepers()
         own.epoch = journal.next_epoch()
-        started = Started(self._context.now_ms(), cause, function.version, own.epoch, self._me, function.keep_ms)
+        started = Started(self._context.now_ms(), cause, function.version, own.epoch, self._me, function.offer.keep_ms)
         if must_record_start or function.exclusive:
             written = journal.write(started)
             self._watching = asyncio.get_running_loop().call_later(WATCH_AFTER_S, journal.watch)
@@ -134,7 +134,9 @@ class Run:
 
     async def _finish(self, entry: AnyEntry) -> None:
         """Write the last entry. Until a majority has it, this node may have to write it again."""
-        self.own.reports.flush()
+        self.own.flush_reports()
+        if self._watching is not None:
+            self._watching.cancel()  # this write shows what others have written
         try:
             written = self._journal.write(entry, decision=True)
         except UnfitValue as wrong:
@@ -193,7 +195,7 @@ class Run:
     async def _back_off(self, failed: AttemptFailed) -> Ended | Released | None:
         """Wait for the next attempt; what to write instead, if there is to be none here."""
         own = self.own
-        own.reports.flush()
+        own.flush_reports()
         await self._unhurried(self._journal.write(failed))
         own.give_slot()
 
@@ -209,12 +211,13 @@ class Run:
         self._journal.add(StateChanged("processing"))
         return None
 
-    def _refuse(self, wrong: Exception) -> Ended | Released:
+    def _refuse(self, wrong: Exception, function: TaskFunction) -> Ended | Released:
         """Arguments that the function does not take mean a wrong submission, or other code than it began with."""
         if isinstance(wrong, Fatal):
             return self._failed(wrong)
         if not self.status.starts:
-            return Ended("rejected", self._context.now_ms(), error=failures.describe(wrong).text.partition(": ")[2])
+            error = failures.describe(wrong).text.partition(": ")[2]
+            return Ended("rejected", self._context.now_ms(), error=error, keep_ms=function.offer.keep_ms)
         return self._wait_for_other_code(f"the code here takes other arguments than it has: {wrong}")
 
     def _wait_for_other_code(self, why: str) -> Released:

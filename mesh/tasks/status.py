@@ -71,7 +71,7 @@ class TaskEvent:
 
     ``epoch`` rises with each owner: what an earlier one emitted after its last step may come again. ``node``: the id of
     the owner, "" while there is none. ``value``: what the task emitted. ``text``: its progress text, the name of a
-    step, a question, or why its state changed.
+    step or a question, or why its state changed. ``question``: its text if this event asks one; ``value`` is its data.
     """
 
     seq: int
@@ -81,6 +81,7 @@ class TaskEvent:
     node: str
     text: str = ""
     value: Any = None
+    question: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,6 +152,7 @@ class Status:
     outcomes: dict[str, Outcome] = field(default_factory=dict)
     cancelled: dict[str, Cancelled] = field(default_factory=dict)
     begun: set[str] = field(default_factory=set)  # each ``once`` that may have run
+    resolved: set[str] = field(default_factory=set)  # those whose result a person has given
     questions: dict[str, Asked] = field(default_factory=dict)  # all that were asked
     timers: dict[str, TimerStarted] = field(default_factory=dict)
     waits: dict[str, None] = field(default_factory=dict)  # questions and timers that the current attempt waits for
@@ -370,7 +372,7 @@ class Status:
             case Asked(name=name):
                 if name not in self.outcomes:
                     self.waits[name] = None
-                    self._event(name, self.questions.setdefault(name, entry).stored)
+                    self._question_event(self.questions.setdefault(name, entry))
             case TimerStarted(name=name):
                 self._note_timer(TIMER + name)
                 self.timers[TIMER + name], self.waits[TIMER + name] = entry, None
@@ -392,8 +394,10 @@ class Status:
                 self.is_paused, self.backoff = state == "paused", None
                 if state == "processing":
                     self.waits.clear()
-                question = None if self.is_paused else self.question
-                self._event(*((question.name, question.stored) if question else (f"by {by}" if by else "",)))
+                if self.is_paused or self.question is None:
+                    self._event(f"by {by}" if by else "")
+                else:
+                    self._question_event(self.question)
             case Busy():
                 self.is_busy = entry.is_busy
             case AttemptFailed():
@@ -413,10 +417,12 @@ class Status:
             case Resolved(name=name):
                 self.outcomes.pop(name, None)
                 self.cancelled.pop(name, None)
+                self.resolved.discard(name)
                 if command.run_again:
                     self.begun.discard(name)
                 else:
                     self.outcomes[name] = Outcome(self.count, StepCompleted(name, command.stored))
+                    self.resolved.add(name)
                 self._retry()
                 self.was_resolved = True
             case Requested(do="retry"):
@@ -445,7 +451,7 @@ class Status:
     def _end(self, entry: Ended) -> None:
         self._leave_attempt()
         self.end, self.is_final, self.released, self.is_retried = entry, entry.state != "failed", None, False
-        self.was_resolved = False
+        self.was_resolved, self.keep_ms = False, self.keep_ms or entry.keep_ms
         if entry.state == "completed":
             self.progress = 1.0
         elif entry.state == "failed":
@@ -508,10 +514,16 @@ class Status:
 
     # -- events ------------------------------------------------------------------------------------------------------
 
-    def _event(self, text: str = "", stored: Raw = NOTHING, state: State | None = None) -> None:
+    def _event(
+        self, text: str = "", stored: Raw = NOTHING, state: State | None = None, question: str | None = None
+    ) -> None:
         self.seq += 1
         if self.events is not None:
-            self.events.append(TaskEvent(self.seq, state or self.state, self.progress, *self.epoch, text, stored))
+            state = state or self.state
+            self.events.append(TaskEvent(self.seq, state, self.progress, *self.epoch, text, stored, question))
+
+    def _question_event(self, asked: Asked) -> None:
+        self._event(asked.name, asked.stored, question=asked.text or asked.name)
 
     def _work_event(self, text: str, stored: Raw = NOTHING) -> None:
         """The event of one operation. A question that is still open follows it, so that "waiting_input" comes with the
@@ -519,4 +531,4 @@ class Status:
         question = self.question if self.waits and self.state == "waiting_input" else None
         self._event(text, stored, None if question is None else "processing")
         if question is not None:
-            self._event(question.name, question.stored)
+            self._question_event(question)

@@ -9,9 +9,12 @@ from mesh.tasks.errors import TookTooLong
 
 
 class TimeLimits:
-    """``timeout`` and ``stalled`` in seconds. Only the time between ``resume`` and ``pause`` counts."""
+    """``timeout`` and ``stalled`` in seconds. Only the time between ``resume`` and ``pause`` counts.
+    ``expired`` is None without a limit, which saves a reference cycle."""
 
-    def __init__(self, timeout: float | None, stalled: float | None, expired: Callable[[TookTooLong], object]) -> None:
+    def __init__(
+        self, timeout: float | None, stalled: float | None, expired: Callable[[TookTooLong], object] | None
+    ) -> None:
         self._timeout, self._stalled, self._expired = timeout, stalled, expired
         self._loop = asyncio.get_running_loop()
         self._used = self._progress_at = 0.0  # in counted time
@@ -43,5 +46,5 @@ class TimeLimits:
         end, reason = min(ends)
         if (left := end - self._now()) > 1e-6:
             self._timer = self._loop.call_later(left, self._check)
-        else:
+        elif self._expired is not None:
             self._timer = self._loop.call_later(0.0, self._expired, TookTooLong(reason))

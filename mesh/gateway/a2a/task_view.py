@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from a2a.server.tasks.task_manager import append_artifact_to_task
@@ -47,13 +46,10 @@ class View:
     """Takes in events, gives the updates that each one means, and the task as it is now.
 
     A task of A2A has one question at a time. Of several this shows the oldest, which is the one that a message answers.
-    ``is_question``: whether the task has asked a question of that name.
     """
 
-    def __init__(
-        self, id: str, context_id: str, history: list[Any], is_question: Callable[[str], bool], *, control: bool = False
-    ) -> None:
-        self._is_question, self._fragments = is_question, Fragments()
+    def __init__(self, id: str, context_id: str, history: list[Any], *, control: bool = False) -> None:
+        self._fragments = Fragments()
         self.question = ""  # the name of the last one that was shown
         self._ids = {"task_id": id, "context_id": context_id}
         self._control = control
@@ -141,7 +137,7 @@ class View:
 
     def _while_asking(self, event: Any) -> list[Any]:
         """Another branch of the task asks too, or reports something. The open question stays."""
-        if event.value is not None and not self._is_question(event.text):
+        if event.value is not None and event.question is None:
             return self._artifacts(event)
         return [TaskStatusUpdateEvent(status=self._task.status, **self._ids)] if self._control else []
 
@@ -156,7 +152,7 @@ class View:
             history = self._task.history
             if event.text == self.question and history and history[-1].role == Role.ROLE_AGENT:
                 del history[-1]  # it had no answer, and is open again
-            return self._message(Role.ROLE_AGENT, [Part(text=event.text), *to_parts(event.value)])
+            return self._message(Role.ROLE_AGENT, [Part(text=event.question or event.text), *to_parts(event.value)])
         is_new = event.text not in ("", self._told) and event.epoch == self._epoch  # an owner begins with other words
         if event.state in ("failed", "rejected") or (is_new and event.state == "processing"):
             self._told = event.text

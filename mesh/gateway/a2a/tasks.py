@@ -112,7 +112,7 @@ class Tasks:
         is_new: bool = True,
     ) -> AsyncGenerator[tuple[View, list[Any]], None]:  # fmt: skip
         """As ``follow``, with all updates of one event together."""
-        view = View(task.id, origin.context, origin.history, lambda name: name in task.known.questions, control=control)
+        view = View(task.id, origin.context, origin.history, control=control)
         status = task.known if task.known.seq else await task.refresh()
         first = max(1, least, status.seq if after is None else min(after, status.seq)) if is_new else least
         try:

@@ -73,9 +73,9 @@ class MeshBackend:
         async with aclosing(task.events(after)) as events:
             was_asking = False
             async for event in events:
-                if event.state == "waiting_input":
+                if event.question is not None:
                     remember(self._asking, key, task)
-                    return Reply.of([Part(text=event.text), *to_parts(event.value)], task, asks=True)
+                    return Reply.of([Part(text=event.question), *to_parts(event.value)], task, asks=True)
                 if event.value is not None and event.state != "completed" and not was_asking:
                     parts += await _passed_on(_each(to_parts(event.value)), turn.on_part)
         value = await task

@@ -116,7 +116,9 @@ def _question(id: str, event: Event, questions: list[str]) -> types.CallToolResu
     others = ", ".join(repr(each) for each in questions if each != event.text)
     also = f"It also waits for: {others}. Each answer returns the next question.\n" if others else ""
     how = json.dumps({"task": id, "question": event.text, "answer": "…", "after": event.seq}, ensure_ascii=False)
-    return _text(f"The task asks: {event.text}{data}\n{also}Ask the user, then call {ANSWER.name} with {how}")
+    return _text(
+        f"The task asks: {event.question or event.text}{data}\n{also}Ask the user, then call {ANSWER.name} with {how}"
+    )
 
 
 def _text(text: str, *, is_error: bool = False) -> types.CallToolResult:
