@@ -170,7 +170,8 @@ class Reconciler:
         ]
         for each in behind:
             self._client.send(each, Fetch(key, mine.config.members))
-        return is_current and not is_waiting and not behind and bool(mine.head)
+        is_keeper = members.me in mine.config.members  # else it waits to hear that the change of keepers is committed
+        return is_current and is_keeper and not is_waiting and not behind and bool(mine.head)
 
     def _awaits(self, key: str, silent: Collection[bytes]) -> bool:
         """Whether one of these keepers may still answer, with votes that a restored backup has forgotten."""
