@@ -197,7 +197,7 @@ class _Trial:
             await self._inject(world, victim[0], fault)
 
         observer = _Observer(on_point)
-        with observer.watching(self.agent, self.made), World(self.seed) as world:
+        with observer.watching(self.agent, self.made), World(self.seed, order="fifo") as world:
             asker, *workers = world.spawn(self.nodes + 1, config=_patient())
             for each in workers:
                 each.node.add(self.agent)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import logging
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
 
 RETRIES = 2  # attempts after the first one, unless the task says otherwise
 KEEP_MAX_S = 1e11  # 3,000 years: a longer time is as long
+
+log = logging.getLogger("gossamer.tasks")
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +65,8 @@ def declare(
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"{function!r} is a generator: a task returns its result, and sends parts of it by `ctx.emit`")
     parameters, text = Parameters(function, TaskContext), None if version is None else str(version) or None
+    if cron is not None and (required := parameters.schema.get("required")):
+        log.warning("a schedule passes no arguments, so each run of %r is rejected: give %s a default", name, required)
     keep_ms = 0 if keep_s is None else max(1, round(min(keep_s, KEEP_MAX_S) * 1000))
     return TaskFunction(
         name=name,

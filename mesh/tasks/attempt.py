@@ -11,20 +11,22 @@ from typing import Any, TypeVar
 from msgspec import Raw
 
 from mesh.agents import threads
+from mesh.tasks.call_order import CallOrder
 from mesh.tasks.entries import AnyEntry, Busy, Cancelled, Cleared, StateChanged, large_of
 from mesh.tasks.errors import TookTooLong
 from mesh.tasks.ownership import Ownership
 from mesh.tasks.replay import Activity, Errors, Interruption, Names, Operation
 from mesh.tasks.status import Outcome, Status
 from mesh.tasks.time_limits import TimeLimits
-from mesh.tasks.turnstile import Turnstile
+from mesh.tasks.turnstile import Ticket, Turnstile
 from mesh.transport.tasks import start_later
 
 CLEANUP_S = 10.0  # for ``finally`` blocks after a cancel or a timeout, and for a ``once`` that outlives its attempt
 UNWIND_S = 1.0  # for a function that may run no further step
 SUSPEND_S = 0.002  # a slot is given back when nothing has computed for this long
 SLOW_WRITE_S = 1.0  # a write that takes longer counts as a wait
-REPLAY_S = 1.0  # a canceled task is replayed until it has called nothing for this long
+CATCH_UP_S = 60.0  # a canceled task is replayed up to its last recorded operation, for at most this long,
+REPLAY_S = 1.0  # and from there until it has called nothing for this long
 RECANCEL_S = 5.0  # see ``_wait_for_cancel``
 
 T = TypeVar("T")
@@ -37,9 +39,10 @@ BEGAN_AFTER: ContextVar[Attempt | None] = ContextVar("gossamer.cleanup", default
 
 
 class Attempt:
-    """``why`` is set when the engine has interrupted it; what the function returns after that is no result."""
+    """``why`` is set when the engine has interrupted it; what the function returns after that is no result.
+    ``is_last``: no attempt follows if this one takes too long."""
 
-    def __init__(self, own: Ownership, timeout: float | None, stalled: float | None) -> None:
+    def __init__(self, own: Ownership, timeout: float | None, stalled: float | None, *, is_last: bool) -> None:
         self.own, self.journal = own, own.journal
         self.names, self.errors, self.activity = Names(), Errors(), Activity()
         self.limits = TimeLimits(timeout, stalled, self._on_timeout if timeout or stalled else None)
@@ -50,7 +53,12 @@ class Attempt:
         self.is_closed = False
         self._loop = asyncio.get_running_loop()
         self._began = self._loop.time()
+        self._is_last = is_last
         self._turnstile = Turnstile(each.position for each in self.status.outcomes.values())
+        self._inner: Turnstile | None = None  # for operations inside steps
+        self._tickets: dict[Operation, Ticket] = {}
+        self._order = CallOrder(self.status)
+        self.unreached = self.status.frontier  # "" once the function has called it again
         self._context = copy_context()
         self._main: asyncio.Task[Any] | None = None
         self._is_plain = False
@@ -60,7 +68,7 @@ class Attempt:
         self._updating: asyncio.TimerHandle | None = None
         self._is_busy = self._is_paused = False  # as last written
         self._cancelled: asyncio.Future[int] | None = None  # the write of the last ``Cancelled``
-        self._is_replay_only = self.status.request.do == "cancel"
+        self._canceled_at = self._began if self.status.request.do == "cancel" else None  # set: it only replays
 
     @property
     def status(self) -> Status:
@@ -116,6 +124,7 @@ class Attempt:
     def _close(self) -> None:
         self.is_closed = True
         self.limits.pause()
+        self._order.close()
         for timer in (self._timer, self._updating):
             if timer is not None:
                 timer.cancel()
@@ -144,6 +153,7 @@ class Attempt:
             self._timer.cancel()
         self.limits.pause()
         seconds = CLEANUP_S if why in ("canceled", "timeout") else UNWIND_S
+        self._order.give_up()
         if self._is_plain:  # a thread can be interrupted only in its calls of the context
             seconds = seconds if self._branches or why == "canceled" else 0.0
             for operation, task in self._branches.items():
@@ -168,19 +178,29 @@ class Attempt:
         self.interrupt(why)
         await self._loop.create_future()
 
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether the task is canceled, and the function has not yet come back to where it stood."""
+        return self._canceled_at is not None and self.why is None and bool(self.unreached)
+
     def _replay_on(self) -> None:
-        """A task that is canceled between two owners is replayed up to where it stood, for its ``finally`` blocks."""
-        if self._is_replay_only and self.why is None:
+        """A canceled task is replayed up to where it stood, for its ``finally`` blocks."""
+        if self._canceled_at is not None and self.why is None:
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer = self._loop.call_later(REPLAY_S, self.interrupt, "canceled")
+            seconds = self._canceled_at + CATCH_UP_S - self._loop.time() if self.unreached else REPLAY_S
+            self._timer = self._loop.call_later(seconds, self.interrupt, "canceled")
 
     def update(self) -> None:
         """Something has changed: a request came, the node wants to stop, or operations began or ceased to wait."""
         if self.is_closed:
             return
-        if self.status.request.do == "cancel" and not self._is_replay_only:
-            self.interrupt("canceled")
+        if self.status.request.do == "cancel" and self._canceled_at is None:
+            self._canceled_at = self._loop.time()
+            if self.unreached:
+                self._replay_on()
+            else:
+                self.interrupt("canceled")
         if self._updating is None and (self.activity.waiting or self._is_busy or self.own.must_stop):
             self._updating = self._loop.call_later(SUSPEND_S, self._update)
 
@@ -227,10 +247,18 @@ class Attempt:
         self.errors.began += 1
         self._branches[operation] = task
         self.activity.change(operation, is_open=True)
+        if name == self.unreached:
+            self.unreached = ""
         self._replay_on()
+        if is_ordered := bool(name) and operation.parent is None and not self.journal.is_format_2:
+            for entry in self._order.begin(name, self.status) if self.why is None else ():
+                self.add(entry)
         try:
             yield operation
         finally:
+            if is_ordered:
+                self._order.end(name)
+            self._leave_line(operation)
             del self._branches[operation]
             self.activity.change(operation, is_open=False)
             self.update()
@@ -241,7 +269,8 @@ class Attempt:
         """Raises ``CancelledError`` unless ``operation`` may begin."""
         if self.why is None and (not self.is_closed or operation.is_in_once):
             return
-        if self.is_closed or not operation.is_cleanup or self.why not in ("canceled", "timeout"):
+        is_ending = self.why == "canceled" or (self.why == "timeout" and self._is_last)  # else the next attempt goes on
+        if self.is_closed or not operation.is_cleanup or not is_ending:
             if operation.name and self.why == "canceled" and (operation.is_cleanup or self.is_closed):
                 self.left_out.append(operation.name)
             raise asyncio.CancelledError(f"the attempt has ended: {self.why or 'its function returned'}")
@@ -278,11 +307,13 @@ class Attempt:
 
     async def safe_point(self, operation: Operation) -> None:
         """Return when new work may begin."""
-        if self._is_replay_only and self.why is None:
+        if self._canceled_at is not None and self.why is None:
+            self.unreached = ""
             await self.stop_here("canceled")
         if self._cancelled is not None and not self._cancelled.done():  # this branch may follow from it
             await self.written(operation, self._cancelled)
         while self._is_held(operation) or not self.own.has_slot:
+            operation.was_paused |= self._is_held(operation)
             await self.wait(operation, lambda: not self._is_held(operation))
             await self.resume(operation)
             self.check(operation)
@@ -323,32 +354,48 @@ class Attempt:
         """The recorded outcome of ``operation``, or else the one that ``perform`` records."""
         if operation.name in self.status.cancelled:
             await self._wait_for_cancel(operation)
-        if (outcome := self.status.outcomes.get(operation.name)) is None:
+        self._leave_line(operation)  # an earlier outcome was refused
+        if is_new := operation.name not in self.status.outcomes:
             await self.safe_point(operation)
-            outcome = await perform()
-            if self.status.request.do == "pause":
-                await self.wait(operation, lambda: self.status.request.do != "pause" or not self._is_held(operation))
+            self.unreached = ""  # it has come to new work
+        outcome = await perform() if is_new else self.status.outcomes[operation.name]
+        self._tickets[operation] = self._line_of(operation).join(outcome.position)
+        if is_new and self.status.request.do == "pause" and self._is_held(operation):
+            operation.was_paused = True
+            await self.wait(operation, lambda: self.status.request.do != "pause" or not self._is_held(operation))
         return outcome
 
     async def deliver(self, operation: Operation, outcome: Outcome) -> None:
         """Return when the function may see ``outcome``."""
+        if operation.parent is None and self._order.holds(outcome.position):
+            operation.is_out_of_order = True
+            with self.waiting(operation):
+                await self._order.wait(outcome.position, self.add)
+            operation.is_out_of_order = False
         await self.resume(operation)
         self._unpause()
-        await self._turnstile.enter(outcome.position, None if self._is_plain else asyncio.current_task())
+        await self._line_of(operation).enter(
+            self._tickets[operation], None if self._is_plain else asyncio.current_task()
+        )
+        if operation.parent is None:
+            self._order.saw(operation.name)
+
+    def _line_of(self, operation: Operation) -> Turnstile:
+        if operation.parent is None:
+            return self._turnstile
+        if self._inner is None:
+            self._inner = Turnstile(each.position for each in self.status.outcomes.values())
+        return self._inner
+
+    def _leave_line(self, operation: Operation) -> None:
+        if (ticket := self._tickets.pop(operation, None)) is not None:
+            self._line_of(operation).leave(ticket)
 
     async def _wait_for_cancel(self, operation: Operation) -> None:
         """The function cancelled this operation before, so it waits to be cancelled again. If that takes longer than it
         did then, the function has taken another path, and the operation runs after all."""
-        if (
-            self._is_replay_only
-            and self.why is None
-            and self.status.cancelled[operation.name].after_ms > CLEANUP_S * 1000
-        ):
-            await self.stop_here("canceled")
-        seconds = self.status.cancelled[operation.name].after_ms / 1000 + RECANCEL_S
-        if self._is_replay_only and self.why is None and self._timer is not None:
-            self._timer.cancel()
-        await self.wait(operation, lambda: False, seconds)
+        seconds = self.status.cancelled[operation.name].after_ms / 1000
+        await self.wait(operation, lambda: False, seconds + RECANCEL_S)
         await self.write(operation, Cleared(operation.name, "cancel"))
 
     async def recorded(self, operation: Operation, work: Coroutine[Any, Any, T]) -> T:
@@ -358,12 +405,20 @@ class Attempt:
         except asyncio.CancelledError as error:
             task = asyncio.current_task()
             is_by_engine = self.is_closed or (self.why is not None and not operation.is_cleanup)
-            if not is_by_engine and task is not None and task.cancelling():
-                self.errors.add(operation.name, error, "cancel")
-                if operation.name not in self.status.cancelled:
-                    self.own.flush_reports()
-                    after_ms = round((self._loop.time() - self._began) * 1000)
-                    self._cancelled = self.journal.write(Cancelled(operation.name, after_ms))
-                self._replay_on()
-                await self.resume(operation)
+            if is_by_engine or task is None or not task.cancelling():
+                raise
+            self._leave_line(operation)
+            if self.why is None and (operation.is_out_of_order or (operation.was_paused and not operation.is_once)):
+                # The engine has used up the time of a ``wait_for``. A replay gives the function all of it again.
+                if operation.is_out_of_order:
+                    self.add(self._order.give_up())
+                self.interrupt("moved")
+                raise
+            self.errors.add(operation.name, error, "cancel")
+            if operation.name not in self.status.cancelled:
+                self.own.flush_reports()
+                after_ms = round((self._loop.time() - self._began) * 1000)
+                self._cancelled = self.journal.write(Cancelled(operation.name, after_ms))
+            self._replay_on()
+            await self.resume(operation)
             raise

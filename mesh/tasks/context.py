@@ -71,7 +71,7 @@ class TaskContext:
             raw = encoded(value, "the checkpoint")
             copies = await operations.checkpoint(self._attempt, operation, raw)
             self.restored = values.decode(raw)
-            if strict and copies < replicas:
+            if strict and 0 < copies < replicas:
                 raise TooFewCopies(self.id, copies, replicas)
             return copies
 
@@ -79,7 +79,12 @@ class TaskContext:
 
     def safe_point(self) -> Coroutine[Any, Any, None]:
         """A place where the task can be paused, or moved to another node. Each step, checkpoint and wait is one."""
-        return self._operate(_unnamed, self._attempt.safe_point)
+
+        async def stand(operation: Operation) -> None:
+            if not self._attempt.is_catching_up:
+                await self._attempt.safe_point(operation)
+
+        return self._operate(_unnamed, stand)
 
     # -- waiting -----------------------------------------------------------------------------------------------------
 

@@ -98,10 +98,12 @@ class StepCompleted(Entry, frozen=True, tag="step"):
 
 
 class StepFailed(Entry, frozen=True, tag="failed"):
-    """A step has raised at its last try, or a ``once`` has raised or is uncertain."""
+    """A step has raised at its last try, or a ``once`` has raised or is uncertain. ``causes``: the operations inside
+    it whose errors led to this one."""
 
     name: str
     failure: Failure
+    causes: tuple[str, ...] = ()
 
 
 class OnceStarted(Entry, frozen=True, tag="once"):
@@ -163,12 +165,21 @@ class Cancelled(Entry, frozen=True, tag="cancelled"):
     after_ms: int
 
 
-class Cleared(Entry, frozen=True, tag="cleared"):
-    """Undoes something: the ``start`` of a ``once`` that did not run after all, a ``cancel`` that the function does not
-    repeat, or an ``answer`` or a resolved result that does not fit its type."""
+class Called(Entry, frozen=True, tag="called"):
+    """The function called ``operation`` beside another one, ``after_ms`` after it saw the outcome of ``after`` ("":
+    after its start). See ``call_order``."""
 
     operation: str
-    what: Literal["start", "cancel", "answer"]
+    after: str
+    after_ms: int
+
+
+class Cleared(Entry, frozen=True, tag="cleared"):
+    """Undoes something: the ``start`` of a ``once`` that did not run after all, a ``cancel`` that the function does not
+    repeat, an ``answer`` or a resolved result that does not fit its type, or the order of all ``calls``."""
+
+    operation: str
+    what: Literal["start", "cancel", "answer", "calls"]
     reason: str = ""
 
 
@@ -267,6 +278,7 @@ AnyEntry: TypeAlias = (
     | TimerStarted
     | TimerFired
     | Cancelled
+    | Called
     | Cleared
     | Checkpoint
     | StateChanged

@@ -82,8 +82,10 @@ class Step:
             await attempt.deliver(operation, outcome)
             return value
         error = self._error or (failures.rebuild(entry.failure) if isinstance(entry, StepFailed) else TimeoutError())
-        await attempt.deliver(operation, outcome)
-        attempt.errors.add(self._name, error, "step")
+        try:
+            await attempt.deliver(operation, outcome)
+        finally:
+            attempt.errors.add(self._name, error, "step")
         raise error
 
     async def _run(self) -> Outcome:
@@ -159,7 +161,8 @@ class Step:
             except UnfitValue as error:
                 self._error, self._raw = UnfitValue(f"the result of the step {self._name!r}", error.rule), None
         if self._error is not None:
-            await attempt.write(operation, StepFailed(self._name, failures.describe(self._error)))
+            causes = attempt.errors.causes(self._error, operation.names) if operation.names else ()
+            await attempt.write(operation, StepFailed(self._name, failures.describe(self._error), causes))
         return await _outcome_of(attempt, operation)
 
 
@@ -250,10 +253,15 @@ async def _loop_time(attempt: Attempt, until_ms: int, duration_ms: int) -> float
 
 async def checkpoint(attempt: Attempt, operation: Operation, raw: bytes) -> int:
     """Record a checkpoint, and return its number of copies."""
+    if attempt.is_catching_up:
+        attempt.names.checkpoint()
+        await asyncio.sleep(0)
+        return 0
     await attempt.safe_point(operation)
     last = attempt.status.checkpoint
     is_replay = last is not None and not attempt.names.slept and bytes(last) == raw  # the sleeps behind it stay
     attempt.names.checkpoint()
+    attempt.unreached = attempt.unreached if is_replay else ""
     copies = await attempt.write(operation, None if is_replay else Checkpoint(Raw(raw)), patient=True)
     await attempt.resume(operation)
     return copies

@@ -5,6 +5,7 @@ The shell in ``attempt`` reports what the function does, and carries out what fo
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, TypeAlias
 
@@ -30,6 +31,8 @@ class Operation:
     is_cleanup: bool = False
     is_once: bool = False  # its function is running, and must not be cut short
     is_open: bool = False
+    was_paused: bool = False  # the engine has held it back, for a pause or a move
+    is_out_of_order: bool = False  # its outcome waits for an earlier call
     waits: int = 0  # above 0 while it waits for something other than its own function
     children: int = 0
     names: list[str] = field(default_factory=list)  # of the operations below it, in its current try
@@ -155,13 +158,19 @@ class Errors:
     def add(self, operation: str, error: BaseException, kind: Literal["step", "question", "cancel"]) -> None:
         self._raised.append(Raised(operation, error, kind, self.began))
 
+    def causes(self, error: BaseException, among: Collection[str]) -> tuple[str, ...]:
+        """Those of these operations whose errors led to ``error``."""
+        chain, names = {*map(id, failures.chain(error))}, {*among}
+        return _names([each for each in self._raised if each.operation in names and id(each.error) in chain])
+
     def judge(
         self, error: BaseException, status: Status, *, retries: int, now_ms: int, jitter: float
     ) -> AttemptFailed | Ended:
         """What it means that the function raised ``error``. ``jitter`` is from 0 to 1.
 
         A failure stays in the journal, so that each attempt takes the same path. It is cleared only if it caused this
-        error: at a retry by a person, or for the next attempt if the function has begun nothing since.
+        error: at a retry by a person, or for the next attempt if the function has begun nothing since. A retry also
+        clears other steps that failed after the last call.
         """
         chain, leaves = {*map(id, failures.chain(error))}, failures.leaves(error)
         first = next((at for at, each in enumerate(self._raised) if id(each.error) in chain), len(self._raised))
@@ -175,7 +184,8 @@ class Errors:
         final = {id(each.error) for each in causes if each.kind == "step"}
         text = failures.describe(error).text
         if status.tries >= retries or any(isinstance(each, Fatal) or id(each) in final for each in (error, *leaves)):
-            return Ended("failed", now_ms, error=text, clears=_names(causes))
+            beside = [each for each in self._raised if each.kind == "step" and each.began == self.began]
+            return Ended("failed", now_ms, error=text, clears=_names(causes + beside))
         pause_s = min(RETRY_S * 2 ** min(status.tries, 30), RETRY_MAX_S) * (0.75 + jitter / 2)
         latest = [each for each in causes if each.began == self.began and each.kind != "question"]
         return AttemptFailed(text, now_ms, now_ms + int(pause_s * 1000), _names(latest))

@@ -16,7 +16,7 @@ from mesh.agents.parameters import ArgumentsRefused
 from mesh.agents.task_function import TaskFunction, choose
 from mesh.extension import Context
 from mesh.tasks import failures, values
-from mesh.tasks.attempt import CLEANUP_S, SLOW_WRITE_S, Attempt
+from mesh.tasks.attempt import CATCH_UP_S, CLEANUP_S, SLOW_WRITE_S, Attempt
 from mesh.tasks.context import TaskContext
 from mesh.tasks.decisions import canceled
 from mesh.tasks.entries import AnyEntry, AttemptFailed, Ended, Released, Started, StateChanged
@@ -49,6 +49,7 @@ class Run:
         self._watching: asyncio.TimerHandle | None = None
         self._bug: Exception | None = None
         self._is_cut_off = False
+        self._owes_cleanup = False  # the last attempt timed out, and the steps in its ``finally`` blocks did not run
 
     @property
     def status(self) -> Status:
@@ -157,7 +158,8 @@ class Run:
         if own.is_leaving and self.status.request.do != "cancel":
             return Released("its node takes no tasks")
         own.request_slot(force=True)
-        attempt = self.attempt = Attempt(own, function.timeout, function.stalled)
+        is_last = self.status.tries >= function.retries
+        attempt = self.attempt = Attempt(own, function.timeout, function.stalled, is_last=is_last)
         context = TaskContext(attempt, restored, is_plain=not threads.is_async(function.call))
         try:
             main = await attempt.run(function.call, function.parameters.read(values.decode(arguments), context))
@@ -172,14 +174,17 @@ class Run:
         self, function: TaskFunction, attempt: Attempt, main: asyncio.Task[Any]
     ) -> AttemptFailed | Ended | Released:
         now_ms, request = self._context.now_ms(), self.status.request
-        if attempt.why == "canceled" or (attempt.why is not None and request.do == "cancel"):
+        if attempt.why == "canceled":
             names = ", ".join(map(repr, attempt.left_out[:NAMES_SHOWN]))[:1000]
             note = "" if main.done() else f"its clean-up did not end within {CLEANUP_S:g} s"
+            if attempt.unreached:
+                note = f"its clean-up may not have run: a replay did not reach where it stood in {CATCH_UP_S:g} s"
             return canceled(request.by, now_ms, f"left out: {names}" if names else note)
         if attempt.unfit:
             return self._wait_for_other_code(attempt.unfit)
         if attempt.why == "moved":
-            return Released("its node lost the majority" if self._is_cut_off else "its node takes no tasks")
+            why = "its node takes no tasks" if self.own.is_leaving else "it is replayed, since it was held up"
+            return Released("its node lost the majority" if self._is_cut_off else why)
         error: BaseException | None = attempt.too_long
         if error is None:
             error = asyncio.CancelledError("it cancelled itself") if main.cancelled() else main.exception()
@@ -188,6 +193,9 @@ class Run:
                 return Ended("completed", now_ms, Raw(encoded(main.result(), "the result of the task")))
             except UnfitValue as wrong:
                 error = wrong
+        self._owes_cleanup = attempt.why == "timeout" and self.status.tries < function.retries
+        if request.do == "cancel" and not self._owes_cleanup:
+            return canceled(request.by, now_ms)
         log.info("an attempt of the task %s (%s) failed", self.status.id, function.name, exc_info=error)
         jitter = self._context.rng("tasks").random()
         return attempt.errors.judge(error, self.status, retries=function.retries, now_ms=now_ms, jitter=jitter)
@@ -204,7 +212,7 @@ class Run:
 
         await own.wait(is_wanted, (failed.next_ms - failed.at_ms) / 1000)
         await own.wait(lambda: is_wanted() or not own.threads, CLEANUP_S)
-        if self.status.request.do == "cancel":
+        if self.status.request.do == "cancel" and not self._owes_cleanup:
             return canceled(self.status.request.by, self._context.now_ms())
         if own.is_leaving:
             return Released("its node takes no tasks")

@@ -20,6 +20,7 @@ from mesh.tasks.entries import (
     Asked,
     AttemptFailed,
     Busy,
+    Called,
     Cancelled,
     Checkpoint,
     Cleared,
@@ -151,6 +152,8 @@ class Status:
     text: str = ""
     outcomes: dict[str, Outcome] = field(default_factory=dict)
     cancelled: dict[str, Cancelled] = field(default_factory=dict)
+    calls: dict[str, Called] = field(default_factory=dict)  # since the last checkpoint
+    frontier: str = ""  # the operation of the last entry since then
     begun: set[str] = field(default_factory=set)  # each ``once`` that may have run
     resolved: set[str] = field(default_factory=set)  # those whose result a person has given
     questions: dict[str, Asked] = field(default_factory=dict)  # all that were asked
@@ -184,6 +187,8 @@ class Status:
     def state(self) -> State:
         if self.end is not None:
             return self.end.state
+        if self.released is not None and self.request.do == "pause":
+            return "paused"
         if not self.starts or self.released is not None or self.is_retried:
             return "created" if self.task is UNKNOWN else "pending"
         if self.is_paused:
@@ -368,20 +373,24 @@ class Status:
                 self._settle(TIMER + name, entry, "" if TIMER + name in self.waits else None)
             case OnceStarted(name=name):
                 self.begun.add(name)
+                self.frontier = name
                 self._work_event(name)
             case Asked(name=name):
                 if name not in self.outcomes:
-                    self.waits[name] = None
+                    self.waits[name], self.frontier = None, name
                     self._question_event(self.questions.setdefault(name, entry))
             case TimerStarted(name=name):
                 self._note_timer(TIMER + name)
                 self.timers[TIMER + name], self.waits[TIMER + name] = entry, None
+                self.frontier = TIMER + name
                 self._work_event("")
             case Cancelled(operation=operation):
                 self._note_timer(operation)
-                self.cancelled[operation] = entry
+                self.cancelled[operation], self.frontier = entry, operation
                 if self.waits.pop(operation, False) is None:
                     self._work_event("")
+            case Called():
+                self.calls[entry.operation] = entry
             case Cleared():
                 self._clear(entry)
             case Checkpoint():
@@ -469,9 +478,10 @@ class Status:
         for each in operations:
             if self.cancelled.pop(each, None) is not None or each in self.begun or each not in self.outcomes:
                 continue
-            if isinstance(self.outcomes[each].entry, StepFailed | TimedOut):
+            if isinstance(entry := self.outcomes[each].entry, StepFailed | TimedOut):
                 del self.outcomes[each]
                 self.questions.pop(each, None)
+                self._forget(entry.causes if isinstance(entry, StepFailed) else ())
 
     def _settle(
         self,
@@ -483,7 +493,7 @@ class Status:
         """The first outcome counts. ``text``: of its event; None: it has none."""
         if operation in self.outcomes:
             return
-        self.outcomes[operation] = Outcome(self.count, entry)
+        self.outcomes[operation], self.frontier = Outcome(self.count, entry), operation
         self.waits.pop(operation, None)
         self.deaths, self.silent, self.releases = 0, (), 0
         if text is not None:
@@ -493,6 +503,8 @@ class Status:
         operation = entry.operation
         if entry.what == "cancel":
             self.cancelled.pop(operation, None)
+        elif entry.what == "calls":
+            self.calls.clear()
         elif entry.what == "start":
             self.begun.discard(operation)
         elif self.outcomes.pop(operation, None) is not None:
@@ -503,11 +515,11 @@ class Status:
             self.unnamed[operation] = None
 
     def _checkpoint(self, entry: Checkpoint) -> None:
-        """Sleeps without a name are counted from here, so those that are over are forgotten."""
-        self.checkpoint = entry.stored
+        """Sleeps without a name are counted from here, so those that the function is not in are forgotten."""
+        self.checkpoint, self.calls, self.frontier = entry.stored, {}, ""
         self.deaths, self.silent, self.releases = 0, (), 0
         for each in [*self.unnamed]:
-            if each in self.outcomes or each in self.cancelled or each[1:].isdecimal():  # format 2 numbers them
+            if each not in self.waits or each[1:].isdecimal():  # format 2 numbers them
                 for known in (self.outcomes, self.cancelled, self.timers, self.waits, self.unnamed):
                     known.pop(each, None)
         self._work_event("")

@@ -4,11 +4,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from dataclasses import dataclass, field
 from heapq import heappop, heappush
-from itertools import count
 
 TURNS = 8  # of the event loop, in which an outcome travels through ``gather``, ``wait`` and the like
 AT_ONCE_MAX = 200  # outcomes in a row without a turn of the loop
+
+
+@dataclass(slots=True, order=True)
+class Ticket:
+    """A place in the line. ``turn`` is None until its holder is ready, and done when it has passed or left."""
+
+    position: int
+    turn: asyncio.Future[None] | None = field(default=None, compare=False)
+    branch: object = field(default=None, compare=False)
+    has_left: bool = field(default=False, compare=False)
 
 
 class Turnstile:
@@ -20,27 +30,37 @@ class Turnstile:
 
     def __init__(self, recorded: Iterable[int]) -> None:
         self._ahead = sorted(recorded, reverse=True)
-        self._waiting: list[tuple[int, int, asyncio.Future[None], object]] = []
-        self._numbers = count()
+        self._line: list[Ticket] = []
         self._last: object = None  # the branch that passed last, while it may still be reacting
         self._turns = self._in_a_row = 0  # no turns: nothing is reacting
 
-    async def enter(self, position: int, branch: object) -> None:
-        """Return when it is the turn of the outcome at ``position``, which the task or thread ``branch`` waits for."""
-        is_next = not self._ahead or position == self._ahead[-1]
-        if is_next and not self._waiting and self._last in (None, branch) and self._in_a_row < AT_ONCE_MAX:
-            self._pass(position, branch)
+    def join(self, position: int) -> Ticket:
+        """Later outcomes wait for this one from now on, also while its value is loaded. End it with ``leave``."""
+        ticket = Ticket(position)
+        heappush(self._line, ticket)
+        return ticket
+
+    def leave(self, ticket: Ticket) -> None:
+        """It has passed, or will not."""
+        if not ticket.has_left:
+            ticket.has_left = True
+            self._settle()
+
+    async def enter(self, ticket: Ticket, branch: object) -> None:
+        """Return when it is the turn of ``ticket``, for which the task or thread ``branch`` waits."""
+        is_next = len(self._line) == 1 and (not self._ahead or ticket.position == self._ahead[-1])
+        if is_next and self._last in (None, branch) and self._in_a_row < AT_ONCE_MAX:
+            self._pass(self._line.pop(), branch)
             return
-        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        heappush(self._waiting, (position, next(self._numbers), turn, branch))
+        ticket.turn, ticket.branch = asyncio.get_running_loop().create_future(), branch
         if not self._turns:
             self._settle()
-        await turn
+        await ticket.turn
 
-    def _pass(self, position: int, branch: object) -> None:
-        while self._ahead and self._ahead[-1] <= position:
+    def _pass(self, ticket: Ticket, branch: object) -> None:
+        while self._ahead and self._ahead[-1] <= ticket.position:
             self._ahead.pop()
-        self._last, self._in_a_row = branch, self._in_a_row + 1
+        ticket.has_left, self._last, self._in_a_row = True, branch, self._in_a_row + 1
         self._settle()
 
     def _settle(self) -> None:
@@ -49,7 +69,7 @@ class Turnstile:
         self._turns = TURNS
 
     def _turn(self) -> None:
-        loop = asyncio.get_running_loop()
+        loop, line = asyncio.get_running_loop(), self._line
         self._turns, self._in_a_row = self._turns - 1, 0
         if self._turns > 1:
             loop.call_soon(self._turn)
@@ -57,9 +77,8 @@ class Turnstile:
             loop.call_later(1e-6, self._turn)
         else:
             self._last = None
-            while self._waiting:
-                position, _, turn, branch = heappop(self._waiting)
-                if not turn.done():
-                    turn.set_result(None)
-                    self._pass(position, branch)
-                    return
+            while line and (line[0].has_left or (line[0].turn is not None and line[0].turn.done())):
+                heappop(line)
+            if line and (turn := line[0].turn) is not None:
+                turn.set_result(None)
+                self._pass(ticket := heappop(line), ticket.branch)
