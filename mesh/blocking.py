@@ -79,9 +79,12 @@ class Blocking:
 
         async def there() -> Any:
             result = call(*positional, **named)
-            return await result if isinstance(result, Awaitable) else result
+            is_task = getattr(call, "__name__", "") == "task"  # its handle is wanted, not its result
+            return await result if isinstance(result, Awaitable) and not is_task else result
 
         result = self._thread.run(there)
+        if isinstance(result, Awaitable) and hasattr(result, "events"):
+            return BlockingTask(result, self._thread)
         if isinstance(result, Handle | Space | Store) or hasattr(type(result), "__aiter__"):
             return Blocking(result, self._thread)
         return result
@@ -170,6 +173,15 @@ class Blocking:
         self, kind: type[BaseException] | None, wrong: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._do(self._live.__aexit__, kind, wrong, trace)
+
+
+class BlockingTask(Blocking):
+    """A ``TaskHandle``. Code on the node's thread may await it."""
+
+    __slots__ = ()
+
+    def __await__(self) -> Any:
+        return self._live.__await__()
 
 
 def _operator(name: str) -> Callable[[Any, Any], Any]:

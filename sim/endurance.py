@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import warnings
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -15,6 +16,7 @@ from mesh.protocol.stack import StackConfig
 from mesh.protocol.swim import SwimConfig
 from sim.checkers.verdict import Violated
 from sim.node import SimNode
+from sim.running import NotReached
 from sim.world import World
 
 if TYPE_CHECKING:
@@ -28,6 +30,7 @@ PROBE_MS = 20_000
 SETTLE_S = 1.0  # until all nodes know each other and their agents
 DURING_S = 0.05  # a call that takes longer is also interrupted at this time
 OUTAGE_S = 180.0  # of a cut or a freeze: the others take over, and a node that is cut off continues too
+UNANSWERED_S = 3600.0  # a question without an answer or a timeout fails the test after twice this time
 RESTART_S = 1.0  # the only node that can run the task is started again after this time
 
 
@@ -61,6 +64,10 @@ def survives(
         raise ValueError(f"faults is a list of {', '.join(map(repr, FAULTS))}; {unknown[0]!r} is none of them")
     trial = _Trial(agent, made, arguments, answers or {}, nodes, seed, within)
     wanted = trial.run()
+    if wanted.state == "rejected":
+        raise Violated(f"{made.name!r} does not take these arguments: {wanted.result}")
+    if wanted.state == "failed":
+        warnings.warn(f"{made.name!r} fails also without a fault: {wanted.result}", stacklevel=2)
     for fault in faults:
         for number, point in enumerate(wanted.points):
             found, case = trial.run(fault, number), f"{made.name!r} with its node {FAULTS[fault]} {point}"
@@ -83,6 +90,7 @@ def _patient() -> NodeConfig:
 class _Outcome(NamedTuple):
     """``result``: what was raised is one too. ``skipped``: recorded operations that a replay did not reach."""
 
+    state: str
     result: Any
     points: list[str]
     is_uncertain: bool
@@ -207,7 +215,8 @@ class _Trial:
                 self.made.name, self.arguments, namespace=self.agent.namespace, version=self.made.version
             )
             task = world.run(submit)
-            world.run(self._follow(task, is_disturbed=fault is not None), within=self.within)
+            following = world.start(self._follow(task, is_disturbed=fault is not None))
+            world.run(self._until_done(task, following), within=self.within + UNANSWERED_S)
             try:
                 result = world.run(task.result())
             except MeshError as failed:
@@ -217,7 +226,21 @@ class _Trial:
                 injected.asked = False  # the task may end before a fault has had any effect
             status = task.known
             skipped = observer.skipped(status.epoch, {*status.outcomes, *status.begun, *status.questions})
-            return _Outcome(result, [*observer.points], observer.is_uncertain, skipped)
+            return _Outcome(status.state, result, [*observer.points], observer.is_uncertain, skipped)
+
+    async def _until_done(self, task: TaskHandle, following: asyncio.Task[None]) -> None:
+        """Raises ``Violated`` for a task that does not end."""
+        loop, seen = asyncio.get_running_loop(), -1
+        deadline = loop.time() + self.within
+        while not (await asyncio.wait([following], timeout=min(UNANSWERED_S, deadline - loop.time())))[0]:
+            status = task.known
+            asked = status.open_questions
+            if status.seq == seen and asked and status.next_ms is None and not any(each.until_ms for each in asked):
+                raise Violated(f"{self.made.name!r} asks {asked[0].name!r}, and `answers` has only {[*self.answers]}")
+            if loop.time() >= deadline - 0.001:
+                raise NotReached(f"{self.made.name!r} is {status.state} after {self.within:g} s; raise `within=`")
+            seen = status.seq
+        following.result()
 
     async def _inject(self, world: World, node: SimNode, fault: Fault | None) -> None:
         if fault != "kill":

@@ -111,6 +111,8 @@ class Agent:
         ``exclusive``: in a network cut only a side with a majority of its keepers runs it, and ``ctx.epoch`` is a
         fencing token. ``keep``: seconds for which it stays after its end; by default an hour, or 7 days if it failed.
         """
+        if callable(name):
+            raise TypeError(f'a task has a name: write @agent.task("NAME") above {name!r}')
         limit = _limit(max_concurrency)
 
         def register(function: F) -> F:

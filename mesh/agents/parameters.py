@@ -15,6 +15,7 @@ from mesh.agents.values.conversion import Mismatch
 from mesh.agents.values.converter import Converter, schema_of
 from mesh.agents.values.differences import differences
 from mesh.agents.values.fields import is_structure, keys_of
+from mesh.agents.values.hints import field_types
 from mesh.agents.values.plain import plain
 
 __all__ = ["ArgumentsRefused", "Parameters", "plain", "schema_of"]  # the last two were once defined here
@@ -31,10 +32,11 @@ class Parameters:
     and no caller sends it.
 
     A function whose only parameter is a structure (a dataclass, a msgspec or pydantic model, a ``TypedDict``) takes its
-    fields directly, as in FastAPI. Raises ``TypeError`` for a function that cannot be called by name.
+    fields directly, as in FastAPI, or the structure under the parameter's name. Raises ``TypeError`` for a function
+    that cannot be called by name.
     """
 
-    __slots__ = ("_call", "_fields", "_names", "_single", "result", "schema")
+    __slots__ = ("_call", "_fields", "_names", "_single", "_wrapper", "result", "schema")
 
     def __init__(self, function: Callable[..., Any], given: type = Call) -> None:
         hints = _hints(function)
@@ -66,6 +68,8 @@ class Parameters:
         except TypeError as wrong:
             text = str(wrong).split("\n")[0]
             raise TypeError(f"no arguments can be checked against the annotations of {function!r}: {text}") from None
+        own = {*field_types(fields[0][1]), *self.schema.get("properties", ())} if self._single else ()
+        self._wrapper = self._names[0] if own and self._names[0] not in own else None
 
     def read(self, arguments: Any, call: Any) -> dict[str, Any]:
         """The keyword arguments for the function. A value that is no dict is its only parameter's. Raises
@@ -74,6 +78,8 @@ class Parameters:
             arguments = {}
         if not isinstance(arguments, Mapping) and not self._single and len(self._names) == 1:
             arguments = {self._names[0]: arguments}
+        elif self._wrapper is not None and isinstance(arguments, Mapping) and arguments.keys() == {self._wrapper}:
+            arguments = arguments[self._wrapper]
         try:
             found = self._fields.convert(arguments)
             if self._single or self._fields.has_nested_structures:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import click
 
@@ -65,17 +65,21 @@ def submit(
 
 @task.command(name="list")
 @click.option("--state", default=None, help="Only those in this state.")
-@click.option("--version", default=None, help="Only those that began with this version.")
+@click.option("--version", default=None, help="Only those that began with this version; '' for those without one.")
 @click.option("--name", default=None, help="Only tasks of this name.")
 @node_options
 def list_(
     state: str | None, version: str | None, name: str | None, data: Path | None, mesh: str | None, as_json: bool
 ) -> None:
     """List tasks of all nodes, the newest first."""
+    from mesh.tasks.status import State
+
+    if state not in (None, *get_args(State)):
+        raise click.BadParameter(f"{state!r} is none of {', '.join(get_args(State))}", param_hint="--state")
     with client_of(data, mesh) as client:
         found = _ask(client, "task-list")
     wanted = {"state": state, "version": version, "name": name}
-    rows = [row for row in found["tasks"] if all(each in (None, row[field]) for field, each in wanted.items())]
+    rows = [row for row in found["tasks"] if all(each in (None, row[field] or "") for field, each in wanted.items())]
     shown = [{**row, "progress": f"{row['progress']:.0%}", "about": _about(row)} for row in rows]
     Output(json=as_json).table(shown, ("id", "name", "state", "progress", "node", "about"), full=rows)
     if found["silent"]:

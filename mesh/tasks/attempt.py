@@ -48,6 +48,7 @@ class Attempt:
         self.limits = TimeLimits(timeout, stalled, self._on_timeout if timeout or stalled else None)
         self.why: Interruption | None = None
         self.too_long: TookTooLong | None = None
+        self.error: Exception | None = None  # what the function raised
         self.unfit = ""  # why the code here cannot continue the task
         self.left_out: list[str] = []  # steps that were refused after a cancel
         self.is_closed = False
@@ -78,7 +79,7 @@ class Attempt:
 
     async def run(self, function: Callable[..., Any], named: Mapping[str, Any]) -> asyncio.Task[Any]:
         """Call the function, and return when it and its operations have ended, or their time is over. The task that is
-        returned has its outcome, unless ``why`` is set."""
+        returned has its outcome, unless ``why`` or ``error`` is set."""
         self._is_plain = not threads.is_async(function)
         main = self._main = start_later(self._call(function, named), "attempt of a task", context=self._context)
         main.add_done_callback(self._end)
@@ -102,7 +103,10 @@ class Attempt:
         if self._is_held(None):
             with self.operation("", is_cleanup=False) as operation:
                 await self.safe_point(operation)
-        return await self.call("", function, (), named)
+        try:
+            return await self.call("", function, (), named)
+        except Exception as error:  # noqa: BLE001 - it is the attempt's outcome
+            self.error = error
 
     async def call(
         self, name: str, function: Callable[..., Any], arguments: Sequence[Any], named: Mapping[str, Any]

@@ -53,7 +53,7 @@ class TaskContext:
         short runs again. The result has the type of the function's return annotation; without one it is plain values.
         A plain function runs in a thread. Raises ``UnfitValue`` for a result that cannot be recorded.
         """
-        return self._operate(name, lambda it: Step(self._attempt, it, function, arguments, named).result(is_once=False))
+        return self._step(name, function, arguments, named, is_once=False)
 
     def once(self, name: str, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Pending:
         """As ``step``, but it runs at most once, and is not tried again.
@@ -61,7 +61,7 @@ class TaskContext:
         It waits until a majority of the task's keepers has recorded its start. If it was cut short, it raises
         ``Uncertain`` from then on.
         """
-        return self._operate(name, lambda it: Step(self._attempt, it, function, arguments, named).result(is_once=True))
+        return self._step(name, function, arguments, named, is_once=True)
 
     def checkpoint(self, value: Any, replicas: int = 2, *, strict: bool = False) -> Coroutine[Any, Any, int]:
         """Record where a long loop continues: ``restored`` has the last value. Returns how many members have it; with
@@ -162,6 +162,16 @@ class TaskContext:
         self._report(report)
 
     # -- inside ------------------------------------------------------------------------------------------------------
+
+    def _step(self, name: str, function: Callable[..., Any], arguments: Any, named: Any, *, is_once: bool) -> Pending:
+        if not isinstance(name, str) or not callable(function):
+            raise TypeError(
+                f'a step is a name, a function and its arguments, as in `ctx.step("search", search, topic)`; '
+                f"not {name!r:.80}, {function!r:.80}"
+            )
+        return self._operate(
+            name, lambda it: Step(self._attempt, it, function, arguments, named).result(is_once=is_once)
+        )
 
     def _operate(self, name: str | Callable[[], str], work: Callable[[Operation], Pending]) -> Pending:
         """Begin an operation; in a plain function, return its result. Whether it cleans up is seen here, in the

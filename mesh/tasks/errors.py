@@ -69,7 +69,7 @@ class TaskFailed(MeshError):
     A failed one can be sent again: ``await task.retry()``."""
 
     def __init__(self, task: str, name: str, state: str, error: str) -> None:
-        again = "; `await task.retry()` sends it again" if state == "failed" else ""
+        again = "; `await task.retry()` sends it again" if state == "failed" and "task resolve" not in error else ""
         super().__init__(f"the task {task} ({name}) was {state}: {error}{again}".replace("was failed", "has failed"))
         self.task, self.name, self.state, self.error = task, name, state, error
 

@@ -162,7 +162,13 @@ class TaskHandle:
         """What it returned, as plain values, once it has ended. Raises ``TaskFailed``, ``TaskCanceled``,
         ``UnknownTask``, and ``TimeoutError`` after ``timeout`` seconds; the task goes on then."""
         if timeout is not None:
-            return await asyncio.wait_for(self.result(), timeout)
+            try:
+                return await asyncio.wait_for(self.result(), timeout)
+            except TimeoutError:
+                why = self.reason or f"it is {self.state}"
+                raise TimeoutError(
+                    f"the task {self.id} has not ended after {timeout:g} s, and goes on: {why}"
+                ) from None
         if self.known.is_over and not self.known.is_final and self._tasks.is_running:
             with suppress(KeepersUnreachable, UnknownTask):
                 await self.refresh()  # it may have been sent again

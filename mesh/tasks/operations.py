@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any
 
 from msgspec import Raw
 
+from mesh.agents.values.hints import Unresolved
 from mesh.tasks import failures, values
 from mesh.tasks.attempt import STEP, Attempt
 from mesh.tasks.entries import (
@@ -44,6 +45,15 @@ def encoded(value: Any, what: str, wanted: Any = Any) -> bytes:
         raise UnfitValue(what, str(wrong)) from None
 
 
+@lru_cache(256)
+def _warn_unresolved(function: str) -> None:
+    log.warning(
+        "the return annotation of %s is not defined at run time, so its result comes back as plain values; "
+        "import the type where the module begins",
+        function,
+    )
+
+
 class Step:
     """One call of ``step`` or ``once``."""
 
@@ -58,6 +68,8 @@ class Step:
         self._attempt, self._operation, self._name = attempt, operation, operation.name
         self._call = partial(attempt.call, operation.name, function, arguments, named)
         self._wanted = values.result_type(function)
+        if self._wanted is Unresolved:
+            _warn_unresolved(getattr(function, "__qualname__", "a step"))
         self._raw: bytes | None = None  # what the function returned in this call
         self._error: Exception | None = None  # or raised
         self._note = ""  # for ``Uncertain``

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import traceback
 from collections.abc import Awaitable, Sequence
 from typing import Any, TypeVar
 
@@ -185,7 +186,7 @@ class Run:
         if attempt.why == "moved":
             why = "its node takes no tasks" if self.own.is_leaving else "it is replayed, since it was held up"
             return Released("its node lost the majority" if self._is_cut_off else why)
-        error: BaseException | None = attempt.too_long
+        error: BaseException | None = attempt.too_long or attempt.error
         if error is None:
             error = asyncio.CancelledError("it cancelled itself") if main.cancelled() else main.exception()
         if error is None:
@@ -198,7 +199,12 @@ class Run:
             return canceled(request.by, now_ms)
         log.info("an attempt of the task %s (%s) failed", self.status.id, function.name, exc_info=error)
         jitter = self._context.rng("tasks").random()
-        return attempt.errors.judge(error, self.status, retries=function.retries, now_ms=now_ms, jitter=jitter)
+        verdict = attempt.errors.judge(error, self.status, retries=function.retries, now_ms=now_ms, jitter=jitter)
+        if isinstance(verdict, Ended):
+            log.warning(
+                "the task %s (%s) failed%s: %.300r", self.status.id, function.name, _place(error), verdict.error
+            )
+        return verdict
 
     async def _back_off(self, failed: AttemptFailed) -> Ended | Released | None:
         """Wait for the next attempt; what to write instead, if there is to be none here."""
@@ -282,3 +288,14 @@ class Run:
             self.attempt.interrupt("fenced")
         elif self._task is not None:
             self._task.cancel()
+
+
+def _place(error: BaseException) -> str:
+    """The innermost line of the application that ``error`` passed; a library's if it passed none."""
+    frames = [
+        (frame.f_code.co_filename, line)
+        for frame, line in traceback.walk_tb(error.__traceback__)
+        if frame.f_globals.get("__name__", "").partition(".")[0] not in ("mesh", "sim", "asyncio")
+    ]
+    own = [each for each in frames if "site-packages" not in each[0]] or frames
+    return " at {}:{}".format(*own[-1]) if own else ""

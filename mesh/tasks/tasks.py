@@ -16,6 +16,7 @@ from mesh.agents.cron import when
 from mesh.agents.directory import Directory
 from mesh.agents.records import check_word
 from mesh.agents.runner import Runner
+from mesh.agents.values.fields import has_fields
 from mesh.extension import Context
 from mesh.keepers.base import Records as Format2Records
 from mesh.records.records import Records
@@ -110,6 +111,9 @@ class Tasks:
         if version is not None and len(str(version)) > 64:
             raise ValueError(f"a version has at most 64 characters, not {version!r:.80}")
         stored, stored_about = encoded(arguments, "the arguments"), encoded(about, "`about`")
+        for each in arguments.values() if isinstance(arguments, dict) else (arguments,):
+            if has_fields(type(each)):  # a model may leave out a field, or change it again when it is read
+                encoded(each, "the arguments", type(each))
         fingerprint = b"" if key is None else values.fingerprint(arguments)
         id, ttl_ms = self.new_id() if key is None else id_of(namespace, name, key), 0
         self._pending.check(namespace, id)

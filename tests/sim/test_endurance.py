@@ -80,3 +80,13 @@ def test_a_careless_one_is_found() -> None:
 def test_only_tasks_are_taken() -> None:
     with pytest.raises(TypeError, match=r"@agent\.task"):
         survives(search)
+
+
+def test_a_missing_answer_is_named() -> None:
+    with pytest.raises(AssertionError, match="asks 'paid', and `answers` has only"):
+        survives(order, answers={"Legal?": True}, nodes=1)
+
+
+def test_wrong_arguments_do_not_pass() -> None:
+    with pytest.raises(AssertionError, match="does not take these arguments"):
+        survives(report, {"topc": "tea"})

@@ -20,7 +20,7 @@ def annotations_of(owner: Any) -> dict[str, Any]:
     return inspect.get_annotations(owner)
 
 
-class _Unresolved:
+class Unresolved:
     """Stands for a name in an annotation that is not defined at run time."""
 
 
@@ -32,10 +32,10 @@ def resolved(annotation: Any, module: dict[str, Any], local: Mapping[str, Any]) 
             return get_type_hints(holder, module, names, include_extras=True)["it"]
         except NameError as error:
             if error.name is None or error.name in names:
-                return _Unresolved
-            names[error.name] = _Unresolved
+                return Unresolved
+            names[error.name] = Unresolved
         except Exception:  # noqa: BLE001 - an annotation is any expression
-            return _Unresolved
+            return Unresolved
 
 
 def field_types(annotation: Any) -> dict[str, Any]:

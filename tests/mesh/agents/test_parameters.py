@@ -157,3 +157,21 @@ def test_the_schema_of_a_recursive_type_has_its_definition() -> None:
     schema = Parameters(categories).schema
     assert schema["type"] == "object" and schema["properties"]["children"]["items"] == {"$ref": "#/$defs/Category"}
     assert "Category" in schema["$defs"]
+
+
+def test_a_lone_structure_is_taken_by_its_fields_or_by_its_name() -> None:
+    @dataclass
+    class Options:
+        dry_run: bool = False
+
+    @dataclass
+    class Nested:
+        options: dict
+
+    def clean(options) -> None: ...
+
+    clean.__annotations__["options"] = Options
+    for given in ({"dry_run": True}, {"options": {"dry_run": True}}):
+        assert Parameters(clean).read(given, None) == {"options": Options(dry_run=True)}
+    clean.__annotations__["options"] = Nested
+    assert Parameters(clean).read({"options": {"a": 1}}, None) == {"options": Nested({"a": 1})}

@@ -1,0 +1,232 @@
+"""A function takes the same path in each run, whatever asyncio's timers, pauses and cancels do meanwhile."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+
+import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from mesh import Agent, Node, TaskCanceled, TaskContext, TaskFailed
+from sim import World
+
+
+class OneNode:
+    """A node that runs ``function`` as a task, also after a restart."""
+
+    def __init__(self, world: World, function, **options) -> None:
+        def program(name: str, **settings) -> Node:
+            node, agent = Node(name, secret="the secret of a world", **settings), Agent("worker")
+            agent.task("job", **options)(function)
+            node.add(agent)
+            return node
+
+        self.world = world
+        (self.host,) = world.spawn(1, program=program)
+        self.id = world.run(self.host.node.submit("job")).id
+
+    @property
+    def task(self):
+        return self.host.node.task(self.id)
+
+    def restart(self) -> None:
+        self.host.kill()
+        self.host.restart()
+
+    def result(self):
+        return self.world.run(self.task.result(), within=600.0)
+
+
+async def work(value, seconds: float = 0.0):
+    await asyncio.sleep(seconds)
+    return value
+
+
+branches = st.lists(
+    st.tuples(st.sampled_from([0.0, 0.3, 1.1]), st.sampled_from([0.0, 0.5, 2.3]), st.sampled_from([1, 200_000])),
+    min_size=1,
+    max_size=3,
+)
+
+
+@settings(max_examples=25, deadline=None)
+@given(branches, st.sampled_from([None, 0.2, 0.9]), st.booleans(), st.integers(0, 99))
+@example([(0.0, 2.3, 1)], 0.2, True, 0)  # the wait gives up
+@example([(0.3, 0.0, 200_000), (0.0, 0.5, 1)], None, False, 0)  # the winner is called last, and is large
+def test_a_race_has_the_same_winners_on_replay(branches, timeout, is_killed: bool, seed: int) -> None:
+    """Each branch waits outside of steps, then makes a step of some duration and size."""
+    seen = []
+
+    async def race(ctx: TaskContext) -> None:
+        async def branch(number: int, before: float, seconds: float, size: int) -> int:
+            await asyncio.sleep(before)
+            await ctx.step(f"step {number}", work, bytes(size), seconds)
+            return number
+
+        running = [asyncio.create_task(branch(number, *each)) for number, each in enumerate(branches)]
+        done, _ = await asyncio.wait(running, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+        seen.append(sorted(each.result() for each in done))
+        await ctx.once(f"act on {seen[-1]}", work, None)
+        await asyncio.gather(*running)
+        await ctx.sleep(30.0)
+        if not is_killed and ctx.attempt == 1:
+            raise ConnectionError
+
+    with World(seed) as world:
+        one = OneNode(world, race)
+        world.run_for(10.0)
+        if is_killed:
+            one.restart()
+        one.result()
+    assert len(seen) == 2 and seen[0] == seen[1]
+
+
+def test_a_removed_call_delays_a_replay_only_for_a_moment(world: World) -> None:
+    async def job(ctx: TaskContext) -> str:
+        removed = [ctx.step("removed", work, None)] if ctx.attempt == 1 else []
+        *_, kept = await asyncio.gather(*removed, ctx.step("kept", work, "result", 1.0))
+        if ctx.attempt == 1:
+            raise ConnectionError
+        return kept
+
+    assert OneNode(world, job).result() == "result" and world.now < 15.0
+
+
+@pytest.mark.parametrize("pause_at", [0.5, 2.0], ids=["before the step", "in the step"])
+def test_a_pause_does_not_use_up_a_timeout(world: World, pause_at: float) -> None:
+    paid = []
+
+    async def pay() -> str:
+        paid.append(await work(1, 2.0))
+        return "paid"
+
+    async def job(ctx: TaskContext) -> str:
+        await asyncio.sleep(1.0)
+        return await asyncio.wait_for(ctx.once("pay", pay), 5.0)
+
+    one = OneNode(world, job, retries=0)
+    world.run_for(pause_at)
+    world.run(one.task.pause())
+    world.run_for(60.0)
+    assert world.run(one.task.refresh()).state == "paused"
+    world.run(one.task.resume())
+    assert one.result() == "paid" and paid == [1]
+
+
+async def expired_wait(ctx: TaskContext) -> None:
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(ctx.ask("Hurry?"), 20.0)
+
+
+@pytest.mark.parametrize("cancel_after", [0.0, 15.0], ids=["before the replay", "during it"])
+@pytest.mark.parametrize("before", [lambda ctx: ctx.checkpoint(1), lambda _: asyncio.sleep(20.0), expired_wait])
+def test_a_cancel_after_a_restart_cleans_up(world: World, before, cancel_after: float) -> None:
+    effects = []
+
+    async def job(ctx: TaskContext) -> None:
+        await before(ctx)
+        try:
+            await ctx.step("rent", effects.append, "rent")
+            await ctx.ask("Done?")
+        finally:
+            await ctx.step("release", effects.append, "release")
+
+    one = OneNode(world, job)
+    world.run_until(lambda: effects, within=60.0)
+    world.run_for(1.0)
+    one.restart()
+    world.run_for(cancel_after)
+    world.run(one.task.cancel())
+    with pytest.raises(TaskCanceled):
+        one.result()
+    assert effects == ["rent", "release"]
+
+
+@pytest.mark.parametrize(("slow_attempts", "wanted"), [(1, ["charge", "ship"]), (3, ["charge", "refund"])])
+def test_a_timeout_cleans_up_only_if_no_attempt_follows(world: World, slow_attempts: int, wanted: list[str]) -> None:
+    effects = []
+
+    async def job(ctx: TaskContext) -> None:
+        await ctx.once("charge", effects.append, "charge")
+        try:
+            await ctx.step("pack", work, None, 60.0 * (ctx.attempt <= slow_attempts))
+        except BaseException:
+            await ctx.once("refund", effects.append, "refund")
+            raise
+        await ctx.once("ship", effects.append, "ship")
+
+    one = OneNode(world, job, timeout=5.0)
+    world.run_for(60.0)
+    assert world.run(one.task.refresh()).is_over and effects == wanted
+
+
+@pytest.mark.parametrize("depth", [0, 1, 3])
+def test_a_retry_runs_the_failed_steps_again_at_any_depth(world: World, depth: int) -> None:
+    is_broken = [True]
+
+    async def call() -> str:
+        if is_broken:
+            raise ConnectionError
+        return "ok"
+
+    async def job(ctx: TaskContext) -> list[str]:
+        async def nested(name: str, level: int) -> str:
+            return await (ctx.step(f"{name} {level}", nested, name, level - 1) if level else ctx.step(name, call))
+
+        found = await asyncio.gather(nested("one", depth), nested("other", depth), return_exceptions=True)
+        if isinstance(found[0], Exception):
+            raise found[0]
+        return found
+
+    one = OneNode(world, job)
+    with pytest.raises(TaskFailed):
+        one.result()
+    is_broken.clear()
+    world.run(one.task.retry())
+    assert one.result() == ["ok", "ok"]
+
+
+def test_a_retry_asks_again_after_a_timeout(world: World) -> None:
+    async def job(ctx: TaskContext) -> bool:
+        return await ctx.ask("Ship?", timeout=10.0)
+
+    one = OneNode(world, job)
+    with pytest.raises(TaskFailed):
+        one.result()
+    world.run(one.task.retry())
+    world.run_for(2.0)
+    world.run(one.task.answer(True))
+    assert one.result() is True
+
+
+def test_a_sleep_behind_a_checkpoint_is_not_taken_for_an_earlier_one(world: World) -> None:
+    sent = Counter()
+
+    async def job(ctx: TaskContext) -> None:
+        for number in range(ctx.restored or 0, 4):
+            sent[number] = world.now
+            await ctx.checkpoint(number + 1)
+            await ctx.sleep(60.0)
+
+    one = OneNode(world, job)
+    world.run_for(110.0)
+    one.restart()
+    one.result()
+    assert sent[3] - sent[2] >= 60.0
+
+
+def test_a_program_without_asyncio_steers_a_task() -> None:
+    agent = Agent("worker")
+
+    @agent.task("job")
+    def job(ctx: TaskContext) -> int:
+        return ctx.ask("How many?", returns=int)
+
+    with Node("one", secret="only for this test", listen="127.0.0.1:0", discovery=False) as node:
+        node.add(agent)
+        task = node.task(node.submit("job").id)
+        assert next(each.question for each in task.events() if each.question) == "How many?"
+        task.answer(3)
+        assert task.result(timeout=60) == 3
