@@ -298,7 +298,8 @@ class QuotaOverdrawn(Fact):
 
 @dataclass(frozen=True, slots=True)
 class TaskDuplicated(Fact):
-    """One ``key`` was submitted on both sides of a network cut, so two tasks have the id ``task``. Both run."""
+    """One ``key`` was submitted on both sides of a network cut, so two tasks have the id ``task``. Both run. Or a
+    task of format 2 was migrated on both sides; then one copy is dropped."""
 
     name: ClassVar[str] = "task.duplicated"
     level: ClassVar[str] = "warning"

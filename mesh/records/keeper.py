@@ -67,6 +67,7 @@ class Keeper:
         self.on_change: Callable[[str], object] = lambda key: None  # a copy changed on disk, or was removed
         self.on_verified: Callable[[str], object] = lambda key: None  # or it was compared, and may still be unverified
         self.on_behind: Callable[[str, Sequence[bytes], bool], object] = lambda key, members, is_new: None
+        self.on_twin: Callable[[str], object] = lambda id: None  # it has fetched a second record under one id
         self.unverified: set[str] = set()
         self.doubted: set[str] = set()  # see ``log.is_doubted``
         self.damaged: dict[str, int] = {}  # a line of each of these cannot be read

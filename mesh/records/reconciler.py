@@ -65,6 +65,9 @@ class Reconciler:
             for member in [member for member, each in copies.items() if rank(each) == rank(best) and member != me]:
                 if await self._fetch(key, member):
                     break
+            if row is None and not best.is_sealed and len(await self._store.find(best.id)) > 1:
+                self._context.emit(TaskDuplicated(best.id))
+                keeper.on_twin(best.id)
         return await self._conclude(key, answers)
 
     def _is_unwanted(self, best: Header, answers: Answers, *, has_copy: bool, is_new: bool) -> bool:
@@ -135,8 +138,6 @@ class Reconciler:
             keeper.commit(row, theirs.committed, answer.ms)
         if row.header.config != before and not theirs.is_sealed:
             keeper.unverified.add(theirs.key)  # it has not heard from these keepers yet
-        if before is None and self._store.twins(theirs.key):
-            self._context.emit(TaskDuplicated(theirs.id))
         return row
 
     async def _conclude(self, key: str, answers: Answers) -> bool:

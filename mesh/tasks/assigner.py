@@ -324,7 +324,8 @@ class Assigner:
         )
         if entry is not None:
             agents = [each for each in self._directory.records() if each.namespace == head.namespace]
-            keep_ms = max([0, *(offer.keep_ms for each in agents for offer in each.tasks if offer.name == head.name)])
+            offered = [offer.keep_ms for each in agents for offer in each.tasks if offer.name == head.name]
+            keep_ms = head.keep_ms or max(offered, default=0)
             entry = replace(entry, at_ms=await self._records.clock.now_ms(), keep_ms=keep_ms)
 
         def is_as_judged() -> bool:

@@ -94,15 +94,18 @@ class TaskContext:
         Without a ``name``, a sleep is found by its enclosing step, its duration, and its count among equal ones since
         the last checkpoint.
         """
-        duration, attempt = _seconds("a sleep", seconds), self._attempt
+        duration, attempt, caller = _seconds("a sleep", seconds), self._attempt, sys._getframe(1)
+        place = "" if name is not None else f"{caller.f_code.co_name}:{caller.f_lineno - caller.f_code.co_firstlineno}"
 
         def naming() -> str:
             if name is not None:
                 return attempt.names.use(name, STEP.get(), is_timer=True)
             by_position = attempt.journal.is_format_2
-            return attempt.names.sleep(round(duration * 1000), STEP.get(), attempt.status, by_position=by_position)
+            return attempt.names.sleep(
+                round(duration * 1000), STEP.get(), place, attempt.status, by_position=by_position
+            )
 
-        return self._operate(naming, lambda it: operations.sleep(attempt, it, duration))
+        return self._operate(naming, lambda it: operations.sleep(attempt, it, duration, place))
 
     def ask(
         self,
@@ -200,7 +203,12 @@ class TaskContext:
         if len(attempt.names) == STEPS_WARNED:
             log.warning("the task %s has %d steps: a checkpoint now and then costs less", self.id, STEPS_WARNED)
         with attempt.operation(key, is_cleanup=is_cleanup) as operation:
-            return await attempt.recorded(operation, work(operation))
+            try:
+                return await attempt.recorded(operation, work(operation))
+            except BaseException:
+                if key not in attempt.status.begun:  # a ``once`` never gets a second try
+                    attempt.names.fail(key)
+                raise
 
 
 def _unnamed() -> str:

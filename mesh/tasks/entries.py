@@ -144,11 +144,12 @@ class TimedOut(Entry, frozen=True, tag="timeout"):
 
 
 class TimerStarted(Entry, frozen=True, tag="sleep"):
-    """The task sleeps for ``duration_ms``, until ``until_ms``."""
+    """The task sleeps for ``duration_ms``, until ``until_ms``. ``place``: where in the code, if it has no name."""
 
     name: str
     until_ms: int
     duration_ms: int = 0
+    place: str = ""
 
 
 class TimerFired(Entry, frozen=True, tag="woke"):
@@ -238,7 +239,7 @@ class Ended(Entry, frozen=True, tag="ended"):
     error: str = ""
     requests: int = 0
     clears: tuple[str, ...] = ()
-    keep_ms: int = 0  # for a task that has not started
+    keep_ms: int = 0  # in place of that of its start
 
 
 class Requested(Entry, frozen=True, tag="requested"):
@@ -261,7 +262,7 @@ class Resolved(Entry, frozen=True, tag="resolved"):
 
 
 class Migrated(Entry, frozen=True, tag="migrated"):
-    """The last entry of a record of format 2: the task continues in a record with named keepers."""
+    """The last entry of a record of format 2: the task continues in a record with named keepers, behind this entry."""
 
 
 Command: TypeAlias = Answered | Requested | Resolved

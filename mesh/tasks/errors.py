@@ -33,7 +33,7 @@ class UnfitValue(ValueRefused, Fatal, TypeError):
         super().__init__(why, f"{what} cannot be recorded")
 
 
-class TookTooLong(TimeoutError):
+class TookTooLong(MeshError, TimeoutError):
     """An attempt ran longer than ``timeout``, or showed no progress for ``stalled`` seconds."""
 
 

@@ -53,6 +53,7 @@ BLOB_KEEP_S = MIGRATED_KEEP_S = 90 * 86_400.0
 NOTE_CHARS_MAX = 100
 AGAIN_S, AGAIN_MAX_S = 0.1, 5.0
 CLAIM_TRIES = 5
+NEWER_FORM = "this node's version of gossamer cannot follow the task, which goes on in a newer form; upgrade the node"
 
 
 def read_entry(line: Entry) -> AnyEntry | None:

@@ -244,6 +244,7 @@ class TaskHandle:
         """Answer ``question``, or the first one that it waits for. When this returns, this answer counts. Raises
         ``AlreadyAnswered``, ``NotAsked`` (also for a value of another type, and after a timeout), and ``NoQuorum``."""
         raw, status = encoded(value, "the answer"), await self.refresh()
+        question = next((each.name for each in status.open_questions if each.text == question), question)
         if question is None:
             unanswered = (
                 each for each in status.questions if each not in status.outcomes and each not in status.cancelled

@@ -232,7 +232,7 @@ async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, retu
             return value
 
 
-async def sleep(attempt: Attempt, operation: Operation, seconds: float) -> None:
+async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: str) -> None:
     """Sleep, for the rest of the time if it has begun before."""
     name, loop = operation.name[1:], asyncio.get_running_loop()
 
@@ -241,7 +241,8 @@ async def sleep(attempt: Attempt, operation: Operation, seconds: float) -> None:
         if timer is not None:
             ends = await _loop_time(attempt, timer.until_ms, timer.duration_ms)
         elif seconds >= SLEEP_RECORDED_S:
-            timer = TimerStarted(name, await attempt.own.clock.now_ms() + round(seconds * 1000), round(seconds * 1000))
+            duration_ms = round(seconds * 1000)
+            timer = TimerStarted(name, await attempt.own.clock.now_ms() + duration_ms, duration_ms, place)
         if timer is not None:
             await attempt.write(operation, timer)
         await attempt.wait(operation, lambda: False, ends - loop.time())

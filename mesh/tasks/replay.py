@@ -5,17 +5,19 @@ The shell in ``attempt`` reports what the function does, and carries out what fo
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, TypeAlias
 
 from mesh.tasks import failures
-from mesh.tasks.entries import AttemptFailed, Ended
+from mesh.tasks.entries import AttemptFailed, Ended, TimerStarted
 from mesh.tasks.errors import Fatal
 from mesh.tasks.status import NAMED, TIMER, Status
 
 NAME_BYTES_MAX = 32 << 10  # a question is its own name
 CLEARS_BYTES_MAX = 64 << 10
+JITTER_MAX = 3.0  # durations that differ by less than this factor are similar
 RETRY_S, RETRY_MAX_S = 1.0, 300.0  # the pause before the next attempt, doubled each time
 
 Interruption: TypeAlias = Literal["canceled", "timeout", "moved", "fenced"]
@@ -83,8 +85,11 @@ class Names:
 
     def __init__(self) -> None:
         self._used: set[str] = set()
+        self._failed: set[str] = set()  # of these: their names may be used again
+        self._similar: dict[tuple[str, str], deque[TimerStarted]] | None = None  # recorded sleeps, by step and place
         self._sleeps: dict[str, int] = {}  # since the last checkpoint
         self._sleeping: set[str] = set()
+        self._slept: set[str] = set()  # since the last checkpoint
         self.slept = 0  # sleeps without a name since the last checkpoint
 
     def __len__(self) -> int:
@@ -100,6 +105,10 @@ class Names:
                 f"not {name!r:.80}; pass long text as data"
             )
         operation = TIMER + NAMED + name if is_timer else name
+        first, number = operation, 1
+        while operation in self._failed:
+            number += 1
+            operation = f"{first} ({number})"
         if operation in self._used:
             raise ValueError(
                 f"the step {name!r} was used already in this run: give each its own name, as in f'{name}-{{i}}'; "
@@ -111,23 +120,52 @@ class Names:
             parent = parent.parent
         return operation
 
+    def fail(self, operation: str) -> None:
+        """It has ended without a value. Another call with its name is a new operation: "NAME (2)"."""
+        if operation in self._used:
+            self._failed.add(operation)
+
     def release(self, step: Operation) -> None:
         """``step`` is tried again, and will repeat its calls."""
         self._used.difference_update(step.names)
+        self._failed.difference_update(step.names)
         step.names.clear()
 
-    def sleep(self, duration_ms: int, parent: Operation | None, status: Status, *, by_position: bool) -> str:
+    def sleep(
+        self, duration_ms: int, parent: Operation | None, place: str, status: Status, *, by_position: bool
+    ) -> str:
         """The operation of a sleep without a name: its enclosing step, its duration, and its count among equal ones
-        since the last checkpoint. Format 2 has only the position."""
+        since the last checkpoint. Format 2 has only the position.
+
+        If there is none such, it is the next recorded sleep of a similar duration at the same ``place`` in the code,
+        since a duration often has jitter.
+        """
         self.slept += 1
         if by_position or TIMER + str(self.slept) in status.timers:
             return TIMER + str(self.slept)
-        kind = f"{TIMER}in/{parent.name if parent else ''}/{duration_ms}/"
+        step = f"in/{parent.name if parent else ''}"
+        kind = f"{TIMER}{step}/{duration_ms}/"
         while True:
             self._sleeps[kind] = self._sleeps.get(kind, 0) + 1
-            if (operation := f"{kind}{self._sleeps[kind]}") not in self._sleeping:
-                self._sleeping.add(operation)
-                return operation
+            if (operation := f"{kind}{self._sleeps[kind]}") not in self._sleeping and operation not in self._slept:
+                break
+        if operation not in status.timers and operation not in status.outcomes:
+            operation = self._similar_sleep(step, place, duration_ms, status) or operation
+        self._sleeping.add(operation)
+        self._slept.add(operation)
+        return operation
+
+    def _similar_sleep(self, step: str, place: str, duration_ms: int, status: Status) -> str | None:
+        if self._similar is None:
+            self._similar = {}
+            for each in status.timers.values():
+                if each.place:
+                    self._similar.setdefault((each.name.rsplit("/", 2)[0], each.place), deque()).append(each)
+        found = self._similar.get((step, place))
+        while found and (TIMER + found[0].name in self._slept or TIMER + found[0].name in self._sleeping):
+            found.popleft()
+        is_similar = found and found[0].duration_ms / JITTER_MAX <= duration_ms <= found[0].duration_ms * JITTER_MAX
+        return TIMER + found[0].name if found and is_similar else None
 
     def wake(self, operation: str) -> None:
         """That sleep is over."""
@@ -136,7 +174,8 @@ class Names:
     def checkpoint(self) -> None:
         """Count sleeps from the beginning."""
         self._sleeps.clear()
-        self.slept = 0
+        self._slept.clear()
+        self.slept, self._similar = 0, None
 
 
 class Raised(NamedTuple):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import traceback
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
 from msgspec import Raw
@@ -22,6 +22,7 @@ from mesh.tasks.context import TaskContext
 from mesh.tasks.decisions import canceled
 from mesh.tasks.entries import AnyEntry, AttemptFailed, Ended, Released, Started, StateChanged
 from mesh.tasks.errors import Fatal, UnfitValue
+from mesh.tasks.format_2 import NEWER_FORM
 from mesh.tasks.operations import encoded
 from mesh.tasks.ownership import Ownership
 from mesh.tasks.status import Status
@@ -41,9 +42,17 @@ class Run:
     """``functions``: the versions that this agent has of the task. ``me``: this node's id as text."""
 
     def __init__(
-        self, node: Node, context: Context, own: Ownership, functions: Sequence[TaskFunction], offer: Offer, me: str
+        self,
+        node: Node,
+        context: Context,
+        own: Ownership,
+        functions: Sequence[TaskFunction],
+        offer: Offer,
+        me: str,
+        is_in_new_form: Callable[[str], Awaitable[bool]],
     ) -> None:
         self._node, self._context, self._functions, self._offer, self._me = node, context, functions, offer, me
+        self._is_in_new_form = is_in_new_form
         self.own, self._journal = own, own.journal
         self.attempt: Attempt | None = None
         self._task: asyncio.Task[Any] | None = None
@@ -100,6 +109,11 @@ class Run:
         own, journal, cause = self.own, self._journal, self._offer.cause
         function = choose(self._functions, self.status.version, has_started=self.status.starts > 0)
         if function is None:
+            return
+        if journal.is_format_2 and not self.status.starts and await self._is_in_new_form(self.status.id):
+            await self._finish(
+                Ended("failed", self._context.now_ms(), error=NEWER_FORM)
+            )  # an older member repeated a key
             return
         journal.is_exclusive = function.exclusive
         try:

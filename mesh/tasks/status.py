@@ -26,6 +26,7 @@ from mesh.tasks.entries import (
     Cleared,
     Command,
     Ended,
+    Migrated,
     OnceStarted,
     Progress,
     Released,
@@ -132,6 +133,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     request_by: str = ""
     left: str = ""
     count: int = 0
+    is_migrated: bool = False
 
 
 decode_head = msgspec.msgpack.Decoder(Head).decode
@@ -173,6 +175,7 @@ class Status:
     accepted: set[str] = field(default_factory=set)  # ids of the commands that had an effect
     is_busy: bool = False
     is_paused: bool = False
+    is_migrated: bool = False  # from format 2
     is_retried: bool = False  # it was sent again, and has not started since
     was_resolved: bool = False  # the last retry came with a ``Resolved``
     backoff: AttemptFailed | None = None
@@ -302,6 +305,7 @@ class Status:
             request_by=self.request.by[:HEAD_CHARS_MAX],
             left=self.left[:HEAD_CHARS_MAX] or (CAUSES["retry"] if self.is_retried else ""),
             count=self.count,
+            is_migrated=self.is_migrated,
         )
 
     def show(self, entry: AnyEntry, loaded: AnyEntry) -> None:
@@ -345,6 +349,8 @@ class Status:
             if self.refusal(entry) is None:
                 self.accepted.add(entry.id)
                 self._apply_command(entry)
+        elif isinstance(entry, Migrated):
+            self.is_migrated = True
         elif self.end is None:
             self._apply(entry)
         elif not self.is_final and isinstance(entry, Ended):
@@ -460,7 +466,7 @@ class Status:
     def _end(self, entry: Ended) -> None:
         self._leave_attempt()
         self.end, self.is_final, self.released, self.is_retried = entry, entry.state != "failed", None, False
-        self.was_resolved, self.keep_ms = False, self.keep_ms or entry.keep_ms
+        self.was_resolved, self.keep_ms = False, entry.keep_ms or self.keep_ms
         if entry.state == "completed":
             self.progress = 1.0
         elif entry.state == "failed":

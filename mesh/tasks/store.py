@@ -9,15 +9,16 @@ from contextlib import suppress
 
 from msgspec import Raw
 
-from mesh import KeepersUnreachable, Node, NodeId, RecordFenced, UnknownRecord
+from mesh import KeepersUnreachable, MeshError, Node, NodeId, RecordFenced, StorageFault, UnknownRecord
 from mesh.agents.directory import Directory
 from mesh.extension import JOIN_S, Context
 from mesh.keepers.base import Records as Format2Records
+from mesh.records.log import birth_of
 from mesh.records.members import VERSION
 from mesh.records.records import CREATE_S, Records
 from mesh.records.wire import CREATED, Header
 from mesh.tasks import format_2
-from mesh.tasks.entries import Command, Migrated, Submitted, encode
+from mesh.tasks.entries import Command, Ended, Migrated, Submitted, encode
 from mesh.tasks.format_2 import Format2Journal, Format2Source
 from mesh.tasks.journal import Source, Write, prepare
 from mesh.tasks.record_journal import Bodies, RecordJournal, RecordSource, add_lines
@@ -37,6 +38,7 @@ class TaskStore:
         self._node, self._context, self._directory = node, context, directory
         self.records, self.old = records, old
         self._rng = context.rng("journals")
+        records.keeper.on_twin = lambda id: context.spawn(self.drop_second_migration(id), "twin of a task")
 
     # -- formats -----------------------------------------------------------------------------------------------------
 
@@ -66,11 +68,15 @@ class TaskStore:
             self.older_members() or True in self._offered_by(namespace, name)
         )
 
+    async def is_in_new_form(self, id: str) -> bool:
+        """Whether a record with named keepers has this id."""
+        return (await self.records.find(id)).header is not None
+
     async def migrate(self, id: str) -> None:
         """Copy a task of format 2 into a record with named keepers, and close the old one. Repeating it is harmless.
 
         The old record names no keepers, so those that are reached become them. It stays as a tombstone, which a member
-        that returns with an older copy meets first.
+        that returns with an older copy meets first. An older version reads it as a failure that names the remedy.
         """
         await asyncio.sleep(self._context.began + JOIN_S - self._context.clock())
         old = self.old()
@@ -85,14 +91,31 @@ class TaskStore:
         status = Status(id)
         for entry in entries:
             status.apply(entry)
-        entries += [*format_2.new_answers(record.notes, status), *format_2.new_requests(record.notes, status)]
+        entries += [
+            *format_2.new_answers(record.notes, status),
+            *format_2.new_requests(record.notes, status),
+            Migrated(),
+        ]
         source, _, is_new = await self._create(id, [*map(prepare, entries)], is_unique=True, with_old=False)
         for name, note in record.notes.items() if is_new else ():
             if not name.startswith(("wish/", "answer/")):
                 await source.note(name, note)
         with suppress(RecordFenced):
-            head = {"keep_s": format_2.MIGRATED_KEEP_S}
-            await old.append(id, [Raw(encode(Migrated()))], epoch=epoch, after=record.seq, head=head, close=True)
+            ended = [] if status.is_over else [Ended("failed", self._context.now_ms(), error=format_2.NEWER_FORM)]
+            lines, head = [Raw(encode(each)) for each in (*ended, Migrated())], {"keep_s": format_2.MIGRATED_KEEP_S}
+            await old.append(id, lines, epoch=epoch, after=record.seq, head=head, close=True)
+
+    async def drop_second_migration(self, id: str) -> None:
+        """A member that was alone may have migrated its old copy of a task that others had migrated too. End the copy
+        that came later, or that is still open while the other one has ended."""
+        with suppress(MeshError, StorageFault):
+            twins = [each for each in await self.records.keeper.store.find(id) if each.head]
+            twins = [each for each in twins if decode_head(each.head).is_migrated]
+            twins.sort(key=lambda each: (not each.is_sealed, birth_of(each.key)))
+            for each in twins[1:]:
+                if not each.is_sealed:
+                    error = "it was migrated twice, and the other copy counts"
+                    await self.journal(each).finish(Ended("canceled", self._context.now_ms(), error=error, keep_ms=1))
 
     # -- finding -----------------------------------------------------------------------------------------------------
 

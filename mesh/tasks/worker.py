@@ -87,7 +87,9 @@ class Worker:
         is_granted = journal.status.count > 0
         slots.take()
         own = Ownership(journal, slots, self._store.records.clock)
-        run = self.runs[offer.id] = Run(self._node, self._context, own, functions, offer, self._me)
+        run = self.runs[offer.id] = Run(
+            self._node, self._context, own, functions, offer, self._me, self._store.is_in_new_form
+        )
         self._handles[offer.id] = self._context.spawn(
             self._run(run, offer, row, is_granted, is_own), f"task {offer.name}"
         )
