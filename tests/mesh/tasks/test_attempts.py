@@ -9,7 +9,7 @@ import pytest
 
 from mesh import Agent, Fatal, TaskContext, TaskFailed
 from sim import World
-from tests.mesh.tasks.crew import add
+from tests.mesh.tasks.support import add
 
 
 def test_failed_attempts_are_repeated_and_listed(world: World, mesh) -> None:

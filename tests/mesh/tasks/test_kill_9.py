@@ -18,7 +18,7 @@ import pytest
 
 from mesh import Node, TaskEvent
 from tests.lan.lan import bound, free_ports
-from tests.mesh.tasks.laborer import SECRET, STEP_S, STEPS
+from tests.mesh.tasks.killed_worker import SECRET, STEP_S, STEPS
 
 ROOT = Path(__file__).parents[3]
 KILLS = int(os.environ.get("GOSSAMER_KILLS", "3"))
@@ -26,7 +26,7 @@ WITHIN_S = 2.0  # the task goes on elsewhere
 pytestmark = pytest.mark.timeout(300 + 20 * KILLS)
 
 
-class Laborer:
+class Worker:
     """One of the processes, in whichever life it is now."""
 
     def __init__(self, name: str, home: Path, port: int, watcher: str) -> None:
@@ -34,7 +34,7 @@ class Laborer:
 
     async def start(self) -> None:
         self.process = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "tests.mesh.tasks.laborer", *self._arguments, cwd=ROOT,
+            sys.executable, "-m", "tests.mesh.tasks.killed_worker", *self._arguments, cwd=ROOT,
             stdout=asyncio.subprocess.PIPE,
         )  # fmt: skip
         assert self.process.stdout is not None
@@ -47,7 +47,7 @@ class Laborer:
         await self.process.wait()
 
 
-async def submitted_and_killed(node: Node, laborers: list[Laborer], first: int, after_s: float) -> tuple[str, float]:
+async def submitted_and_killed(node: Node, workers: list[Worker], first: int, after_s: float) -> tuple[str, float]:
     """Submit a task, kill its owner so long after its beginning, and start that process again. The id of the task, and
     the time until another node went on with it; 0 if it had ended before."""
     events, seen = list[TaskEvent](), asyncio.Event()
@@ -67,7 +67,7 @@ async def submitted_and_killed(node: Node, laborers: list[Laborer], first: int, 
     watching.add_done_callback(lambda _: seen.set())
     await until_epoch(1)
     await asyncio.sleep(after_s)  # real time: the kill comes at any moment
-    owner = next(each for each in laborers if each.id == events[-1].node)
+    owner = next(each for each in workers if each.id == events[-1].node)
     epoch, killed_at = events[-1].epoch, time.perf_counter()
     had_ended = watching.done()
     await owner.kill()
@@ -88,14 +88,14 @@ async def test_kill_9_of_the_owner_at_any_moment(tmp_path: Path) -> None:
         node = await ends.enter_async_context(
             Node("watcher", secret=SECRET, listen="127.0.0.1:0", discovery=False, data=str(tmp_path / "watcher"))
         )
-        laborers = [Laborer(f"{port}", tmp_path, port, node.addresses[0]) for port in free_ports(3)]
-        for each in laborers:
+        workers = [Worker(f"{port}", tmp_path, port, node.addresses[0]) for port in free_ports(3)]
+        for each in workers:
             await each.start()
             ends.push_async_callback(each.kill)
         await node.wait_for_members(4, timeout=bound(20.0))
         while len(waits) < KILLS:
             kills += 1
-            id, waited = await submitted_and_killed(node, laborers, kills, rng.random() * STEPS * STEP_S)
+            id, waited = await submitted_and_killed(node, workers, kills, rng.random() * STEPS * STEP_S)
             ran = Counter(line for line in (tmp_path / "log").read_text().splitlines() if line.startswith(id))
             assert sum(ran.values()) <= STEPS + 1, f"more was repeated than the step under way: {ran}"
             if waited:

@@ -9,7 +9,7 @@ import pytest
 
 from mesh import Agent, TaskContext, TaskFailed, Uncertain
 from sim import World
-from tests.mesh.tasks.crew import Press, add, events_of, owner_of
+from tests.mesh.tasks.support import Press, add, events_of, owner_of
 
 
 def test_a_report_is_finished_by_the_other_machine(world: World, mesh) -> None:

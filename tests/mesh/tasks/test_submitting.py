@@ -8,7 +8,7 @@ import pytest
 
 from mesh import Agent, KeyTaken, TaskContext, TaskFailed, TasksFull
 from sim import World
-from tests.mesh.tasks.crew import add, owner_of
+from tests.mesh.tasks.support import add, owner_of
 
 
 def test_one_key_is_one_task(world: World, mesh) -> None:

@@ -1,4 +1,4 @@
-"""Places of agents: none is free while a task waits for one."""
+"""Slots of agents: none is free while a task waits for one."""
 
 from __future__ import annotations
 
@@ -24,8 +24,7 @@ def worker() -> Agent:
 
 @pytest.mark.parametrize("seed", range(0, 60, 6))
 def test_two_agents_are_busy_as_long_as_tasks_wait(seed: int) -> None:
-    """Each node answers for some of the tasks. An agent told only one of them that it had a place again, and there
-    nothing was left to do."""
+    """Each node coordinates some of the tasks. A free slot must be offered to the next one, if the first has none."""
     with World(seed=seed) as world:
         nodes = world.spawn(4)
         for each in nodes[:2]:

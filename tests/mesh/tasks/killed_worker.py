@@ -1,4 +1,4 @@
-"""A node that runs tasks, as a process that may be killed: ``laborer NAME DATA LISTEN BOOTSTRAP LOG``.
+"""A node that runs tasks, as a process that may be killed: ``killed_worker NAME DATA LISTEN BOOTSTRAP LOG``.
 
 Each step of a task is a line in LOG, written when it has ended.
 """
@@ -11,12 +11,12 @@ import sys
 
 from mesh import Agent, Node, TaskContext
 
-SECRET = "laborer-" + "0" * 24
+SECRET = "workers-" + "0" * 24
 STEPS, STEP_S = 8, 0.05
 
 
 async def main(name: str, data: str, listen: str, bootstrap: str, log: str) -> None:
-    agent = Agent("laborer")
+    agent = Agent("worker")
     lines = os.open(log, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 
     async def work(id: str, total: int, at: int) -> int:

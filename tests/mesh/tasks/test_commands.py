@@ -1,4 +1,4 @@
-"""What people want of a task: pause, cancel, another node, other code."""
+"""Commands to a task: pause, cancel and drain; and versions of its code."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from mesh import Agent, TaskCanceled, TaskContext, TaskOver
 from mesh.agents.wire import DRAIN
 from sim import World
-from tests.mesh.tasks.crew import add, owner_of
+from tests.mesh.tasks.support import add, owner_of
 
 
 def test_a_paused_task_stays_so_when_its_node_dies(world: World, mesh) -> None:

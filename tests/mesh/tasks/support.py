@@ -1,4 +1,4 @@
-"""What the tests of tasks have in common: agents on the nodes of a world, and who runs what."""
+"""What the tests of tasks share: agents on the nodes of a world, and which node runs or keeps a task."""
 
 from __future__ import annotations
 
