@@ -35,9 +35,17 @@ class Pause(Timed):
 
 
 @data
+class Resubmit(Timed):
+    """Submit the task again under its key, on the node ``via``."""
+
+    via: int = 0
+
+
+@data
 class Job(Data):
     """A task, submitted after ``at`` seconds on the node ``via``, or by a ``client`` that starts, submits and stops.
-    ``argument`` and ``result`` are kinds of values."""
+    ``argument`` and ``result`` are kinds of values. ``keyed``: how many nodes submit it at once under one key; 0: it
+    has none. ``retry``: it is sent again, once, if it fails."""
 
     program: Program
     at: float = 0.0
@@ -46,7 +54,9 @@ class Job(Data):
     argument: str = "small"
     result: str = "small"
     exclusive: bool = False
-    actions: tuple[Cancel | Pause, ...] = ()
+    actions: tuple[Cancel | Pause | Resubmit, ...] = ()
+    keyed: int = 0
+    retry: bool = False
 
 
 @data
@@ -72,6 +82,11 @@ class Kill(Fault):
     """``kill -9``, then a restart. ``for_good``: no restart, if the mesh can afford to lose the node."""
 
     for_good: bool = False
+
+
+@data
+class CrashLoop(Kill):
+    """Three kills, each of the node that has just started a task function."""
 
 
 @data

@@ -15,6 +15,7 @@ from mesh import MeshError, Node
 from sim import Livelock, SimNode, World
 from tests.mesh.tasks.promises.case import (
     Case,
+    CrashLoop,
     Cut,
     Fault,
     Freeze,
@@ -65,6 +66,7 @@ class Cluster:
         self._changed = asyncio.Event()
         self._alarms: list[float] = []
         self._marks: Counter[int | None] = Counter()  # by task; None: of all tasks
+        self._starts = 0  # of task functions
         self._owners: dict[int | None, str] = {}
         self._calls: dict[asyncio.Future[Any], Any] = {}  # and the process of each
         self._stopping: set[Any] = set()  # processes
@@ -133,6 +135,7 @@ class Cluster:
         times = self.ledger.counts[entry.kind, entry.task, entry.name]
         if entry.kind in MARKS:
             self._marks.update((entry.task, None))
+            self._starts += entry.kind == "start"
             self._owners[entry.task] = self._owners[None] = entry.node
             if times <= 10:  # a function that restarts without end makes no progress
                 self._progress_at = entry.at
@@ -283,6 +286,8 @@ class Cluster:
                 self._full.update(each.name for each in nodes)
                 await self._hold(fault, nodes, [each.failing_disk() for each in nodes])
                 self._full.subtract(each.name for each in nodes)
+            case CrashLoop():
+                await self._crash_loop(fault)
             case Kill() | PowerCut() if alive:
                 await self._kill(fault, alive)
             case Stop() if nodes := [each for each in nodes if each in self.running()]:
@@ -308,6 +313,14 @@ class Cluster:
                 self.ledger.note("gone", name="lost", nodes=[nodes[0].name])
             else:
                 await self._restart(nodes, fault.seconds)
+
+    async def _crash_loop(self, fault: CrashLoop) -> None:
+        for _ in range(3):
+            starts, ends = self._starts, self.world.now + 2 * fault.seconds + IDLE_S
+            self.start(repr(fault), self.inject(Kill(seconds=fault.seconds)))
+            await self.until(lambda: self._starts > starts or self.world.now > ends)  # noqa: B023 - awaited at once
+            if self._starts == starts:
+                return
 
     async def _stop_together(self, fault: Stop, nodes: list[SimNode], members: int) -> None:
         may_leave, outages = fault.for_good and self._may_leave() and len(nodes) < members, len(self.outages)

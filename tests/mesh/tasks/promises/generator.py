@@ -13,6 +13,7 @@ from tests.mesh.tasks.promises.case import (
     HOUR,
     Cancel,
     Case,
+    CrashLoop,
     Cut,
     Fault,
     Freeze,
@@ -22,6 +23,7 @@ from tests.mesh.tasks.promises.case import (
     Pause,
     PowerCut,
     Restore,
+    Resubmit,
     Stop,
     WrongClock,
 )
@@ -185,6 +187,9 @@ class Cases(Programs):
         )
 
     def job(self) -> Job:
+        keyed = self.pick(1, 2, 3) if self.chance(25) else 0
+        actions = self.some(self.action, 0, 0 if self.simple else 2, 28)
+        resubmits = self.some(lambda: Resubmit(*self.moment(), self.below(4)), 0, 2 if keyed else 0)
         return Job(
             program=self.program(),
             at=self.pick(0.0, 0.0, 0.0, 0.5, 3.0, 15.0),
@@ -193,7 +198,9 @@ class Cases(Programs):
             argument=self.value(),
             result=self.value(*values.REFUSABLE),
             exclusive=self.chance(25),
-            actions=self.some(self.action, 0, 0 if self.simple else 2, 28),
+            actions=(*actions, *resubmits),
+            keyed=keyed,
+            retry=not actions and self.chance(50),
         )
 
     def moment(self) -> tuple[int, float]:
@@ -211,6 +218,8 @@ class Cases(Programs):
         )
         if size == 10 and self.chance(40):
             return Stop(*self.moment(), nodes=tuple(range(8)), for_good=True)
+        if self.chance(5):
+            return CrashLoop(*self.moment(), seconds=self.pick(1.0, 3.0, 12.0))
         first = self.below(size) if self.chance(35) else 0
         several = 1 + self.below(size) if self.chance(60 if kind is Stop else 30) else 1
         nodes = tuple(range(first, first + several))

@@ -2,6 +2,8 @@
 
 A path is *committed* if a ``once`` began at its end, or if it is the result that a majority holds. All else may be
 provisional: steps run twice, also on both sides of a cut, and a minority may reach an end that does not last.
+
+A retry clears an end and the outcomes that caused it. So most laws judge a task only up to its first retry.
 """
 
 from __future__ import annotations
@@ -9,6 +11,7 @@ from __future__ import annotations
 import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from math import inf
 from typing import NamedTuple
 
@@ -16,7 +19,7 @@ from tests.mesh.tasks.promises import values
 from tests.mesh.tasks.promises.ledger import Entry, History
 from tests.mesh.tasks.promises.program import Ask, Data, Once, Sleep, Step, walk
 
-REQUESTS = ("submit", "answer", "cancel", "pause", "resume")
+REQUESTS = ("submit", "answer", "cancel", "pause", "resume", "retry")
 REFUSALS = ("NotAsked", "AlreadyAnswered", "TaskOver", "UnknownTask")  # after any other error a request may take effect
 MINORITY_S = 35.0  # a node may take this long to meet the others again after a fault
 AWAKE_S = 10.0  # and this long after time was skipped
@@ -31,8 +34,11 @@ def violations(history: History) -> list[Violation]:
     """All that is wrong with a history; likely causes come before their consequences."""
     found = [Violation(each.law, each.text) for each in history.all("broken")]
     tasks = [Task(history, number) for number in range(len(history.jobs))]
+    tasks = [each for each in tasks if not each.may_be_duplicated()]
+    before_retry = [each.before_retry() for each in tasks]
     for name, law in LAWS.items():
-        found += [Violation(name, f"task {task.number}: {text}") for task in tasks for text in law(task)]
+        judged = tasks if law in ACROSS_RETRIES else before_retry
+        found += [Violation(name, f"task {task.number}: {text}") for task in judged for text in law(task)]
     found += [Violation("max_concurrency", text) for text in concurrency_is_limited(history)]
     if not found:
         found += [Violation("calls return", f"still waiting: {each.text}") for each in history.all("stalled")]
@@ -68,6 +74,22 @@ class Task:
     def possible(self, request: str) -> list[Entry]:
         """The requests of this kind that have, or may have, taken effect."""
         return [each for each in self.of(request) if each.reply not in REFUSALS]
+
+    def before_retry(self) -> Task:
+        """Its history until the first retry was sent."""
+        if not (retries := self.of("retry")):
+            return self
+        entries = [each for each in self.history.entries if each.at <= retries[0].began]
+        return Task(replace(self.history, entries=entries), self.number)
+
+    def may_be_duplicated(self) -> bool:
+        """Whether its key was submitted several times, and once while a fault could hide a majority of the keepers."""
+        history, submits = self.history, self.of("submit")
+        for each in submits if len(submits) > 1 else ():
+            faults = [*history.during(each.began, each.at, "Cut", "Freeze", "Kill", "PowerCut", "Stop", "Restore")]
+            if sum(2 if fault.kind == "Cut" else len(fault.nodes) for fault in faults) > (history.nodes >= 3):
+                return True
+        return False
 
     def may_have_lost_three_owners(self) -> bool:
         """An owner that is silent looks dead too, and each side of a cut can lose one."""
@@ -253,6 +275,13 @@ def accepted_task_ends(task: Task) -> Iterator[str]:
         yield f"it is {last[0].state or 'unreadable'}: {last[0].text}" if last else "the run ended before it was read"
 
 
+def retry_starts_the_task(task: Task) -> Iterator[str]:
+    for each in task.of("retry"):
+        has_started = any(start.at > each.began for start in task.of("start"))
+        if each.reply == "ok" and not has_started and not task.may_have_lost_three_owners():
+            yield f"it has not run since the retry at {each.at:.3f}"
+
+
 def healthy_mesh_replies(task: Task) -> Iterator[str]:
     """A reading succeeds when no fault is active. A request succeeds, or is refused, before the first fault."""
     first_fault = min((each.begin for each in task.history.outages), default=inf)
@@ -333,4 +362,14 @@ LAWS: dict[str, Callable[[Task], Iterator[str]]] = {
     "epochs": epochs_rise,
     "available": healthy_mesh_replies,
     "every task ends": accepted_task_ends,
+    "retry": retry_starts_the_task,
+}
+ACROSS_RETRIES = {
+    once_runs_at_most_once,
+    values_are_intact,
+    sleeps_last,
+    epochs_rise,
+    healthy_mesh_replies,
+    accepted_task_ends,
+    retry_starts_the_task,
 }

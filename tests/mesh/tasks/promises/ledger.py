@@ -15,9 +15,9 @@ Entries of task functions (``run`` identifies one call of the function):
 
 A *path* maps the operations before some point to the outcomes that the function saw there.
 
-Entries of people: ``submit``, ``answer``, ``cancel``, ``pause`` and ``resume``, each with its ``reply`` ("ok", or the
-class of the error), and ``read``. Entries of the cluster: ``fault``, ``healed``, ``gone``, ``backup``, ``log`` and
-``stalled``. A ``broken`` entry is a violation that a driver has seen by itself.
+Entries of people: ``submit``, ``answer``, ``cancel``, ``pause``, ``resume`` and ``retry``, each with its ``reply``
+("ok", or the class of the error), and ``read``. Entries of the cluster: ``fault``, ``healed``, ``gone``, ``backup``,
+``log`` and ``stalled``. A ``broken`` entry is a violation that a driver has seen by itself.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The users of a simulated case: they submit, watch, answer, pause and cancel, and record each reply in the ledger."""
+"""The users of a simulated case: they submit, watch and command its tasks, and record each reply in the ledger."""
 
 from __future__ import annotations
 
@@ -11,9 +11,10 @@ from typing import Any
 from mesh import KeepersUnreachable, MeshError, Node, TaskFailed, UnknownTask
 from sim import SimNode
 from tests.mesh.tasks.promises import values
-from tests.mesh.tasks.promises.case import Cancel, Job, Pause
+from tests.mesh.tasks.promises.case import Cancel, Job, Pause, Resubmit
 from tests.mesh.tasks.promises.cluster import Cluster, Died, Overdue
 from tests.mesh.tasks.promises.interpreter import submission
+from tests.mesh.tasks.promises.laws import REFUSALS
 from tests.mesh.tasks.promises.ledger import Entry
 from tests.mesh.tasks.promises.program import Answer, Ask, walk
 
@@ -40,6 +41,8 @@ class People:
             return
         if entry.kind == "start":
             self.id = entry.id
+        if entry.kind == "exit" and entry.how != "cancel" and not self.cluster.is_calm:
+            self._start("reading", self._read_where_it_ended(entry.node))
         ask = self._asks.get(entry.name.partition("#")[0])
         if entry.kind == "call" and ask and self.ledger.counts["call", self.task, entry.name] == 1:
             for each in ask.answers:
@@ -72,25 +75,50 @@ class People:
     # -- submitting and reading --------------------------------------------------------------------------------------
 
     async def _submit(self) -> None:
-        async def submit(node: Node) -> None:
-            self.id = (await node.submit(*submission(self.task, self.job))).id
-
-        async def submit_on(node: SimNode) -> None:
-            self.is_accepted = await self._request("submit", node, submit) == "ok"
-
-        await self.cluster.sleep(self.job.at)
-        if self.job.client:
-            await self.cluster.visit(f"c{self.task}", self.job.client == "disk", submit_on)
+        cluster, job = self.cluster, self.job
+        await cluster.sleep(job.at)
+        if job.client:
+            await cluster.visit(f"c{self.task}", job.client == "disk", self._submit_on)
         else:
-            await submit_on(await self.cluster.pick(self.job.via, self.task))
+            nodes = [await cluster.pick(job.via + number, self.task) for number in range(job.keyed or 1)]
+            await asyncio.gather(*map(self._submit_on, nodes if self._is_key_promised() else nodes[:1]))
         if self.is_accepted:
-            for each in self.job.actions:
-                self._start(type(each).__name__, self._cancel(each) if isinstance(each, Cancel) else self._pause(each))
-            await self._watch()
+            for each in job.actions:
+                action = {Cancel: self._cancel, Pause: self._pause, Resubmit: self._resubmit}[type(each)]
+                self._start(type(each).__name__, action(each))
+            if await self._watch() == "failed" and job.retry:
+                await self._retry()
+                await self._watch()
         self.is_over = True
 
-    async def _watch(self) -> None:
-        """Follow the task until its end has been read from a majority."""
+    async def _submit_on(self, node: SimNode) -> None:
+        async def submit(node: Node) -> None:
+            key = f"key {self.task}" if self.job.keyed else None
+            self.id = (await node.submit(*submission(self.task, self.job), key=key)).id
+
+        if await self._request("submit", node, submit) == "ok":
+            self.is_accepted = True
+
+    def _is_key_promised(self) -> bool:
+        """Whether a majority of the keepers is in reach, and the task cannot have been forgotten."""
+        cluster = self.cluster
+        is_kept = cluster.world.now < cluster.case.keep and all(each.kind != "WrongClock" for each in cluster.outages)
+        return cluster.has_majorities and is_kept
+
+    async def _resubmit(self, resubmit: Resubmit) -> None:
+        await self.cluster.reach(resubmit, self.task)
+        node = await self.cluster.pick(resubmit.via, self.task)
+        if self._is_key_promised():
+            await self._submit_on(node)
+
+    async def _read_where_it_ended(self, name: str) -> None:
+        """During a fault that node may hold an end that does not last."""
+        await asyncio.sleep(1.0)
+        if self.is_accepted and (node := self.cluster.world.named(name)) in self.cluster.running():
+            await self.read(node)
+
+    async def _watch(self) -> str | None:
+        """Follow the task until its end has been read from a majority, and return that state."""
 
         async def follow(node: Node) -> None:
             last = 0
@@ -108,7 +136,7 @@ class People:
                 return self._broken("events", node.process.name, error)
             entry = await self.read(await self.cluster.pick(self.job.via + 1, self.task))
             if entry.firm and entry.over:
-                return None
+                return entry.state
             await asyncio.sleep(AGAIN_S)
             if entry.over:
                 await self.cluster.until(lambda: self.cluster.has_majorities)
@@ -174,6 +202,13 @@ class People:
     async def _command(self, command: str, via: int) -> str:
         node = await self.cluster.pick(via, self.task)
         return await self._request(command, node, lambda node: getattr(node.task(self.id), command)())
+
+    async def _retry(self) -> None:
+        """Until it is acknowledged or refused."""
+        while True:
+            if await self._command("retry", self.job.via) in ("ok", *REFUSALS):
+                return
+            await asyncio.sleep(AGAIN_S)
 
     async def _cancel(self, cancel: Cancel) -> None:
         await self.cluster.reach(cancel, self.task)

@@ -53,7 +53,8 @@ def _of_task(task: Task) -> Iterator[tuple[str, object]]:
         yield f"end: {state}", any(each.state == state for each in task.ends)
     yield "end: 3 nodes died", any("3 nodes died" in (each.error or "") for each in task.ends)
     yield "end: forgotten", any(each.firm and each.state == "unknown" for each in reads)
-    ends = {repr((each.state, each.path)) for each in reads if each.over and each.state != "unknown"}
+    first_reads = task.before_retry().of("read")
+    ends = {repr((each.state, each.path)) for each in first_reads if each.over and each.state != "unknown"}
     yield "end: a provisional one was replaced", len(ends) > 1
     yield "run: on a second owner", len(owners) > 1
     yield "run: exclusive, on a second owner", len(owners) > 1 and job.exclusive
@@ -93,6 +94,8 @@ def _of_task(task: Task) -> Iterator[tuple[str, object]]:
     yield "value: refused", kinds & {*values.REFUSABLE}
     yield "emit: a burst", any(each.count > 100 for each in task.of("emit"))
     yield "submit: by a client", job.client and task.is_accepted
+    yield "submit: one key several times", len(task.of("submit")) > 1 and not task.may_be_duplicated()
+    yield "submit: one key in a fault, so not judged", task.may_be_duplicated()
     for request in REQUESTS:
         replies = {each.reply for each in task.of(request)}
         yield f"{request}: acknowledged", "ok" in replies
