@@ -161,6 +161,16 @@ def keepers_of(node: Any, id: str) -> tuple[bytes, ...]:
     return node._recording("a test").members.place(id)
 
 
+def open_copies(node: Any, id: str) -> list[Any]:
+    """The headers of the open records that a node holds under the id of a task."""
+    return [each.header for each in node._recording("a test").keeper.store.open.values() if each.header.id == id]
+
+
+def watched_records(node: Any) -> list[str]:
+    """The keys of the records for whose changes readers on this node wait."""
+    return [*node._recording("a test")._watches._local]
+
+
 def record_readers(node: Any) -> Any:
     """Who waits for changes of kept records, by record."""
     return node._keeping("a test").archive("records")._following._readers

@@ -1,4 +1,6 @@
-"""Laws of tasks: each ends once, its epochs only rise, each has one owner, and events have no holes."""
+"""Laws of tasks: each ends once, its epochs only rise, each has one owner, events have no holes, and of
+all answers to a question one counts.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +31,17 @@ def check_events(id: str, events: Sequence[TaskEvent]) -> None:
         raise Violated(f"{id} had two owners in one epoch: {dict(owners)}")
     if [each.seq for each in events if each.state in ENDS] != [len(events)]:
         raise Violated(f"{id} did not end once, with its last event: {[each.state for each in events]}")
+
+
+def check_answers(id: str, acknowledged: Sequence[Any], unknown: Sequence[Any], used: Sequence[Any]) -> None:
+    """The answers to one question: those for which ``answer`` has returned, those whose fate is unknown to their
+    callers, and those with which a ``once`` ran."""
+    if len(used) > 1:
+        raise Violated(f"the `once` of {id} ran {len(used)} times")
+    if len(acknowledged) > 1:
+        raise Violated(f"{id} acknowledged several answers: {acknowledged}")
+    if used and used[0] not in (acknowledged or unknown):
+        raise Violated(f"{id} acted on the answer {used[0]!r}, and acknowledged {acknowledged}")
 
 
 def check_ended(world: World, task: TaskHandle, within: float) -> list[TaskEvent]:

@@ -1,14 +1,17 @@
-"""Tasks on every node, submitted from every node, while nodes are cut off, killed and restarted."""
+"""Tasks on every node, submitted from every node, while nodes are cut off, frozen, killed and stopped."""
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Callable
-from typing import Any
+from contextlib import suppress
+from itertools import count
+from typing import Any, cast
 
-from mesh import Agent, MeshError, Node, TaskContext
-from sim.checkers.tasks import check_ended
+from mesh import Agent, AlreadyAnswered, MeshError, Node, NotAsked, TaskContext, Uncertain
+from sim.base.faults import Fault
+from sim.checkers.tasks import check_answers, check_ended
 from sim.checkers.verdict import Violated
 from sim.node import SimNode
 from sim.scenario import scenario
@@ -19,15 +22,23 @@ TASKS, STEPS, ROUNDS, ENDED_WITHIN_S = 12, 6, 4, 90.0
 SECRET = "the secret of a world"
 KEPT: defaultdict[str, int] = defaultdict(int)  # the last checkpoint that two members had, by task
 RAN: Counter[tuple[str, Any]] = Counter()  # how often what was done, by task and step
+PAID: defaultdict[str, list[Any]] = defaultdict(list)  # the argument of each run of a task's ``once``
 LOST: list[str] = []
 END: list[Callable[[str], object]] = []  # ends the process of a node
 
 
 def begin(world: World) -> None:
-    """A story begins."""
-    for each in (KEPT, RAN, LOST, END):
+    """Forget what earlier runs have recorded, and wait until the nodes are connected."""
+    for each in (KEPT, RAN, PAID, LOST, END):
         each.clear()
     world.run_until(everybody_sees_everybody, within=10.0)
+
+
+async def pay(id: str, amount: int) -> int:
+    """The effect that must not be repeated."""
+    PAID[id].append(amount)
+    await asyncio.sleep(0.3)
+    return amount
 
 
 def worker(name: str, **options: Any) -> Node:
@@ -40,6 +51,7 @@ def worker(name: str, **options: Any) -> Node:
         return total + at
 
     @agent.task("sum")
+    @agent.task("exclusive-sum", exclusive=True)
     async def total_of(ctx: TaskContext, steps: int) -> int:
         at, total = ctx.restored or (0, 0)
         if at < KEPT[ctx.id]:
@@ -50,7 +62,18 @@ def worker(name: str, **options: Any) -> Node:
             ctx.progress(at / steps)
             if await ctx.checkpoint([at, total]) > 1:
                 KEPT[ctx.id] = max(KEPT[ctx.id], at)
+        with suppress(Uncertain):
+            await ctx.once("pay", pay, ctx.id, total)
         return total
+
+    @agent.task("order")
+    async def order(ctx: TaskContext) -> int | None:
+        await ctx.step("reserve", add, ctx.id, 0, 0)
+        amount: int = await ctx.ask("how much?", returns=int)
+        await ctx.step("check", add, ctx.id, 0, 1)
+        with suppress(Uncertain):
+            return cast(int, await ctx.once("pay", pay, ctx.id, amount))
+        return None
 
     @agent.task("poison")
     async def poison(ctx: TaskContext, after: float) -> None:
@@ -71,8 +94,8 @@ def reader_or_worker(name: str, **options: Any) -> Node:
 
 @scenario(nodes=5, program=worker, seeds=range(20))
 def tasks(world: World) -> None:
-    """Every task that was accepted ends once, with the right result; its epochs only rise; nobody who is connected sees
-    two owners in one epoch; and no checkpoint that two members had is lost."""
+    """Every task that was accepted ends once, with the right result; its epochs only rise, and each has one owner; no
+    checkpoint that a majority had is lost; and its `once` runs at most once."""
     begin(world)
     story, accepted, refused = world.seed.stream("story"), dict[str, int](), 0
 
@@ -111,6 +134,8 @@ def check_sum(world: World, task: Any, steps: int) -> list[Any]:
     events = check_ended(world, task, ENDED_WITHIN_S)
     if (found := world.run(task.result())) != steps * (steps - 1) // 2:
         raise Violated(f"the task {task.id} came to {found}")
+    if len(PAID[task.id]) > 1:
+        raise Violated(f"the `once` of {task.id} ran {len(PAID[task.id])} times")
     if LOST:
         raise Violated(f"checkpoints were lost: {LOST[:3]}")
     return events
@@ -184,20 +209,118 @@ def task_ends_nodes(world: World) -> None:
 
 @scenario(nodes=5, program=worker, seeds=range(20))
 def task_on_both_sides(world: World) -> None:
-    """In a long cut both sides go on with a task. When it is over, it has ended once, with all that was kept."""
+    """In a long cut both sides continue a task, but only the majority runs its `once`, or an exclusive task. After the
+    cut each has ended once."""
     begin(world)
     story = world.seed.stream("story")
-    task = world.run(world.nodes[0].node.submit("sum", 100))
+    task, exclusive = (world.run(world.nodes[0].node.submit(name, 100)) for name in ("sum", "exclusive-sum"))
     world.run_for(1.0 + story.random() * 3.0)
     one, other, *rest = story.sample(list(world.nodes), 5)
     with world.partition([one, other], rest):
         world.run_for(35.0 + story.random() * 20.0)
-    world.run_until(lambda: task.status.is_over, within=ENDED_WITHIN_S)
-    world.run_for(5.0)  # until all copies are equal
+    world.run_until(lambda: task.status.is_over and not task.status.is_provisional, within=ENDED_WITHIN_S)
     LOST.clear()  # in a cut each side has checkpoints of its own
     events = check_sum(world, task, 100)
-    world.sometimes(max(RAN.values()) > 1, "both sides went on")
+    owners = check_sum(world, exclusive, 100)[-1].epoch
+    repeated = Counter(id for (id, _), times in RAN.items() for _ in range(times - 1))
+    if repeated[exclusive.id] >= owners:
+        raise Violated(f"the exclusive task had {owners} owners, and repeated {repeated[exclusive.id]} steps")
+    world.sometimes(repeated[task.id] > 1, "both sides went on")
     world.sometimes(events[-1].epoch > 1, "another node went on")
+
+
+@scenario(nodes=5, program=worker, seeds=range(20))
+def task_once(world: World) -> None:
+    """Under cuts, freezes and kills a `once` has its effect at most once. Of the answers that several nodes give to a
+    question at once, one counts."""
+    begin(world)
+    story, ids = world.seed.stream("story"), list[str]()
+    acknowledged, unknown = defaultdict[str, list[int]](list), defaultdict[str, list[int]](list)
+    amounts = count()
+
+    async def answer(node: Node, id: str) -> None:
+        unknown[id].append(amount := next(amounts))
+        try:
+            await node.task(id).answer(amount)
+            acknowledged[id].append(amount)
+        except (AlreadyAnswered, NotAsked):
+            unknown[id].remove(amount)
+        except MeshError:
+            pass
+
+    def answer_all(waiting: list[str]) -> None:
+        for id in waiting:
+            for each in story.sample([each for each in world.nodes if each.answers], 2):
+                world.start_in(each, answer(each.node, id))
+
+    for _ in range(ROUNDS):
+        new = [world.run(story.choice(world.nodes).node.submit("order")).id for _ in range(4)]
+        ids += new
+        world.run_for(1.0)
+        answer_all(new[:2])
+        world.run_for(story.choice([0.002, 0.005, 0.4, 0.41, 0.6]))  # in the answer, before the `once`, and in it
+        some = story.sample(world.nodes, story.choice([1, 2]))
+        match story.choice(["cut", "cut", "freeze", "kill"]):
+            case "cut":
+                faults: list[Fault] = [world.partition(some)]
+            case "freeze":
+                faults = [each.pause() for each in some]
+            case _:
+                faults = [each.kill() for each in some]
+        seconds = story.choice([2.0, 8.0, 12.0, 45.0, 70.0])
+        world.run_for(before := story.random() * seconds)
+        answer_all(new[2:])
+        world.run_for(seconds - before)
+        for fault in faults:
+            fault.remove()
+        world.run_until(everybody_sees_everybody, within=30.0)
+    world.run_for(15.0)  # until each `answer` has returned or raised
+    answer_all(ids)
+    for id in ids:
+        check_ended(world, task := world.nodes[0].node.task(id), ENDED_WITHIN_S)
+        result = world.run(task.result())
+        check_answers(id, acknowledged[id], unknown[id], PAID[id])
+        if result is not None and [result] != PAID[id]:
+            raise Violated(f"{id} returned {result}, and paid {PAID[id]}")
+        world.sometimes(result is None, "a `once` was uncertain")
+        world.sometimes(not acknowledged[id], "an answer counted whose caller got no reply")
+    world.found(f"{len(ids)} tasks ended, and {sum(map(len, PAID.values()))} paid")
+
+
+@scenario(nodes=10, program=worker, seeds=range(20))
+def task_scale_down(world: World) -> None:
+    """Eight of ten nodes stop in order, at once or in quick succession. No task is lost, whether it has ended, waits or
+    runs; no step runs twice, and no `once` is cut short."""
+    begin(world)
+    story = world.seed.stream("story")
+
+    def submit(name: str, arguments: Any = None) -> str:
+        return str(world.run(story.choice(world.nodes).node.submit(name, arguments)).id)
+
+    sums = {submit("sum", 1): 1 for _ in range(TASKS)}
+    orders = [submit("order") for _ in range(TASKS)]
+    world.run_for(2.0)
+    sums |= {submit("sum", steps): steps for steps in [*range(1, STEPS + 1)] * 3}
+    world.run_for(story.random())
+    stays, _, *leaving = story.sample(world.nodes, 10)
+    gap_s, stops = story.choice([0.0, 0.0, 0.02, 0.3, 2.0]), []
+    for each in leaving:
+        stops.append(each.begin_stop())
+        world.run_for(story.random() * gap_s)
+    took = world.run_until(lambda: all(each.done() for each in stops), within=20.0)
+    for id in orders:
+        world.run(stays.node.task(id).answer(7))
+    for id, steps in sums.items():
+        check_sum(world, stays.node.task(id), steps)
+    for id in orders:
+        check_ended(world, task := stays.node.task(id), ENDED_WITHIN_S)
+        if (result := world.run(task.result())) != 7 or PAID[id] != [7]:
+            raise Violated(f"{id} returned {result}, and paid {PAID[id]}")
+    if uncertain := [id for id in sums if "pay" not in world.run(stays.node.task(id).refresh()).steps]:
+        raise Violated(f"a `once` was cut short in {uncertain}")
+    if repeated := [step for step, times in RAN.items() if times > 1]:
+        raise Violated(f"steps ran twice: {repeated}")
+    world.found(f"the last node had stopped after {took:.2f} s")
 
 
 def clerk(name: str, release: int = 1, **options: Any) -> Node:
@@ -293,7 +416,7 @@ def task_schedule(world: World) -> None:
     def runs(minutes: int) -> list[int]:
         """How often it ran, for each of the last minutes."""
         begun = dict.fromkeys(id for id, _ in RAN)
-        return [sum(count for (id, _), count in RAN.items() if id == each) for each in begun][-minutes:]
+        return [sum(times for (id, _), times in RAN.items() if id == each) for each in begun][-minutes:]
 
     world.run_for(185.0 - world.now)
     if runs(10) != [1, 1, 1]:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import count
+from random import Random
 
 import pytest
 from hypothesis import settings
-from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 from msgspec.structs import replace
 
 from mesh.records import log
@@ -19,12 +19,10 @@ pytestmark = pytest.mark.pure
 A, B, C, D, E = MEMBERS = [bytes([each]) * 32 for each in b"abcde"]
 KEY, FIRST = "id/1", Config((A, B, C))
 
-members = st.sampled_from(MEMBERS)
-groups = st.sampled_from([(A, B), (B, C), (A, C), (A,), (C,), (C, D, E), (A, B, D), (B, C, D), (A, B, D, E), (D, E)])
-indexes = st.integers(0, 3)
+GROUPS = [(A, B), (B, C), (A, C), (A,), (C,), (C, D, E), (A, B, D), (B, C, D), (A, B, D, E), (D, E)]
 
 
-@dataclass
+@dataclass(eq=False)
 class Copy:
     """A keeper's log, or that of a writer with its ``term``."""
 
@@ -44,16 +42,19 @@ class Copy:
             self.lines = [*self.lines[:after], *lines]
         return True
 
+    def names_the_keepers_of_its_lines(self) -> bool:
+        configs = [FIRST, *(decode_config(each.body) for each in self.lines if each.kind is Kind.CONFIG)]
+        return replace(self.header.config, seq=0) == configs[-1]
+
     def take(self, new: Append) -> bool:
         is_refused = log.refusal(self.header, new, is_verified=True) is not None
         return not is_refused and self.extend(new.after, new.after_term, new.lines)
 
 
-class Record(RuleBasedStateMachine):
+class Record:
     """Law: every writer that a majority has promised, and every later commit, continues the committed lines."""
 
     def __init__(self) -> None:
-        super().__init__()
         self.committed = [Line(CREATED, Kind.ENTRY)]
         header = log.extended(Header(KEY, FIRST), self.committed, b"")
         self.copies = {each: Copy(header, self.committed) for each in MEMBERS}
@@ -64,8 +65,7 @@ class Record(RuleBasedStateMachine):
     def continues(self, writer: Copy) -> bool:
         return writer.lines[: len(self.committed)] == self.committed
 
-    @rule(reached=groups, written=st.none() | groups)
-    def claim(self, reached: tuple[bytes, ...], written: tuple[bytes, ...] | None) -> None:
+    def claim(self, reached: tuple[bytes, ...]) -> None:
         ballot = log.next_ballot([self.copies[reached[0]].header], next(self.numbers))
         promised = {}
         for member in reached:
@@ -76,20 +76,14 @@ class Record(RuleBasedStateMachine):
         if log.is_majority(best.config, promised):
             self.writers.insert(0, Copy(best, self.copies[member].lines, (ballot, 0, 0)))
             assert self.continues(self.writers[0])
-            if written is not None:
-                self.append(0, written, None)
 
-    @rule(member=members)
     def fork(self, member: bytes) -> None:
         copy = self.copies[member]
         term = log.provisional_term(copy.header, log.next_ballot([copy.header], next(self.numbers)))
         self.writers.insert(0, Copy(copy.header, copy.lines, term))
-        self.append(0, (member,), None)
+        self.append(self.writers[0], (member,), None)
 
-    @precondition(lambda self: self.writers)
-    @rule(index=indexes, reached=groups, keepers=st.none() | groups)
-    def append(self, index: int, reached: tuple[bytes, ...], keepers: tuple[bytes, ...] | None) -> None:
-        writer = self.writers[index % len(self.writers)]
+    def append(self, writer: Copy, reached: Sequence[bytes], keepers: tuple[bytes, ...] | None) -> None:
         line, config = Line(writer.term, Kind.ENTRY, encode(next(self.numbers))), writer.header.config
         if keepers and writer.has_committed:
             change = Config(config.joining) if config.joining else Config(config.keepers, keepers)
@@ -104,31 +98,35 @@ class Record(RuleBasedStateMachine):
         elif not (writer.term[2] and done):
             self.writers.remove(writer)
 
-    @precondition(lambda self: self.late)
-    @rule(index=st.integers(0, 30))
-    def deliver_late(self, index: int) -> None:
-        member, new = self.late[-1 - index % len(self.late)]
-        self.copies[member].take(new)
-
-    @rule(member=members, source=members)
     def fetch(self, member: bytes, source: bytes) -> None:
         mine, theirs = self.copies[member], self.copies[source]
         if log.rank(theirs.header) > log.rank(mine.header):
             mine.extend(1, CREATED, theirs.lines[1:])
 
-    @invariant()
-    def the_best_copy_has_all_committed_lines(self) -> None:
-        assert self.continues(max(self.copies.values(), key=lambda each: log.rank(each.header)))
+    def step(self, rng: Random) -> None:
+        match rng.choice(["claim", "append", "append", "append", "fork", "late", "fetch", "fetch"]):
+            case "claim":
+                self.claim(rng.choice(GROUPS))
+            case "append" if self.writers:
+                keepers = rng.choice(GROUPS) if rng.random() < 0.5 else None
+                self.append(rng.choice(self.writers), rng.choice([MEMBERS, rng.choice(GROUPS)]), keepers)
+            case "fork":
+                self.fork(rng.choice(MEMBERS))
+            case "late" if self.late:
+                member, new = rng.choice(self.late[-15:])
+                self.copies[member].take(new)
+            case "fetch":
+                self.fetch(*rng.sample(MEMBERS, 2))
 
-    @invariant()
-    def a_header_names_the_keepers_of_its_lines(self) -> None:
-        for copy in self.copies.values():
-            configs = [FIRST, *(decode_config(each.body) for each in copy.lines if each.kind is Kind.CONFIG)]
-            assert replace(copy.header.config, seq=0) == configs[-1]
 
-
-TestRecord = Record.TestCase
-TestRecord.settings = settings(stateful_step_count=30)
+def test_committed_lines_stay() -> None:
+    """Random walks, since a broken rule shows only after many steps, and Hypothesis makes few in the same time."""
+    for seed in range(settings().max_examples * 10):
+        record, rng = Record(), Random(seed)
+        for _ in range(40):
+            record.step(rng)
+            assert record.continues(max(record.copies.values(), key=lambda each: log.rank(each.header))), seed
+            assert all(each.names_the_keepers_of_its_lines() for each in record.copies.values()), seed
 
 
 @pytest.mark.parametrize(

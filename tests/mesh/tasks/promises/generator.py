@@ -83,8 +83,12 @@ class Programs:
         return self.pick(*values.PLAIN) if self.simple else self.pick(*values.PLAIN, *values.AWKWARD, *also)
 
     def program(self) -> Program:
-        """Most end with a ``once``, which commits all outcomes before it."""
+        """Most end with a ``once``, which commits all outcomes before it. Some handle the error of a step, and are
+        then replayed in a second attempt."""
         body = self.some(lambda: self.loop(0, self.value()) if self.chance(10) else self.operation(0), 1, 5, 65)
+        if not self.simple and not self.plain and self.chance(4):
+            failing = Step(self.name("s"), fails=3)
+            body = (*body, Try((failing,), handler=self.branch(1), otherwise=self.branch(1)), Glitch())
         return (*body, self.once()) if self.chance(70) else body
 
     def block(self, depth: int) -> Program:

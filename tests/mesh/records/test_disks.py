@@ -1,0 +1,114 @@
+"""Records on disks that are full or damaged."""
+
+from __future__ import annotations
+
+import pytest
+
+from mesh import NoQuorum, UnknownTask
+from sim import SimNode, World
+from tests.mesh.tasks.support import Shop, result_of, start, submit, waiting_order
+
+
+def damage(node: SimNode, task, line: int | None = None) -> None:
+    """Damage one line of the copy of a task's record, or its header."""
+    begin, end = (f"e/{task.id}/", f"/{line:010d}") if line else (f"o/{task.id}/", "")
+    assert node.rot(1 << 20, lambda _, key: begin.encode() not in key or not key.endswith(end.encode())) == 1
+
+
+def restart(*nodes: SimNode) -> None:
+    for each in nodes:
+        each.kill()
+    for each in nodes:
+        each.restart()
+
+
+def test_one_full_disk_stalls_nothing(world: World) -> None:
+    a, *_ = start(world, 3, shop := Shop())
+    before = submit(world, a, steps=2)
+    with a.failing_disk():
+        after = submit(world, a, steps=2)
+        assert [result_of(world, a, each) for each in (before, after)] == ["pay", "pay"]
+    assert world.now < 5.0 and shop.ran == {"step 0": 2, "step 1": 2, "pay": 2}
+
+
+def test_with_two_full_disks_steps_continue_and_a_once_waits(world: World) -> None:
+    a, b, c = start(world, 3, shop := Shop())
+    task = submit(world, a, steps=3)
+    with b.failing_disk(), c.failing_disk():
+        world.run_for(70.0)
+        assert shop.ran == {"step 0": 1, "step 1": 1, "step 2": 1}
+        world.run(task.refresh())
+        assert task.reason.count("cannot write to its disk") == 2
+        with pytest.raises(NoQuorum, match="cannot write to its disk"):
+            world.run(task.cancel())
+        other = submit(world, b)
+        assert (other.copies, result_of(world, b, other)) == (1, "pay")
+    assert result_of(world, b, task) == "pay" and shop.ran["pay"] == 2
+
+
+def test_with_all_disks_full_a_submit_raises_and_a_running_task_waits(world: World) -> None:
+    a, b, c = start(world, 3, shop := Shop())
+    task = submit(world, a, steps=2)
+    with a.failing_disk(), b.failing_disk(), c.failing_disk():
+        world.run_for(5.0)
+        with pytest.raises(NoQuorum, match="Nothing changed"):
+            submit(world, a)
+    assert result_of(world, b, task) == "pay" and shop.ran["pay"] == 1
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [(3, 0, 0), (3, 3, 0), (1, 1, 0), (3, 4, 5), (None, 0, 0), (None, 4, 0)],
+    ids=str,
+)
+def test_a_task_continues_while_each_line_is_sound_on_some_keeper(world: World, lines: tuple) -> None:
+    """For each keeper the line that is damaged; None: the header, 0: nothing."""
+    nodes = start(world, 3, shop := Shop())
+    task = submit(world, nodes[0], steps=8, asks=True)
+    world.run_until(lambda: task.question)
+    world.run_for(0.5)
+    for node, line in zip(nodes, lines, strict=True):
+        if line != 0:
+            damage(node, task, line)
+    restart(*nodes)
+    world.run_for(5.0)
+    world.run(nodes[0].node.task(task.id).answer(True))
+    assert result_of(world, nodes[0], task) == "pay" and {*shop.ran.values()} == {1}
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="its owner reads the record again for ever")
+def test_a_task_fails_if_no_keeper_can_read_one_of_its_lines(world: World) -> None:
+    (node,) = start(world, 1, Shop())
+    task = submit(world, node, steps=8, asks=True)
+    world.run_until(lambda: task.question)
+    damage(node, task, 3)
+    restart(node)
+    world.run_for(120.0)
+    assert [each.state for each in world.run(node.node.tasks())] == ["failed"]
+
+
+@pytest.mark.parametrize(
+    "has_forgotten_others",
+    [
+        False,
+        pytest.param(
+            True,
+            marks=pytest.mark.xfail(strict=True, raises=UnknownTask, reason="the damaged copy is reported as removed"),
+        ),
+    ],
+)
+def test_a_damaged_header_on_one_of_two_keepers_loses_no_task(
+    world: World, monkeypatch: pytest.MonkeyPatch, has_forgotten_others: bool
+) -> None:
+    monkeypatch.setattr("mesh.records.store._bucket", lambda key: 0)  # as after some thousand tasks
+    a, b = start(world, 2, Shop(keep=1.0))
+    task = waiting_order(world, a)
+    if has_forgotten_others:
+        result_of(world, a, submit(world, a))
+        world.run_for(90.0)
+    damage(b, task)
+    with world.partition([a], [b]):
+        restart(b)
+    world.run_for(15.0)
+    world.run(a.node.task(task.id).answer(True))
+    assert result_of(world, a, task) == "pay"

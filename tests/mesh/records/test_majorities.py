@@ -1,0 +1,237 @@
+"""Who may decide for a record: two keepers, retired keepers, and keepers that change."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+
+from mesh import KeepersUnreachable, NoQuorum, UnknownTask
+from sim import NotReached, World
+from tests import inside
+from tests.mesh.tasks.support import (
+    Shop,
+    events_named,
+    holders_of,
+    keepers_of,
+    result_of,
+    start,
+    step_until,
+    submit,
+    waiting_order,
+)
+
+# -- two keepers -------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("how", ["kill", "stop"])
+@pytest.mark.parametrize("ended", [0, 1])
+def test_one_of_two_keepers_continues_when_the_other_process_ends(world: World, how: str, ended: int) -> None:
+    nodes = start(world, 2, shop := Shop())
+    task = submit(world, nodes[0], steps=3)
+    world.run_for(1.5)
+    getattr(nodes[ended], how)()
+    assert result_of(world, nodes[1 - ended], task) == "pay" and world.now < 10.0
+    nodes[ended].restart()
+    world.run_for(45.0)
+    assert result_of(world, nodes[ended], task) == "pay" and shop.ran["pay"] == 1
+
+
+def chaos_cut(node, other):
+    node.node.chaos_cut([other.node.id])
+    return node.node.chaos_heal
+
+
+def chaos_cut_on_both(node, other):
+    heals = chaos_cut(node, other), chaos_cut(other, node)
+    return lambda: [each() for each in heals]
+
+
+SILENCES = {
+    "cut": lambda world, a, b: world.partition([a], [b]).remove,
+    "power cut": lambda world, a, b: b.crash("lost").remove,
+    "freeze": lambda world, a, b: b.pause().remove,
+    "full disk": lambda world, a, b: b.failing_disk().remove,
+    "chaos cut": lambda world, a, b: chaos_cut(b, a),
+    "chaos cut on both": lambda world, a, b: chaos_cut_on_both(a, b),
+}
+
+
+@pytest.mark.parametrize("fault", SILENCES)
+def test_a_once_waits_for_a_second_keeper_that_may_still_run(world: World, fault: str) -> None:
+    a, b = start(world, 2, shop := Shop())
+    task = submit(world, a, steps=3)
+    world.run_for(1.5)
+    heal = SILENCES[fault](world, a, b)
+    world.run_for(70.0)
+    assert shop.ran["step 2"] and not shop.ran["pay"]
+    world.run(task.refresh())
+    assert "a majority of its keepers: n2" in task.reason
+    heal()
+    assert result_of(world, a, task) == "pay" and shop.ran["pay"] == 1
+
+
+def test_a_keeper_that_has_restarted_does_not_continue_alone(world: World) -> None:
+    """Each of the two finds the process of the other ended, but only the first has compared its copy."""
+    a, b = start(world, 2, shop := Shop())
+    task = submit(world, a, steps=3)
+    world.run_for(1.5)
+    b.kill()
+    assert result_of(world, a, task) == "pay"
+    a.kill()
+    b.restart()
+    world.run_for(70.0)
+    assert shop.ran["pay"] == 1
+    a.restart()
+    assert result_of(world, b, task) == "pay" and shop.ran["pay"] == 1
+
+
+# -- retired keepers ---------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_retiring_a_lost_majority_ends_the_wait(world: World, is_restarted: bool) -> None:
+    a, b, c = start(world, 3, shop := Shop())
+    task = waiting_order(world, a)
+    b.crash(), c.crash()
+    if is_restarted:
+        a.kill(), a.restart()
+    world.run_for(15.0)
+    task, overridden = a.node.task(task.id), events_named([a], "task.majority_overridden")
+    a.node.retire(b.node.id)
+    with pytest.raises(NoQuorum) as raised:
+        world.run(task.answer(True))
+    assert not raised.value.may_take_effect and not overridden
+    a.node.retire(c.node.id)
+    world.run(task.answer(True))
+    assert result_of(world, a, task) == "pay" and shop.ran == {"step 0": 1, "pay": 1}
+    assert [(each.task, {*each.retired}) for each in overridden] == [(task.id, {b.node.id, c.node.id})]
+
+
+@pytest.mark.parametrize("answered_on", ["minority", "majority", "neither"])
+def test_keepers_that_were_retired_by_mistake_agree_after_the_cut(world: World, answered_on: str) -> None:
+    a, b, c = nodes = start(world, 3, shop := Shop())
+    task = waiting_order(world, a)
+    with world.partition([a], [b, c]):
+        world.run_for(15.0)
+        a.node.retire("n2"), a.node.retire("n3")
+        if answered_on != "neither":
+            world.run((a if answered_on == "minority" else b).node.task(task.id).answer(True))
+        world.run_for(70.0)
+    world.run_for(20.0)
+    if answered_on == "neither":
+        world.run(a.node.task(task.id).answer(True))
+    assert [result_of(world, each, task) for each in nodes] == ["pay"] * 3
+    world.run_for(20.0)
+    assert shop.ran["pay"] == 1 and not holders_of(world, task)
+
+
+# -- other keepers -----------------------------------------------------------------------------------------------------
+
+
+def test_a_record_gets_three_keepers_as_members_arrive(world: World) -> None:
+    (a,) = start(world, 1, shop := Shop())
+    task = waiting_order(world, a)
+    assert task.copies == 1
+    b, _ = start(world, 2, shop)
+    world.run_for(3.0)
+    assert len(keepers_of(world, b, task)) == 3
+    a.crash("replaced")
+    world.run_for(10.0)
+    world.run(b.node.task(task.id).answer(True))
+    assert result_of(world, b, task) == "pay" and shop.ran == {"step 0": 1, "pay": 1}
+
+
+def test_only_the_majority_of_a_cut_replaces_keepers(world: World) -> None:
+    """Both sides have spare members. The keepers that were replaced drop their copies after the cut."""
+    nodes = start(world, 6, shop := Shop())
+    task = waiting_order(world, nodes[0])
+    keepers = keepers_of(world, holders_of(world, task)[0], task)
+    spares = [each for each in nodes if each not in keepers]
+    with world.partition([keepers[0], *spares[:2]]):
+        world.run_for(70.0)
+        assert keepers_of(world, keepers[0], task) == keepers
+        assert keepers_of(world, keepers[1], task) == [*keepers[1:], spares[2]]
+        with pytest.raises(NoQuorum):
+            world.run(spares[0].node.task(task.id).answer(True))
+    world.run_for(15.0)
+    assert {*holders_of(world, task)} == {*keepers[1:], spares[2]}
+    world.run(spares[0].node.task(task.id).answer(True))
+    assert result_of(world, keepers[0], task) == "pay" and shop.ran["pay"] == 1
+
+
+@pytest.mark.parametrize("after_ms", [0, 2, 4, 7])
+def test_a_cut_during_a_change_of_keepers_leaves_one_majority(world: World, after_ms: int) -> None:
+    """Two keepers stop. The cut parts them and the third from the members that take their place."""
+    nodes = start(world, 5, shop := Shop())
+    task = submit(world, nodes[0], steps=3, asks=True)
+    world.run_until(lambda: task.question)
+    keepers = keepers_of(world, holders_of(world, task)[0], task)
+    stops = [each.begin_stop() for each in keepers[1:]]
+    step_until(world, lambda: any(each.config.joining for each in inside.open_copies(keepers[0].node, task.id)))
+    world.run_for(after_ms / 1000)
+    with world.partition(keepers):
+        world.run_until(lambda: all(each.done() for each in stops), within=30.0)
+        for each in keepers[1:]:
+            each.restart()
+        world.run_for(12.0)
+    world.run_for(10.0)
+    world.run(keepers[0].node.task(task.id).answer(True))
+    assert {result_of(world, each, task) for each in nodes} == {"pay"}
+    assert shop.ran == {"step 0": 1, "step 1": 1, "step 2": 1, "pay": 1}
+
+
+def test_an_ended_task_stays_readable_when_all_its_keepers_stop_at_once(world: World) -> None:
+    nodes = start(world, 5, Shop())
+    task = waiting_order(world, nodes[0])
+    keepers = holders_of(world, task)
+    world.run(task.answer(True))
+    world.run(task.result())
+    world.run_for(1.0)
+    stops = [each.begin_stop() for each in keepers]
+    world.run_until(lambda: all(each.done() for each in stops))
+    assert [result_of(world, each, task) for each in nodes if each.alive] == ["pay", "pay"]
+
+
+# -- old copies --------------------------------------------------------------------------------------------------------
+
+
+def forgotten_behind_a_keeper(world: World, shop: Shop):
+    """The nodes, and a task that the first two have ended and forgotten while the third was off. The second has left
+    since, and the third has returned with its old copy."""
+    a, b, c = nodes = start(world, 3, shop)
+    task = waiting_order(world, a, key="k")
+    c.crash()
+    world.run_for(8.0)
+    world.run(a.node.task(task.id).answer(True))
+    result_of(world, a, task)
+    world.run_for(shop.options["keep"] + 5.0)
+    b.stop()
+    c.restart()
+    world.run_for(45.0)
+    return nodes, task
+
+
+def test_an_old_copy_does_not_run_beside_a_keeper_that_has_forgotten_the_task(world: World) -> None:
+    (a, b, _), task = forgotten_behind_a_keeper(world, shop := Shop(keep=20.0))
+    assert shop.ran == {"step 0": 1, "pay": 1} and not world.run(a.node.tasks())
+    b.restart()
+    world.run_for(5.0)
+    assert not holders_of(world, task)
+    with pytest.raises(UnknownTask):
+        result_of(world, a, task)
+
+
+@pytest.mark.xfail(strict=True, raises=NotReached, reason="readers take a doubted copy for a running task")
+def test_an_old_copy_is_not_shown_as_an_open_task(world: World) -> None:
+    (a, _, _), task = forgotten_behind_a_keeper(world, Shop(keep=20.0))
+    with pytest.raises((UnknownTask, KeepersUnreachable)):
+        result_of(world, a, task)
+
+
+@pytest.mark.xfail(strict=True, raises=NotReached, reason="`submit` returns the doubted copy, which never runs")
+def test_an_old_copy_does_not_swallow_a_new_task_under_its_key(world: World) -> None:
+    (a, _, _), _ = forgotten_behind_a_keeper(world, shop := Shop(keep=20.0))
+    with suppress(KeepersUnreachable):
+        submit(world, a, key="k", steps=1, asks=True)
+        world.run_until(lambda: shop.ran["step 0"] == 2, within=45.0)

@@ -1,0 +1,102 @@
+"""Schedules (``cron=``) under faults. A world begins at a full minute."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from mesh import Agent, TaskContext
+from sim import World
+from tests.mesh.tasks.support import start
+
+DAY = 86_400.0
+
+
+class Clock:
+    """A run of ``seconds`` each minute. ``minutes``: when the runs began."""
+
+    def __init__(self, world: World, seconds: float = 1.0, cron: str = "* * * * *", **options: object) -> None:
+        self._world, self._seconds, self._options = world, seconds, {"cron": cron, **options}
+        self.minutes: list[int] = []
+
+    def __call__(self, agent: Agent) -> None:
+        async def begin() -> None:
+            self.minutes.append(int(self._world.now // 60))
+
+        @agent.task("tick", **self._options)
+        async def tick(ctx: TaskContext) -> None:
+            await ctx.step("begin", begin)
+            await asyncio.sleep(self._seconds)
+
+
+def run_to(world: World, seconds: float) -> None:
+    world.run_for(seconds - world.now)
+
+
+@pytest.mark.parametrize(
+    ("size", "down", "how", "at"),
+    [(4, 1, "kill", 30.0), (4, 1, "crash", 59.9), (3, 2, "crash", 30.0), (2, 1, "crash", 30.0), (3, 1, "stop", 59.99)],
+)
+def test_a_schedule_runs_while_members_are_down(world: World, size: int, down: int, how: str, at: float) -> None:
+    nodes = start(world, size, clock := Clock(world))
+    run_to(world, at)
+    for each in nodes[:down]:
+        getattr(each, how)()
+    run_to(world, 190.0)
+    assert clock.minutes == [1, 2, 3]
+
+
+def test_runs_do_not_overlap_when_one_takes_several_periods(world: World) -> None:
+    start(world, 3, clock := Clock(world, 130.0))
+    run_to(world, 150.0)
+    start(world, 1, clock)
+    run_to(world, 250.0)
+    assert clock.minutes == [1, 4]
+
+
+def test_only_the_last_missed_run_is_made_up_for(world: World) -> None:
+    nodes = start(world, 2, clock := Clock(world))
+    run_to(world, 70.0)
+    for each in nodes:
+        each.stop()
+    run_to(world, 610.0)
+    for each in nodes:
+        each.restart()
+    run_to(world, 670.0)
+    assert clock.minutes == [1, 10, 11]
+
+
+@pytest.mark.parametrize("by", [DAY, -DAY, 90.0])
+def test_one_wrong_clock_of_three_changes_nothing(world: World, by: float) -> None:
+    a, *_ = start(world, 3, clock := Clock(world))
+    run_to(world, 40.0)
+    with a.skew(by):
+        run_to(world, 130.0)
+    run_to(world, 190.0)
+    assert clock.minutes == [1, 2, 3]
+
+
+@pytest.mark.parametrize("size", [1, 2])
+def test_a_schedule_continues_after_a_clock_was_ahead_that_no_other_could_outvote(world: World, size: int) -> None:
+    a, *_ = start(world, size, clock := Clock(world))
+    run_to(world, 20.0)
+    with a.skew(DAY):
+        run_to(world, 70.0)
+    run_to(world, 110.0)
+    clock.minutes.clear()
+    run_to(world, 190.0)
+    assert clock.minutes == [2, 3]
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="a doubted copy counts as a run that has not ended")
+def test_an_old_copy_of_the_last_run_does_not_stop_a_schedule(world: World) -> None:
+    """n3 is off while the run ends and is forgotten. It returns with its copy when n2 is down."""
+    _, b, c = start(world, 3, clock := Clock(world, 5.0, "*/2 * * * *", keep=30.0), workers=["n1"])
+    run_to(world, 122.0)
+    c.crash()
+    run_to(world, 200.0)
+    b.crash()
+    c.restart()
+    run_to(world, 370.0)
+    assert clock.minutes == [2, 4, 6]
