@@ -136,6 +136,10 @@ class Context:
         """The other members that count for ``space.confirm``, also those that this node knows only from its disk."""
         return self._runtime.spaces.counted()
 
+    def unheard(self) -> list[NodeId]:
+        """The ``voters`` with a disk that are not in ``peers``: this node has not heard of them since it started."""
+        return self._runtime.spaces.unheard()
+
     def on_members(self, callback: Callable[[], object]) -> Callable[[], None]:
         """Call ``callback`` when ``peers`` or ``is_retired`` may have changed. It runs inside a step of the node, so it
         should only set a flag. Returns a function that ends this."""

@@ -19,14 +19,16 @@ class SharedClock:
     def __init__(self, context: Context, client: Client) -> None:
         self._context, self._client = context, client
         self._offsets: list[int] = []  # of the others' wall clocks from this node's monotonic one, in ms
+        self._agreed: int | None = None  # the offset that a majority of the clocks last showed
         self._asked_at: float | None = None
         self._asking = asyncio.Lock()
 
     async def now_ms(self, not_before: int | None = None) -> int:
         """The time. It takes a round trip, at most every ``FRESH_S``. Raises ``Closed``.
 
-        Two clocks cannot outvote each other. Then the earlier one counts that is not before ``not_before``, a time that
-        is known to have passed; without that the one nearer to this node's.
+        Two clocks cannot outvote each other. Then the one counts that is nearer to what a majority last showed. Without
+        that it is the earlier one that is not before ``not_before``, a time that is known to have passed, or else the
+        one nearer to this node's.
         """
         async with self._asking:
             if self._asked_at is None or self._context.clock() - self._asked_at > FRESH_S:
@@ -35,7 +37,11 @@ class SharedClock:
         times = sorted([own, *(mono + each for each in self._offsets)])
         low, high = times[(len(times) - 1) // 2], times[len(times) // 2]
         found = min(max(own, low), high)
-        if not_before is not None and high >= not_before - AGREED_MS:
+        if high - low <= AGREED_MS:
+            self._agreed = found - mono if self._offsets else self._agreed
+        elif (agreed := self._agreed) is not None:
+            found = min(low, high, key=lambda each: abs(each - mono - agreed))
+        elif not_before is not None and high >= not_before - AGREED_MS:
             found = low if low >= not_before - AGREED_MS else high
         return own if abs(own - found) <= AGREED_MS else found
 

@@ -15,15 +15,16 @@ class NoQuorum(KeepersUnreachable):
     """``what`` needs a majority of the keepers of ``record``, and ``nodes`` did not take part. ``may_take_effect``:
     some keeper may have stored it, so it can still count. Repeating it is harmless."""
 
-    def __init__(self, record: str, missing: Mapping[NodeId, str], what: str, *, may_take_effect: bool) -> None:
-        """``missing``: a few words for each node, beginning with its name."""
+    def __init__(
+        self, record: str, missing: Mapping[NodeId, str], what: str, *, may_take_effect: bool, are_full: bool = False
+    ) -> None:
+        """``missing``: a few words for each node, beginning with its name. ``are_full``: their disks."""
+        remedy = "Try again when they are back, or run `gossamer retire NAME` for a member that is lost for good"
+        if are_full:
+            remedy = "Free space on the disk, and try again"
         outcome = "It may still take effect" if may_take_effect else "Nothing changed"
         cause = ", ".join(missing.values()) or "they are busy with other writers"
-        MeshError.__init__(
-            self,
-            f"{what} needs a majority of the keepers of {record}: {cause}. {outcome}. Try again when they are back, "
-            "or run `gossamer retire NAME` for a member that is lost for good",
-        )
+        MeshError.__init__(self, f"{what} needs a majority of the keepers of {record}: {cause}. {outcome}. {remedy}")
         self.record, self.nodes, self.may_take_effect = record, tuple(missing), may_take_effect
 
 

@@ -128,7 +128,9 @@ class Keeper:
                 return REFUSED if self._members.is_stopping(self._members.me) else DONE
             case Find():
                 found = (await self.store.find(question.id))[-FOUND_MAX:]
-                return Answer(Code.DONE, found=found, has_old=self._has_old())
+                voters = self._context.voters() if self.store.heirs else ()
+                heirs = tuple(each for each in self.store.heirs if each in voters)
+                return Answer(Code.DONE, found=found, has_old=self._has_old(), heirs=heirs)
             case _ if self.fault is not None:
                 return REFUSED
             case Create():
@@ -164,6 +166,8 @@ class Keeper:
         await self.loaded.wait()
         key, after = question.key, question.after
         row = await self.store.row(key)
+        if row is None and key in self.store.unreadable:
+            return Answer(Code.DAMAGED)
         if row is None:
             is_removed = self.store.was_removed(key)
             return Answer(Code.GONE if is_removed else Code.OTHER if self.store.twins(key) else Code.MISSING)
@@ -213,6 +217,8 @@ class Keeper:
             return DONE
         if self.is_leaving:
             return REFUSED
+        if new.is_repeat and self.store.was_removed(new.key):
+            return Answer(Code.GONE)
         header = Header(new.key, new.config)
         if new.is_unique:
             if await self.store.find(header.id):

@@ -119,10 +119,13 @@ def copies_in(answers: Mapping[bytes, Answer]) -> dict[bytes, Header]:
 
 def is_doubted(config: Config, answers: Mapping[bytes, Answer]) -> bool:
     """Whether an open copy may be left over from a task that has ended or moved: a keeper has removed the record, and
-    those that hold it are no majority. Such a copy is neither spread nor continued."""
+    those that hold it are no majority. Or a keeper cannot read its own copy, which may have been part of a majority
+    without them. Such a copy is neither spread nor continued."""
     holders = [member for member, each in answers.items() if each.header is not None]
-    is_removed = any(answers[each].code is Code.GONE for each in config.members if each in answers)
-    return is_removed and not is_majority(Config(config.keepers), holders)
+    lacking = {answers[each].code for each in config.members if each in answers and each not in holders}
+    if Code.DAMAGED in lacking and is_majority(Config(config.keepers), {*config.keepers} - {*holders}):
+        return True
+    return Code.GONE in lacking and not is_majority(Config(config.keepers), holders)
 
 
 def is_obsolete(header: Header, answers: Mapping[bytes, Answer], retired: Collection[bytes] = ()) -> bool:

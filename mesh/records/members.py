@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from math import inf
 
-from mesh import NodeId
+from mesh import KeepersUnreachable, NodeId
 from mesh.extension import Context, Peer
 from mesh.keepers.placement import ranked
 from mesh.records.log import is_majority
@@ -18,6 +19,8 @@ UNKNOWN_S = 10.0  # or this long after the start of its node, for keepers that i
 REPLACE_S = 60.0  # a keeper that is silent, or cannot write, is replaced after this long
 RESTART_S = 5.0  # one whose process ended after this long, if another member can take its place
 VERDICTS_MAX = 4096
+CRASHED = "down", "closed"  # the state and the cause of a member whose process has ended without leaving
+NAMES_MAX = 8  # in an error
 
 
 class Members:
@@ -81,6 +84,11 @@ class Members:
             return f"{peer.name} {'cannot write to its disk' if peer.status == 'full' else 'is stopping'}"
         return f"{self.name(member)} {'has left' if peer is not None and peer.state == 'left' else 'does not answer'}"
 
+    def unreachable(self, id: str, members: Iterable[bytes]) -> KeepersUnreachable:
+        """The error for a record that may be on these members."""
+        nodes = [*map(NodeId, members)]
+        return KeepersUnreachable(id, nodes, f"it may be on {', '.join(map(self.name, nodes[:NAMES_MAX]))}")
+
     def present(self) -> list[bytes]:
         """All members that are present, and can hold records."""
         return [bytes(id) for id, each in self._context.peers.items() if each.is_present and each.version >= VERSION]
@@ -89,13 +97,35 @@ class Members:
         """Members that may return with records that no present member has."""
         peers = self._context.peers.values()
         only_disks = any(each.has_disk for each in peers)
-        return [
-            bytes(each.id)
+        silent = [
+            each.id
             for each in peers
             if each.state in ("suspect", "down")
             and (each.has_disk or not (only_disks or each.has_ended))
             and not self.is_retired(each.id)
         ]
+        return [*map(bytes, silent + self._context.unheard())]
+
+    def ended_keepers(self, id: str) -> list[bytes]:
+        """The members that would keep ``id``, if the processes of all of them have crashed; else none."""
+        ended = [
+            each.id for each in self._context.peers.values() if each.has_disk and (each.state, each.cause) == CRASHED
+        ]
+        if len(ended) < COPIES or len(ended := [*{*ended}.intersection(self._context.voters())]) < COPIES:
+            return []
+        keepers = ranked(id, [(each, True) for each in (*self.usable, *ended)], COPIES)
+        return [*map(bytes, keepers)] if {*keepers} <= {*ended} else []
+
+    async def wait_for_remembered(self) -> bool:
+        """After a start, wait up to ``UNKNOWN_S`` while at least half of the members are known only from the disk;
+        whether it has waited."""
+        context, has_waited = self._context, False
+        while (left_s := context.began + UNKNOWN_S - context.clock()) > 0:
+            if len(context.unheard()) < len(context.peers):
+                break
+            await self.changed(left_s + 0.001)
+            has_waited = True
+        return has_waited
 
     # -- placement ---------------------------------------------------------------------------------------------------
 
@@ -114,6 +144,18 @@ class Members:
             self._usable = [each.id for each in staying if each.status != "full" and each.state == "alive"]
         return self._usable
 
+    @property
+    def heirs(self) -> list[NodeId]:
+        """The members to which this node hands over when it stops. What is on a disk never moves to memory alone."""
+        return [] if self._would_lose_disks((self.me,)) else self.usable
+
+    def _would_lose_disks(self, keepers: tuple[bytes, ...]) -> bool:
+        """Whether one of ``keepers`` has a disk, and the usable members have none."""
+        if not self.usable or self._context.peers[self.usable[0]].has_disk:
+            return False
+        peers = [self.peer(each) for each in keepers if not self.is_retired(each)]
+        return any(each is None or each.has_disk for each in peers)
+
     def place(self, id: str) -> tuple[bytes, ...]:
         """The keepers of a new record: the best usable members by rendezvous hash. None if all disks are full."""
         usable = self.usable
@@ -123,6 +165,8 @@ class Members:
 
     def target(self, id: str, keepers: tuple[bytes, ...], *, is_urgent: bool = False) -> tuple[bytes, ...]:
         """The keepers that a record should have now. ``is_urgent``: do not wait for a process that may restart."""
+        if self._would_lose_disks(keepers):
+            return keepers
         usable = self.usable
         spares = [each for each in self.place_all(id) if each not in keepers] if self.may_change(keepers) else []
         kept = [each for each in keepers if each in usable or self._stays(each, bool(spares), is_urgent)]

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from mesh import KeepersUnreachable, NodeId, UnknownRecord
 from mesh.records.client import Answers, Client
 from mesh.records.keeper import Keeper
-from mesh.records.log import Rank, copies_in, is_obsolete, rank
+from mesh.records.log import Rank, copies_in, is_doubted, is_obsolete, rank
 from mesh.records.watches import Watches
 from mesh.records.wire import CREATED, Answer, Code, Header, Kind, Read, Term, Watch
 
@@ -67,9 +67,12 @@ class Reader:
         best = next(iter(copies_in(answers).values()), None)
         if not (best and best.is_sealed) and is_obsolete(best or self.header, answers):
             raise UnknownRecord(self.header.id)
-        if best is None:
-            away = [each for each in self.header.config.members if answers.get(each, _SILENT).code is Code.REFUSED]
-            raise KeepersUnreachable(self.header.id, [*map(NodeId, away)]) if away else UnknownRecord(self.header.id)
+        if best is None or (not best.is_sealed and is_doubted(best.config, answers)):
+            keepers = (best or self.header).config.members
+            away = [each for each in keepers if answers.get(each, _SILENT).code is Code.REFUSED]
+            if best is None and not away:
+                raise UnknownRecord(self.header.id)
+            raise self._members.unreachable(self.header.id, away or keepers)
         self._answers, self._standing = answers, standing
         if exact or self.is_behind or rank(best) >= rank(self.header):
             self._take(answers)
@@ -99,15 +102,21 @@ class Reader:
         return entries
 
     async def _read(self) -> Answer:
+        damaged = dict[bytes, None]()
         for is_last_try in (False, True):
             question = Read(self.header.key, self.seq, last=self.header.seq if self.seq < self.header.seq else 0)
             for member in self._sources:
                 answer = await self._ask(member, question)
-                if answer.header and answer.code is not Code.DAMAGED and rank(answer.header) >= rank(self.header):
+                if answer.code is Code.DAMAGED:
+                    damaged[member] = None
+                elif answer.header and rank(answer.header) >= rank(self.header):
                     return answer
             if not is_last_try:
                 await self.poll(exact=True)
-        raise KeepersUnreachable(self.header.id, [*map(NodeId, self._sources)])
+        if damaged:
+            why = f"its line {self.seq + 1} is damaged on the disk of {', '.join(map(self._members.name, damaged))}"
+            raise KeepersUnreachable(self.header.id, [*map(NodeId, damaged)], why)
+        raise self._members.unreachable(self.header.id, self._sources)
 
     async def _ask(self, member: bytes, question: Read) -> Answer:
         if member == self._members.me:
@@ -130,7 +139,7 @@ class Reader:
                     bodies += [each.body for each in lines]
             if len(bodies) == count:
                 return b"".join(bodies)
-        raise KeepersUnreachable(self.header.id, [*map(NodeId, self.header.config.members)])
+        raise self._members.unreachable(self.header.id, self.header.config.members)
 
     async def wait(self, watch: Watch) -> None:
         """Return when ``header`` has changed, or may have: the caller looks, and calls again."""

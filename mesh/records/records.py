@@ -22,6 +22,7 @@ from mesh.records.log import LACKING, NONCE_BITS, birth_of, copies_in, extended,
 from mesh.records.members import Members
 from mesh.records.reader import Reader
 from mesh.records.repair import Repair
+from mesh.records.twins import Twins
 from mesh.records.watches import Watches
 from mesh.records.wire import (
     ASK,
@@ -52,6 +53,7 @@ from mesh.records.writer import Writer
 
 CREATE_S = 15.0  # how long a creation is tried without progress
 AGAIN_S, AGAIN_MAX_S = 0.01, 0.5
+HEIRS_AGAIN_S = 10.0
 LIST_BYTES = 64 << 10  # of headers in one message
 LIST_SILENT_S = 5.0  # a member that sends nothing of its list for this long counts as silent
 
@@ -59,11 +61,13 @@ LIST_SILENT_S = 5.0  # a member that sends nothing of its list for this long cou
 @dataclass(frozen=True, slots=True)
 class Found:
     """What a search for an id came to. ``has_old``: one of the members that were asked stores records of format 2.
-    ``silent``: members that may have the record, and did not answer."""
+    ``silent``: members that may have the record, and did not answer. ``likely``: those of them whose processes have
+    ended, and on which alone it would be."""
 
     header: Header | None
     has_old: bool
     silent: list[bytes]
+    likely: list[bytes]
 
 
 class Records:
@@ -78,12 +82,14 @@ class Records:
         self.keeper = Keeper(context, node.store(STORE), self.members, self._watches, has_old)
         self.repair = Repair(context, self._client, self.keeper, self._watches, self.writer)
         self.clock = SharedClock(context, self._client)
+        self.twins = Twins(context, self._client)
         self.on_change = Callbacks[Callable[[str], object]]()  # the copy under a key changed, was verified or removed
         self.keeper.on_change, self.keeper.on_verified = self._on_change, self.on_change
         node.on(LIST)(self._on_list)
         self._tasks = [
             context.spawn(self.keeper.store.buffer.run(), "disk of records"),
             context.spawn(self.repair.run(), "records"),
+            context.spawn(self._wait_for_heirs(), "heirs of records"),
         ]
 
     def close(self) -> None:
@@ -122,7 +128,10 @@ class Records:
     def no_quorum(self, id: str, missing: Collection[bytes], what: str, *, may_take_effect: bool) -> NoQuorum:
         """The error for a write that has found no majority without these keepers."""
         words = {NodeId(each): self.members.trouble(each) for each in missing}
-        return NoQuorum(id, words, what, may_take_effect=may_take_effect)
+        are_full = bool(missing) and all(
+            self.members.is_present(each) and not self.members.is_able(each) for each in missing
+        )
+        return NoQuorum(id, words, what, may_take_effect=may_take_effect, are_full=are_full)
 
     # -- finding -----------------------------------------------------------------------------------------------------
 
@@ -141,11 +150,35 @@ class Records:
         for header in sorted((each for answer in answers.values() for each in answer.found), key=rank):
             best[header.key] = header
         silent = [each for each in members.present() if each not in answers or answers[each].code is not Code.DONE]
+        heirs = self._absent_heirs(answers)
         return Found(
             max(best.values(), key=lambda each: (not each.is_sealed, birth_of(each.key)), default=None),
             any(each.has_old for each in answers.values()),
-            [*dict.fromkeys([*silent, *members.away()])],
+            [*dict.fromkeys([*silent, *members.away(), *heirs])],
+            heirs or members.ended_keepers(id),
         )
+
+    def _absent_heirs(self, answers: Answers) -> builtins.list[bytes]:
+        """If all that answered have stopped before others, and handed their records over: those of the others that have
+        not returned."""
+        members = self.members
+        theirs = [each.heirs for member, each in answers.items() if (peer := members.peer(member)) and peer.has_disk]
+        heirs = dict.fromkeys(member for each in theirs for member in each) if all(theirs) else ()
+        return [each for each in heirs if not members.is_present(each)]
+
+    async def _wait_for_heirs(self) -> None:
+        """Forget this node's heirs once the members that are present lack nothing that it has handed over."""
+        await self.keeper.loaded.wait()
+        members, store = self.members, self.keeper.store
+        with suppress(Closed):
+            while store.heirs:
+                is_whole = not self._absent_heirs(await self._client.poll(members.present(), Find("-")))
+                if members.is_stopping(members.me):
+                    return
+                if is_whole:
+                    store.set_heirs([])
+                else:
+                    await members.changed(HEIRS_AGAIN_S)
 
     async def list(self) -> tuple[builtins.list[Header], builtins.list[NodeId], bool]:
         """The headers of all records, the members that did not answer, and whether any stores records of format 2."""
@@ -224,11 +257,10 @@ class Records:
         members = self.members
         if not keepers:
             raise self.no_quorum(id, members.present(), "a new task", may_take_effect=False)
-        if (
-            self._context.joins
-            and not self._context.peers[self._context.id].has_disk
-            and members.present() == [members.me]
-        ):
+        is_alone = keepers == (members.me,) and all(
+            each == members.me or members.is_stopping(each) for each in members.present()
+        )
+        if is_alone and self._context.joins and not self._context.peers[self._context.id].has_disk:
             unreached = KeepersUnreachable(id, [*map(NodeId, members.away())])
             unreached.args = (
                 f"the task was not submitted: this node has no disk, and has reached no other member (it waits "
@@ -278,6 +310,8 @@ class Records:
                 if any(each.code is Code.OTHER for each in answers.values()):
                     return []
                 raise NotWritten
+            if isinstance(question, Create) and is_majority(config, unsure):
+                question = replace(question, is_repeat=True)
             if self._context.clock() > deadline:
                 missing = [each for each in config.keepers if each not in done]
                 raise self.no_quorum(header.id, missing, "a new task", may_take_effect=True)

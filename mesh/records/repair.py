@@ -20,7 +20,7 @@ from mesh.records.members import REPLACE_S
 from mesh.records.reconciler import Reconciler
 from mesh.records.sealed import SealedRecords
 from mesh.records.watches import Watches
-from mesh.records.wire import Config, Header, Kind, Line, Row, encode
+from mesh.records.wire import HEIRS_MAX, Config, Header, Kind, Line, Row, encode
 from mesh.records.writer import Writer
 
 TICK_S = 2.0
@@ -268,6 +268,8 @@ class Repair:
     async def hand_over(self, deadline: float) -> None:
         """Go on voting until no record names this node that can move to others, or until ``deadline``."""
         least, progress_at = None, self._context.clock()
+        await self._keeper.loaded.wait()
+        self._store.set_heirs([*dict.fromkeys([*self._store.heirs, *map(bytes, self._members.heirs)])][:HEIRS_MAX])
         while True:
             left = await self._sealed.hand_over(deadline)
             left += sum(map(self._is_moving, self._store.open.values()))
@@ -289,7 +291,7 @@ class Repair:
 
     def _is_moving(self, row: Row) -> bool:
         header, members = row.header, self._members
-        if not members.usable or not header.head or header.key in self._keeper.doubted:
+        if not members.heirs or not header.head or header.key in self._keeper.doubted:
             return False
         if members.me not in header.config.members:
             is_learning = self._learning.get(header.key, 0.0) > self._context.clock() + LEARNING_S - 1.0

@@ -65,7 +65,7 @@ class SealedRecords:
 
     async def hand_over(self, deadline: float) -> int:
         """Copy the records that may be on no member that stays; how many of them are left."""
-        if not self._members.usable:
+        if not self._members.heirs:
             return 0
         await self._count()
         unasked = sorted({each for keepers in self._store.sealed for each in keepers} - self._stays.keys())

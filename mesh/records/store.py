@@ -4,6 +4,7 @@ o/KEY, c/KEY   an open, a sealed record: its header, and its lines while they ar
 e/KEY/SEQ      a line of a larger one
 x/SECOND/…     the keys of sealed records that may be forgotten then
 removed        what ``was_removed`` knows
+heirs          see ``set_heirs``
 """
 
 from __future__ import annotations
@@ -45,6 +46,8 @@ class RecordStore:
         self.buffer = WriteBuffer(store, self._on_commit, self._on_lost)
         self.open: dict[str, Row] = {}
         self._open_ids: dict[str, tuple[str, ...]] = {}
+        self.unreadable: set[str] = set()  # keys whose header the disk has damaged
+        self.heirs: list[bytes] = []
         self._recent: dict[str, Row] = {}
         self._changed: dict[str, None] = {}  # since the last commit began
         self._ends: defaultdict[int, list[str]] = defaultdict(list)  # sealed since then, by the second when they may go
@@ -56,11 +59,9 @@ class RecordStore:
 
     async def load(self) -> None:
         """Read the open records. Damaged ones are left out, and come back from other keepers."""
-        rows = {}
+        rows = {row.header.key: row async for row in self._rows("o/")}
         with suppress(StorageFault):
-            async for _, value in self._store.scan("o/"):
-                row = decode_row(value)
-                rows[row.header.key] = row
+            self.heirs = await self._store.get("heirs", [])
         with suppress(StorageFault):
             if (raw := await self._store.get("removed")) is not None:
                 self._removed = [*map(max, self._removed, _births.unpack(raw))]
@@ -98,9 +99,11 @@ class RecordStore:
         """The copy under ``key``, if there is one that can be read."""
         row = self.open.get(key) or self._recent.get(key)
         if row is None and self._may_be_sealed(key.partition("/")[0]):
-            with suppress(StorageFault):
+            try:
                 if (raw := await self.buffer.get(f"c/{key}")) is not None:
                     row = self._remember(decode_row(raw))
+            except StorageFault:
+                self.unreadable.add(key)
         return row
 
     def in_memory(self, key: str) -> Row | None:
@@ -119,11 +122,17 @@ class RecordStore:
         """The keys of other open records under the same id."""
         return [each for each in self._open_ids.get(key.partition("/")[0], ()) if each != key]
 
-    async def sealed_rows(self, prefix: str = "") -> AsyncIterator[Row]:
+    def sealed_rows(self, prefix: str = "") -> AsyncIterator[Row]:
         """The sealed records on disk, without damaged ones."""
-        with suppress(StorageFault):
-            async for _, value in self._store.scan(f"c/{prefix}"):
+        return self._rows(f"c/{prefix}")
+
+    async def _rows(self, prefix: str) -> AsyncIterator[Row]:
+        scan = self._store.scan(prefix)
+        try:
+            async for _, value in scan:
                 yield decode_row(value)
+        except StorageFault:
+            self.unreadable.update(each.partition("/")[2] for each in scan.damaged)
 
     async def line(self, row: Row, seq: int) -> Line:
         """One line of a copy. Raises ``StorageFault`` if the disk has damaged it."""
@@ -159,6 +168,7 @@ class RecordStore:
         else:
             self.put_lines(key, kept, lines)
         row = Row(header, small)
+        self.unreadable.discard(key)
         if header.is_sealed:
             self.buffer.set(f"c/{key}", encode(row))
             self._seal(before, row)
@@ -232,6 +242,14 @@ class RecordStore:
             self._remove_lines(key, 0, header.seq)
         self._changed[key] = None
         self.buffer.flush()
+
+    def set_heirs(self, members: list[bytes]) -> None:
+        """Remember which members stayed when this node stopped: they may hold the only copies of records. After a stop
+        of the whole mesh this shows who stopped last (Skeen, "Determining the last process to fail", 1985)."""
+        if members != self.heirs:
+            self.heirs = members
+            self.buffer.set("heirs", members or REMOVED)
+            self.buffer.flush()
 
     async def forget(self, now_ms: int, sealed_max: int) -> None:
         """Remove sealed records whose time is over, and the next ones while there are more than ``sealed_max``. Raises

@@ -18,6 +18,7 @@ LINE_BYTES_MAX = 160 << 10
 LINE_OVERHEAD_BYTES = 48  # at most, of an encoded line beside its body
 HEAD_BYTES_MAX = 32 << 10
 NOTES_BYTES_MAX = 16 << 10  # of all notes of a record
+HEIRS_MAX = 8
 
 Number: TypeAlias = Annotated[int, Meta(ge=0)]
 Key: TypeAlias = Annotated[str, Meta(pattern=r"^[^/]{1,128}/[0-9a-f]{1,16}\Z")]
@@ -110,13 +111,15 @@ class Watch(IntEnum):
 
 
 class Create(Struct, array_like=True, frozen=True, tag=1, gc=False):
-    """Begin a record. ``is_unique``: refuse it if another record has the same id."""
+    """Begin a record. ``is_unique``: refuse it if another record has the same id. ``is_repeat``: a majority may
+    have taken it before, so refuse it if it may have been removed since."""
 
     key: Key
     config: Config
     lines: list[Line]
     head: Head
     is_unique: bool = False
+    is_repeat: bool = False
 
 
 class Claim(Struct, array_like=True, frozen=True, tag=2, gc=False):
@@ -222,12 +225,12 @@ class Code(IntEnum):
     REFUSED = 6  # writing to its disk fails, or it is stopping; nothing was stored
     LATER = 7  # see ``batcher.LATER``
     OTHER = 8  # it holds another record under the same id
-    DAMAGED = 9  # its disk has damaged the line that was asked for
+    DAMAGED = 9  # its disk has damaged the line that was asked for, or without a header that too
 
 
 class Answer(Struct, array_like=True, frozen=True, gc=False):
     """``term``: of the line before ``lines``. ``ms``: how long a sealed record is still kept; for ``Time`` the time.
-    For ``Find``: the headers, and whether this node stores records of format 2."""
+    For ``Find``: the headers, whether this node stores records of format 2, and its ``RecordStore.heirs``."""
 
     code: Code
     header: Header | None = None
@@ -236,6 +239,7 @@ class Answer(Struct, array_like=True, frozen=True, gc=False):
     ms: int = 0
     found: list[Header] = []
     has_old: bool = False
+    heirs: Members = ()
 
 
 encode = msgspec.msgpack.Encoder().encode

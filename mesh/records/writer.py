@@ -11,6 +11,7 @@ from mesh.records.errors import NotWritten
 from mesh.records.keeper import Keeper
 from mesh.records.log import (
     GRANTED,
+    LACKING,
     NONCE_BITS,
     copies_in,
     extended,
@@ -116,7 +117,7 @@ class Writer(Reader):
         """A keeper that lacks the record cannot know where to get it."""
         members = self.header.config.members
         for member in members:
-            if member in answers and answers[member].code in (Code.MISSING, Code.GONE, Code.OTHER):
+            if member in answers and answers[member].code in (*LACKING, Code.DAMAGED):
                 self._client.send(member, Fetch(self.header.key, members))
 
     def commit(self, keep_ms: int = 0) -> None:

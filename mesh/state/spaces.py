@@ -57,6 +57,7 @@ class Spaces:
         self._quorum = Quorum(services, is_retired=self._decisions.is_retired, recount=self._recount)
         self.why_gone, self.knows = self._quorum.why_gone, self._quorum.__contains__
         self.leads, self.shown_as, self.counted = self._quorum.leads, self._quorum.shown_as, self._quorum.counted
+        self.unheard = self._quorum.unheard
         self._reports = Reports(services, self._quorum, self._log_of)
         self._confirmations = Confirmations(services, self._quorum, self._reports)
         self._upkeep = Upkeep(services, self._replicas, self._quorum, self._reports, self._decisions)

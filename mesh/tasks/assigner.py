@@ -272,7 +272,7 @@ class Assigner:
             self.queue.discard(key)
 
     def _must_wait(self, key: str, task: Open) -> bool:
-        """Whether other nodes may be continuing the task, unknown to this one."""
+        """Whether other nodes may be continuing the task, unknown to this one, or may have better clocks."""
         members, header = self._members, task.header
         is_new = self._context.clock() - self._context.began < UNKNOWN_S
         if task.head.owner and is_new and members.peer(node_id(task.head.owner)) is None:
@@ -282,9 +282,10 @@ class Assigner:
             return (is_former and is_new) or format_2.minority_wait_s(self._context, members, key) > 0
         if not self._records.keeper.may_continue(key):
             return True
-        return bool(members.missing(header.config)) and (
-            task.head.state in ENDED or members.minority_wait_s(header.config) > 0
-        )
+        if not members.missing(header.config):
+            return False
+        seems_expired = (until_ms := task.head.until_ms) is not None and self._context.now_ms() >= until_ms
+        return task.head.state in ENDED or seems_expired or members.minority_wait_s(header.config) > 0
 
     def _owner(self, node: NodeId) -> Owner:
         peer = self._context.peers.get(node)

@@ -169,9 +169,9 @@ class TaskHandle:
                 raise TimeoutError(
                     f"the task {self.id} has not ended after {timeout:g} s, and goes on: {why}"
                 ) from None
-        if self.known.is_over and not self.known.is_final and self._tasks.is_running:
+        if self.known.is_over and (self.known.is_provisional or not self.known.is_final) and self._tasks.is_running:
             with suppress(KeepersUnreachable, UnknownTask):
-                await self.refresh()  # it may have been sent again
+                await self.refresh()  # it may have been sent again, or a majority may hold another end
         source = await self._until(lambda: self.known.is_over, for_end=True)
         status = self.known
         assert status.end is not None

@@ -110,6 +110,7 @@ class Journal(ABC):
         self.is_exclusive = False  # every write needs a majority
         self.is_lost = False
         self.backlog = 0  # bytes
+        self._is_due: Callable[[], bool] = lambda: True  # asked again when others have written
         self._pending: list[Write] = []
         self._sending: asyncio.Task[None] | None = None
         self._watching: asyncio.Task[None] | None = None
@@ -161,16 +162,35 @@ class Journal(ABC):
 
     async def finish(self, entry: AnyEntry | None, is_due: Callable[[], bool] = lambda: True) -> None:
         """Open the journal, write one last entry if it is still due then, and close. Raises what ``open`` raises."""
-        lost: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
-        self.on_lost = lost.set_result
         try:
             await self.open()
             if is_due():
-                await asyncio.wait((self.write(entry, decision=True), lost), return_when=asyncio.FIRST_COMPLETED)
-            if lost.done() and (wrong := lost.result()) is not None:
-                raise wrong
+                self._is_due = is_due
+                await self._write_last(entry, decision=True)
+            else:
+                await self.update_head()
         finally:
             self.close()
+
+    async def update_head(self) -> None:
+        """For a writer that has nothing to write after ``open``. A writer that died amid a long write has left a head
+        that lags behind the entries, by which the coordinator would judge wrongly for ever."""
+        if self._is_head_stale():
+            await self._write_last(None, decision=False)
+
+    def _is_head_stale(self) -> bool:
+        return False
+
+    async def _write_last(self, entry: AnyEntry | None, *, decision: bool) -> None:
+        lost: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
+        self.on_lost = lost.set_result
+        await asyncio.wait((self.write(entry, decision=decision), lost), return_when=asyncio.FIRST_COMPLETED)
+        if lost.done() and (wrong := lost.result()) is not None:
+            raise wrong
+
+    def release(self, entry: AnyEntry) -> None:
+        """Write one last entry; ``on_lost`` follows when a majority has it."""
+        self.write(entry, decision=True).add_done_callback(lambda _: self._lose())
 
     def _queue(self, write: Write) -> None:
         if not self.is_lost:

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache, partial
+from math import inf
 from typing import Any
 
 from msgspec import Raw
@@ -173,6 +174,7 @@ class Step:
             except UnfitValue as error:
                 self._error, self._raw = UnfitValue(f"the result of the step {self._name!r}", error.rule), None
         if self._error is not None:
+            attempt.errors.unseen[self._name] = None
             causes = attempt.errors.causes(self._error, operation.names) if operation.names else ()
             await attempt.write(operation, StepFailed(self._name, failures.describe(self._error), causes))
         return await _outcome_of(attempt, operation)
@@ -201,9 +203,9 @@ async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, retu
         if asked is None and timeout is not None:
             ends, timeout_ms = loop.time() + timeout, round(timeout * 1000)
             asked = Asked(name, stored, schema, await attempt.own.clock.now_ms() + timeout_ms, timeout_ms, text)
-        elif asked is not None and asked.until_ms is not None:
-            ends = await _loop_time(attempt, asked.until_ms, asked.timeout_ms)
         await attempt.write(operation, asked or Asked(name, stored, schema, text=text))
+        if ends is None and asked is not None and asked.until_ms is not None:
+            ends = await _loop_time(attempt, operation, asked.until_ms, asked.timeout_ms)
         seconds = None if ends is None else ends - loop.time()
         await attempt.wait(operation, lambda: name in attempt.status.outcomes, seconds)
         if name not in attempt.status.outcomes:
@@ -239,11 +241,11 @@ async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: s
     async def perform() -> Outcome:
         timer, ends = attempt.status.timers.get(operation.name), loop.time() + seconds
         if timer is not None:
-            ends = await _loop_time(attempt, timer.until_ms, timer.duration_ms)
+            await attempt.write(operation, timer)
+            ends = await _loop_time(attempt, operation, timer.until_ms, timer.duration_ms)
         elif seconds >= SLEEP_RECORDED_S:
             duration_ms = round(seconds * 1000)
             timer = TimerStarted(name, await attempt.own.clock.now_ms() + duration_ms, duration_ms, place)
-        if timer is not None:
             await attempt.write(operation, timer)
         await attempt.wait(operation, lambda: False, ends - loop.time())
         if timer is None and not attempt.journal.is_exclusive:
@@ -258,10 +260,17 @@ async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: s
         attempt.names.wake(operation.name)
 
 
-async def _loop_time(attempt: Attempt, until_ms: int, duration_ms: int) -> float:
-    """When a wait ends that an earlier attempt began. From now on this node's monotonic clock measures it."""
+async def _loop_time(attempt: Attempt, operation: Operation, until_ms: int, duration_ms: int) -> float:
+    """When a wait ends that an earlier attempt began. From now on this node's monotonic clock measures it.
+
+    The clocks of a minority may all be wrong. So it waits for the majority, at most for the whole duration again.
+    """
+    loop, journal = asyncio.get_running_loop(), attempt.journal
+    latest = loop.time() + duration_ms / 1000 if duration_ms else inf
+    if duration_ms and journal.lacks_majority():
+        await attempt.wait(operation, lambda: not journal.lacks_majority(), duration_ms / 1000)
     left_ms = until_ms - await attempt.own.clock.now_ms(until_ms - duration_ms if duration_ms else None)
-    return asyncio.get_running_loop().time() + min(left_ms, duration_ms or left_ms) / 1000
+    return min(loop.time() + left_ms / 1000, latest)
 
 
 async def checkpoint(attempt: Attempt, operation: Operation, raw: bytes) -> int:

@@ -199,6 +199,9 @@ class RecordJournal(Journal):
     def lacks_majority(self) -> bool:
         return bool(self._members.missing(self.config))
 
+    def _is_head_stale(self) -> bool:
+        return bool(self._head) and decode_head(self._head).count != self.status.count
+
     async def _watch(self) -> None:
         reader = self._records.reader(self._writer.header)
         reader.assume_current()
@@ -295,6 +298,9 @@ class RecordJournal(Journal):
                 self.status.apply(each)
         else:
             await self._read_all()
+        if foreign and not self._is_due():
+            self._lose()
+            return
         self._applied, self._head = present, writer.header.head
         self._has_news |= bool(foreign)
         self._unconfirmed = [each for each in self._unconfirmed if each.at in present]

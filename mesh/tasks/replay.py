@@ -6,7 +6,7 @@ The shell in ``attempt`` reports what the function does, and carries out what fo
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, TypeAlias
 
@@ -192,15 +192,17 @@ class Errors:
 
     def __init__(self) -> None:
         self.began = 0
+        self.unseen: dict[str, None] = {}  # steps whose failure is recorded, and was not raised yet
         self._raised: list[Raised] = []
 
     def add(self, operation: str, error: BaseException, kind: Literal["step", "question", "cancel"]) -> None:
+        self.unseen.pop(operation, None)
         self._raised.append(Raised(operation, error, kind, self.began))
 
     def causes(self, error: BaseException, among: Collection[str]) -> tuple[str, ...]:
         """Those of these operations whose errors led to ``error``."""
         chain, names = {*map(id, failures.chain(error))}, {*among}
-        return _names([each for each in self._raised if each.operation in names and id(each.error) in chain])
+        return _names(each.operation for each in self._raised if each.operation in names and id(each.error) in chain)
 
     def judge(
         self, error: BaseException, status: Status, *, retries: int, now_ms: int, jitter: float
@@ -224,17 +226,18 @@ class Errors:
         text = failures.describe(error).text
         if status.tries >= retries or any(isinstance(each, Fatal) or id(each) in final for each in (error, *leaves)):
             beside = [each for each in self._raised if each.kind == "step" and each.began == self.began]
-            return Ended("failed", now_ms, error=text, clears=_names(causes + beside))
+            names = [*(each.operation for each in causes + beside), *self.unseen]
+            return Ended("failed", now_ms, error=text, clears=_names(names))
         pause_s = min(RETRY_S * 2 ** min(status.tries, 30), RETRY_MAX_S) * (0.75 + jitter / 2)
-        latest = [each for each in causes if each.began == self.began and each.kind != "question"]
+        latest = [each.operation for each in causes if each.began == self.began and each.kind != "question"]
         return AttemptFailed(text, now_ms, now_ms + int(pause_s * 1000), _names(latest))
 
 
-def _names(causes: list[Raised]) -> tuple[str, ...]:
+def _names(operations: Iterable[str]) -> tuple[str, ...]:
     names, size = [], 0
-    for each in causes:
-        size += len(each.operation.encode()) + 5
+    for each in operations:
+        size += len(each.encode()) + 5
         if size > CLEARS_BYTES_MAX:
             break
-        names.append(each.operation)
+        names.append(each)
     return tuple(names)

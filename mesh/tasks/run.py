@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
 from msgspec import Raw
+from msgspec.structs import replace
 
 from mesh import Closed, KeepersUnreachable, Node, UnknownRecord
 from mesh.agents import threads
@@ -73,6 +74,8 @@ class Run:
         try:
             if is_granted or await self._open():
                 await self._own(must_record_start=not is_granted or is_own_offer)
+            else:
+                await self._unhurried(journal.update_head())
         except (UnknownRecord, Closed):
             pass
         except asyncio.CancelledError:
@@ -153,6 +156,8 @@ class Run:
         self.own.flush_reports()
         if self._watching is not None:
             self._watching.cancel()  # this write shows what others have written
+        if isinstance(entry, Ended) and entry.state == "failed":  # another node counts ``keep`` from this time
+            entry = replace(entry, at_ms=await self.own.clock.now_ms())
         try:
             written = self._journal.write(entry, decision=True)
         except UnfitValue as wrong:
@@ -292,7 +297,7 @@ class Run:
             self._is_cut_off = True
             self.attempt.interrupt("moved")
         else:
-            self._journal.write(Released("its node lost the majority"))
+            self._journal.release(Released("its node lost the majority"))
 
     def _on_lost(self, wrong: Exception | None) -> None:
         """Another node owns the task, or it no longer exists."""

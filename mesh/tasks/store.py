@@ -96,7 +96,8 @@ class TaskStore:
             *format_2.new_requests(record.notes, status),
             Migrated(),
         ]
-        source, _, is_new = await self._create(id, [*map(prepare, entries)], is_unique=True, with_old=False)
+        writes = [*map(prepare, entries)]
+        source, _, is_new = await self._create(id, writes, is_unique=True, is_new=True, with_old=False)
         for name, note in record.notes.items() if is_new else ():
             if not name.startswith(("wish/", "answer/")):
                 await source.note(name, note)
@@ -135,7 +136,7 @@ class TaskStore:
                 return old
             found = await self.records.find(id)  # it may have been migrated meanwhile
         if found.header is None:
-            raise KeepersUnreachable(id, [*map(NodeId, found.silent)]) if found.silent else UnknownRecord(id)
+            raise self.records.members.unreachable(id, found.silent) if found.silent else UnknownRecord(id)
         source = self._source(found.header)
         await source.poll()
         if not source.reader.header.head:
@@ -163,20 +164,23 @@ class TaskStore:
 
     # -- creating ----------------------------------------------------------------------------------------------------
 
-    async def create(self, id: str, entry: Submitted, *, is_unique: bool) -> tuple[Source, int, bool]:
+    async def create(
+        self, id: str, entry: Submitted, *, is_unique: bool, is_scheduled: bool
+    ) -> tuple[Source, int, bool]:
         """The journal of a new task, how many members have it, and True. ``is_unique``: if there is a task with this
-        id, that one's, and False. Raises ``KeepersUnreachable`` and ``UnfitValue``."""
+        id, that one's, and False. Raises ``UnfitValue``, and ``KeepersUnreachable``: also if that task would be only on
+        members that are down, unless a schedule says that it is new."""
         write = prepare(entry)
         await self._context.wait_for_mesh()
         if not self._needs_format_2(entry.namespace, entry.name):
-            return await self._create(id, [write], is_unique=is_unique, with_old=True)
+            return await self._create(id, [write], is_unique=is_unique, is_new=is_scheduled, with_old=True)
         if is_unique and (found := await self.records.find(id, everywhere=True)).header is not None:
             return self._source(found.header), await self.records.copies_of(found.header), False
         record = await format_2.create(self._node, self.old(), id, write)
         return Format2Source(self._node, self.old(), record), max(1, record.copies), False
 
     async def _create(
-        self, id: str, writes: Sequence[Write], *, is_unique: bool, with_old: bool
+        self, id: str, writes: Sequence[Write], *, is_unique: bool, is_new: bool, with_old: bool
     ) -> tuple[Source, int, bool]:
         records, bodies, status = self.records, Bodies(), Status(id)
         for write in writes:
@@ -194,7 +198,15 @@ class TaskStore:
                 if (old := await self._find_old(id)) is not None:
                     return old, 1, False
                 continue
+            elif found is not None and found.silent and await records.members.wait_for_remembered():
+                continue
+            elif found is not None and found.likely and not is_new:
+                names = ", ".join(map(records.members.name, found.likely))
+                why = f"a task under this key would be on {names} (`gossamer retire NAME` if they are lost for good)"
+                raise KeepersUnreachable(id, [*map(NodeId, found.likely)], why)
             elif (created := await records.create(id, bodies, head, is_unique=is_unique)) is not None:
+                if found is not None and found.silent:
+                    records.twins.check_later(created[0].key, found.silent)
                 source = self._source(created[0])
                 source.begin(bodies)
                 return source, created[1], True

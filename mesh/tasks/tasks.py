@@ -133,7 +133,9 @@ class Tasks:
             ttl_ms=ttl_ms,
             fingerprint=fingerprint,
         )
-        source, copies, is_new = await self.store.create(id, entry, is_unique=key is not None)
+        source, copies, is_new = await self.store.create(
+            id, entry, is_unique=key is not None, is_scheduled=at_ms is not None
+        )
         handle = TaskHandle(self, id, source, copies)
         await handle.read_on()
         if key is not None and not is_new:

@@ -198,6 +198,10 @@ class Quorum:
         """The other members that count."""
         return [each.node for each in self._members.values() if self._counts(each)]
 
+    def unheard(self) -> list[NodeId]:
+        """Those of them with a disk that this node knows only from its own disk, or by hearsay."""
+        return [node for node in sorted(self._unheard) if (each := self._members[node]).durable and self._counts(each)]
+
     def shown_as(self, short: str) -> list[NodeId]:
         """Members that people know by these first letters (``NodeId.short``): an error may name one that is known from
         disk alone."""

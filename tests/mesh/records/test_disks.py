@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 
-from mesh import NoQuorum, UnknownTask
+from mesh import KeepersUnreachable, NoQuorum, TaskFailed
 from sim import SimNode, World
 from tests.mesh.tasks.support import Shop, result_of, start, submit, waiting_order
 
@@ -76,26 +78,19 @@ def test_a_task_continues_while_each_line_is_sound_on_some_keeper(world: World, 
     assert result_of(world, nodes[0], task) == "pay" and {*shop.ran.values()} == {1}
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="its owner reads the record again for ever")
-def test_a_task_fails_if_no_keeper_can_read_one_of_its_lines(world: World) -> None:
+def test_a_line_that_no_keeper_can_read_is_named(world: World) -> None:
     (node,) = start(world, 1, Shop())
     task = submit(world, node, steps=8, asks=True)
     world.run_until(lambda: task.question)
     damage(node, task, 3)
     restart(node)
-    world.run_for(120.0)
-    assert [each.state for each in world.run(node.node.tasks())] == ["failed"]
+    with pytest.raises(KeepersUnreachable, match="its line 3 is damaged on the disk of n1"):
+        result_of(world, node, task)
 
 
 @pytest.mark.parametrize(
     "has_forgotten_others",
-    [
-        False,
-        pytest.param(
-            True,
-            marks=pytest.mark.xfail(strict=True, raises=UnknownTask, reason="the damaged copy is reported as removed"),
-        ),
-    ],
+    [False, True],
 )
 def test_a_damaged_header_on_one_of_two_keepers_loses_no_task(
     world: World, monkeypatch: pytest.MonkeyPatch, has_forgotten_others: bool
@@ -112,3 +107,24 @@ def test_a_damaged_header_on_one_of_two_keepers_loses_no_task(
     world.run_for(15.0)
     world.run(a.node.task(task.id).answer(True))
     assert result_of(world, a, task) == "pay"
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_a_keeper_with_a_damaged_header_does_not_vote_for_an_old_copy(world: World, has_ended: bool) -> None:
+    """Only n1 and n2 know that the ``once`` has begun. Then n1 is off, and n2 has lost its copy."""
+    a, b, c = start(world, 3, shop := Shop())
+    task = submit(world, a, steps=3, pay_s=0.0 if has_ended else 60.0)
+    world.run_for(0.5)
+    c.kill()
+    world.run_until(lambda: shop.ran["pay"], within=20.0)
+    world.run_for(1.0)
+    a.kill()
+    b.kill()
+    assert b.rot(1 << 20, lambda _, key: f"{'c' if has_ended else 'o'}/{task.id}/".encode() not in key)
+    b.restart()
+    c.restart()
+    world.run_for(100.0)
+    a.restart()
+    with suppress(TaskFailed):  # it is uncertain
+        result_of(world, c, task)
+    assert shop.ran["pay"] == 1

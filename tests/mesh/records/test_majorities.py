@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 from mesh import KeepersUnreachable, NoQuorum, UnknownTask
-from sim import NotReached, World
+from sim import World
 from tests import inside
 from tests.mesh.tasks.support import (
     Shop,
@@ -222,14 +222,12 @@ def test_an_old_copy_does_not_run_beside_a_keeper_that_has_forgotten_the_task(wo
         result_of(world, a, task)
 
 
-@pytest.mark.xfail(strict=True, raises=NotReached, reason="readers take a doubted copy for a running task")
 def test_an_old_copy_is_not_shown_as_an_open_task(world: World) -> None:
     (a, _, _), task = forgotten_behind_a_keeper(world, Shop(keep=20.0))
     with pytest.raises((UnknownTask, KeepersUnreachable)):
         result_of(world, a, task)
 
 
-@pytest.mark.xfail(strict=True, raises=NotReached, reason="`submit` returns the doubted copy, which never runs")
 def test_an_old_copy_does_not_swallow_a_new_task_under_its_key(world: World) -> None:
     (a, _, _), _ = forgotten_behind_a_keeper(world, shop := Shop(keep=20.0))
     with suppress(KeepersUnreachable):

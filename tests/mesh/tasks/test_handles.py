@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from mesh import Agent, NotAsked, TaskContext
-from sim import NotReached, World
+from sim import World
 from tests import inside
 from tests.mesh.tasks.support import Shop, events_of, owner_of, start, submit
 
@@ -82,15 +82,7 @@ def ended_in_a_minority(world: World, workers: list[str]):
 
 @pytest.mark.parametrize(
     "workers",
-    [
-        ["n1", "n2", "n3"],
-        pytest.param(
-            ["n1"],
-            marks=pytest.mark.xfail(
-                strict=True, raises=NotReached, reason="its owner waits for a write that was dropped"
-            ),
-        ),
-    ],
+    [["n1", "n2", "n3"], ["n1"]],
 )
 def test_an_answer_of_the_majority_replaces_the_end_of_a_minority(world: World, workers: list[str]) -> None:
     task = ended_in_a_minority(world, workers)
@@ -99,7 +91,6 @@ def test_an_answer_of_the_majority_replaces_the_end_of_a_minority(world: World, 
     assert world.run(events_of(task))[-1].value == "yes"
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the handle keeps the provisional result")
 def test_a_provisional_result_is_read_again(world: World) -> None:
     task = ended_in_a_minority(world, ["n1", "n2", "n3"])
     world.run_for(15.0)

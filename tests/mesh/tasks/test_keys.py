@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from mesh import KeyTaken
+from mesh import KeyTaken, NoQuorum
 from mesh.tasks.tasks import id_of
 from sim import World
 from tests import inside
@@ -71,12 +71,7 @@ def test_a_key_is_found_after_other_members_have_come_and_free_after_its_time(wo
     assert shop.ran == {"pay": 2}
 
 
-NOT_REPORTED = pytest.mark.xfail(strict=True, raises=AssertionError, reason="only a keeper of two open records sees it")
-
-
-@pytest.mark.parametrize(
-    ("size", "steps"), [(3, 20), pytest.param(6, 20, marks=NOT_REPORTED), pytest.param(3, 0, marks=NOT_REPORTED)]
-)
+@pytest.mark.parametrize(("size", "steps"), [(3, 20), (6, 20), (3, 0)])
 def test_a_key_on_both_sides_of_a_cut_is_reported(world: World, size: int, steps: int) -> None:
     """With six nodes the two records have no keeper in common. Without steps both tasks end during the cut."""
     nodes = start(world, size, shop := Shop())
@@ -92,19 +87,20 @@ def test_a_key_on_both_sides_of_a_cut_is_reported(world: World, size: int, steps
 
 @pytest.mark.parametrize(
     "keep",
-    [
-        60.0,
-        pytest.param(
-            1.0,
-            marks=pytest.mark.xfail(strict=True, raises=AssertionError, reason="the keepers create the record again"),
-        ),
-    ],
+    [60.0, 1.0],
 )
 def test_a_submit_whose_replies_are_lost_gives_one_task(world: World, keep: float) -> None:
     """The submitter sends the task again when the network is back. The keepers may have forgotten it by then."""
     a, b, c = start(world, 3, shop := Shop(keep=keep), workers=["n2", "n3"])
+
+    async def try_to_submit() -> None:
+        try:
+            await a.node.submit("order")
+        except NoQuorum as unknown:
+            assert unknown.may_take_effect and keep < 6.0
+
     with world.one_way([b, c], a):
-        submitting = world.start(a.node.submit("order"))
+        submitting = world.start(try_to_submit())
         world.run_until(lambda: shop.ran["pay"], within=10.0)
         world.run_for(6.0)
     world.run_until(submitting.done, within=30.0)

@@ -10,7 +10,7 @@ import pytest
 
 from mesh import Agent, Fatal, NoQuorum, NotUncertain, TaskCanceled, TaskContext, TaskFailed, TaskOver, UnknownTask
 from mesh.tasks.journal import GATHER_S
-from sim import NotReached, World
+from sim import World
 from tests.mesh.tasks.support import Shop, owner_of, result_of, start, submit
 
 DAY = 86_400.0
@@ -98,7 +98,6 @@ def test_a_failed_task_is_forgotten_after_its_time(world: World) -> None:
         world.run(a.node.task(task.id).retry())
 
 
-@pytest.mark.xfail(strict=True, raises=UnknownTask, reason="its time is counted from the owner's clock")
 def test_a_wrong_clock_of_the_owner_does_not_remove_a_failed_task(world: World) -> None:
     a, _, c = start(world, 3, Printer(keep=3600.0), workers=["n3"])
     with c.skew(-DAY):
@@ -107,7 +106,6 @@ def test_a_wrong_clock_of_the_owner_does_not_remove_a_failed_task(world: World) 
     world.run(a.node.task(task.id).retry())
 
 
-@pytest.mark.xfail(strict=True, raises=TaskFailed, reason="the end of its time is written behind the retry")
 def test_a_retry_at_the_last_moment_counts_or_is_refused() -> None:
     for after_ms in range(1500, 3000, 75):
         with World() as world, suppress(TaskOver, UnknownTask):
@@ -210,12 +208,7 @@ def test_keep_holds_for_a_task_that_is_canceled_before_it_starts(world: World) -
 
 @pytest.mark.parametrize(
     "lines",
-    [
-        0,
-        pytest.param(
-            8, marks=pytest.mark.xfail(strict=True, raises=NotReached, reason="the head lags behind the entries")
-        ),
-    ],
+    [0, 8],
 )
 def test_a_task_fails_after_three_deaths_and_can_be_retried(world: World, lines: int) -> None:
     """With ``lines`` each owner dies in a write of several messages, of which the keepers have only the first."""
@@ -243,3 +236,73 @@ def test_a_task_fails_after_three_deaths_and_can_be_retried(world: World, lines:
         result_of(world, nodes[0], task)
     world.run(task.retry())
     assert world.run(task.result()) == "done"
+
+
+# -- several failures --------------------------------------------------------------------------------------------------
+
+
+def test_one_retry_runs_all_steps_again_that_failed_side_by_side(world: World) -> None:
+    outage = [True]
+
+    async def fetch(number: int) -> int:
+        if outage:
+            raise ConnectionError("down")
+        return number
+
+    def define(agent: Agent) -> None:
+        @agent.task("all")
+        async def fetch_all(ctx: TaskContext) -> list[int]:
+            return await asyncio.gather(*(ctx.step(f"fetch {each}", fetch, each) for each in range(5)))
+
+    a, *_ = start(world, 3, define)
+    task = submit(world, a, "all")
+    with pytest.raises(TaskFailed):
+        result_of(world, a, task)
+    outage.clear()
+    world.run(task.retry())
+    assert result_of(world, a, task) == [*range(5)]
+
+
+def test_a_function_may_try_a_failed_step_again_under_its_name(world: World) -> None:
+    calls = []
+
+    async def fetch() -> int:
+        calls.append(world.now)
+        if len(calls) <= 3:
+            raise ConnectionError("down")
+        return len(calls)
+
+    def define(agent: Agent) -> None:
+        @agent.task("loop")
+        async def loop(ctx: TaskContext) -> int:
+            while True:
+                with suppress(ConnectionError):
+                    found = await ctx.step("fetch", fetch)
+                    await ctx.ask("go on?")
+                    return found
+
+    (a,) = start(world, 1, define)
+    task = submit(world, a, "loop")
+    world.run_until(lambda: task.question)
+    a.kill()
+    a.restart()
+    world.run_for(3.0)
+    world.run(a.node.task(task.id).answer(True))
+    assert result_of(world, a, task) == 4 == len(calls)
+
+
+def test_a_sleep_with_jitter_is_not_begun_again_after_a_restart(world: World) -> None:
+    durations = [100.0, 101.0]
+
+    def define(agent: Agent) -> None:
+        @agent.task("nap")
+        async def nap(ctx: TaskContext) -> None:
+            await ctx.sleep(durations.pop(0))
+
+    (a,) = start(world, 1, define)
+    task = submit(world, a, "nap")
+    world.run_for(60.0)
+    a.kill()
+    a.restart()
+    result_of(world, a, task)
+    assert not durations and 100.0 < world.now < 105.0

@@ -89,7 +89,6 @@ def test_a_schedule_continues_after_a_clock_was_ahead_that_no_other_could_outvot
     assert clock.minutes == [2, 3]
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="a doubted copy counts as a run that has not ended")
 def test_an_old_copy_of_the_last_run_does_not_stop_a_schedule(world: World) -> None:
     """n3 is off while the run ends and is forgotten. It returns with its copy when n2 is down."""
     _, b, c = start(world, 3, clock := Clock(world, 5.0, "*/2 * * * *", keep=30.0), workers=["n1"])
@@ -100,3 +99,27 @@ def test_an_old_copy_of_the_last_run_does_not_stop_a_schedule(world: World) -> N
     c.restart()
     run_to(world, 370.0)
     assert clock.minutes == [2, 4, 6]
+
+
+def test_a_wrong_clock_does_not_move_a_run_while_another_member_is_down(world: World) -> None:
+    a, b, _ = start(world, 3, clock := Clock(world, cron="10 0 * * *"))
+    run_to(world, 70.0)
+    a.skew(600.0)
+    b.kill()
+    run_to(world, 630.0)
+    assert clock.minutes == [10]
+
+
+def test_a_node_that_starts_first_does_not_repeat_a_run_that_it_has_missed(world: World) -> None:
+    a, b, c = start(world, 3, clock := Clock(world, cron="2 0 * * *"))
+    run_to(world, 30.0)
+    a.kill()
+    run_to(world, 130.0)
+    b.kill()
+    c.kill()
+    a.restart()
+    world.run_for(8.0)
+    b.restart()
+    c.restart()
+    world.run_for(30.0)
+    assert clock.minutes == [2]

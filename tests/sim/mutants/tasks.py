@@ -89,10 +89,10 @@ def failed_steps_are_not_recorded() -> Iterator[None]:
         forget(self, getattr(entry, "name", ""))
         apply(self, entry)
 
-    def begin(self: Attempt, own: Any, *limits: Any) -> None:
+    def begin(self: Attempt, own: Any, *limits: Any, **named: Any) -> None:
         for name in [*own.journal.status.outcomes]:
             forget(own.journal.status, name)
-        init(self, own, *limits)
+        init(self, own, *limits, **named)
 
     with patch.object(Status, "_apply", overwrite), patch.object(Attempt, "__init__", begin):
         yield

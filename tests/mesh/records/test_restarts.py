@@ -1,0 +1,106 @@
+"""Members that stop and start one after the other, beside members without a disk or with a wrong clock."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import permutations
+
+import pytest
+
+from mesh import Agent, KeepersUnreachable, Node, TaskContext
+from sim import World
+from tests.mesh.tasks.support import SECRET, Shop, result_of, start, submit, waiting_order
+
+DAY = 86_400.0
+
+
+@pytest.mark.parametrize("servers", [1, 3])
+def test_a_member_without_a_disk_inherits_nothing(world: World, servers: int) -> None:
+    nodes = start(world, servers, shop := Shop())
+    (script,) = world.spawn(1, program=lambda name, **options: Node(name, secret=SECRET, **options), data=None)
+    ended, waiting = submit(world, nodes[0]), waiting_order(world, nodes[0])
+    for each in [*nodes, script]:
+        each.stop()
+        world.run_for(3.0)
+    for each in nodes:
+        each.restart()
+    world.run_for(3.0)
+    world.run(nodes[0].node.task(waiting.id).answer(True))
+    assert [result_of(world, nodes[0], each) for each in (ended, waiting)] == ["pay", "pay"] and shop.ran["pay"] == 2
+
+
+@pytest.mark.parametrize("order", [*permutations(range(3))], ids=str)
+def test_a_key_gives_one_task_in_any_order_of_starts(world: World, order: tuple[int, ...]) -> None:
+    """The node that stops last has the only copy."""
+    nodes = start(world, 3, shop := Shop())
+    task = waiting_order(world, nodes[0], key="k")
+    for each in nodes:
+        each.stop()
+        world.run_for(1.0)
+    for count, number in enumerate(order, 1):
+        (node := nodes[number]).restart()
+        world.run_for(70.0)
+        if 2 in order[:count]:
+            assert waiting_order(world, node, key="k").id == task.id
+        else:
+            with pytest.raises(KeepersUnreachable, match="a task under this key would be on"):
+                waiting_order(world, node, key="k")
+            with pytest.raises(KeepersUnreachable):
+                world.run(node.node.task(task.id).refresh())
+    assert shop.ran == {"step 0": 1}
+    nodes[2].kill()
+    world.run_for(10.0)
+    assert result_of(world, nodes[0], submit(world, nodes[0], key="new")) == "pay", "its heirs are forgotten"
+
+
+def test_a_key_is_refused_while_all_of_its_keepers_are_down(world: World) -> None:
+    *lost, a, _ = start(world, 5, shop := Shop())
+    keys = [*map(str, range(30))]
+    for key in keys:
+        submit(world, a, key=key)
+    world.run_for(3.0)
+    for each in lost:
+        each.kill()
+    world.run_for(10.0)
+    found = []
+    for key in keys:
+        with suppress(KeepersUnreachable):
+            found.append(submit(world, a, key=key))
+    world.run_for(3.0)
+    assert shop.ran["pay"] == len(keys) > len(found) > len(keys) // 2
+    for each in lost:
+        a.node.retire(each.name)
+    world.run_for(3.0)
+    assert all(submit(world, a, key=key) for key in keys)
+
+
+@pytest.mark.parametrize("starts_first", [False, True])
+def test_a_wrong_clock_alone_ends_no_wait(world: World, starts_first: bool) -> None:
+    ended = []
+
+    def define(agent: Agent) -> None:
+        @agent.task("wait")
+        async def wait(ctx: TaskContext, asks: bool) -> None:
+            with suppress(TimeoutError):
+                await (ctx.ask("well?", timeout=150.0) if asks else ctx.sleep(150.0))
+            ended.append(world.now)
+
+    a, b, c = nodes = start(world, 3, define)
+    a.skew(DAY)
+    for asks in (True, False) * 3:
+        submit(world, b, "wait", asks=asks)
+    unknown = world.run(b.node.submit("nobody-offers-it", ttl=3600.0))
+    world.run_for(5.0)
+    if starts_first:
+        for each in nodes:
+            each.kill()
+        a.restart()
+        world.run_for(20.0)
+        b.restart()
+        c.restart()
+    else:
+        with world.partition([a]):
+            world.run_for(60.0)
+    world.run_for(170.0 - world.now)
+    assert len(ended) == 6 and min(ended) > 150.0
+    assert world.run(b.node.task(unknown.id).refresh()).state == "pending"
