@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Generic, Protocol, TypeVar
 
@@ -19,6 +19,7 @@ ANSWERED_S = 10.0
 LATER = 7  # the code of an answer that did not fit into the reply: its question is asked again
 
 _encode = msgspec.msgpack.Encoder().encode
+_MARKER = _encode([LATER])  # shorter than any question, so the markers for one request always fit
 
 
 class Coded(Protocol):
@@ -103,20 +104,23 @@ class Batcher(Generic[Q, A]):
 
     async def _work(self, member: NodeId, queue: Queue) -> None:
         loop, waiting = asyncio.get_running_loop(), queue.waiting
+        is_stalled = False  # the markers of the last reply left no room for any answer: send one question alone
         try:
             while waiting:
                 queue.since = loop.time()
                 batch = queue.under_way = [queue.take()]
                 size = len(batch[0][1])
-                while waiting and size + len(waiting[0][1]) < MESSAGE_BYTES_MAX:
+                while waiting and not is_stalled and size + len(waiting[0][1]) < MESSAGE_BYTES_MAX:
                     size += len(waiting[0][1])
                     batch.append(queue.take())
                 questions, raws, _ = zip(*batch, strict=True)
                 outcomes = await self._outcomes(member, questions, raws)
                 if not isinstance(outcomes[0], MeshError):
                     self._answered = max(self._answered, queue.since)
-                for each, outcome in zip(batch, outcomes, strict=True):
-                    if not isinstance(outcome, MeshError) and outcome.code == LATER and len(batch) > 1:
+                later = [len(batch) > 1 and not isinstance(it, MeshError) and it.code == LATER for it in outcomes]
+                is_stalled = all(later)
+                for each, outcome, is_later in zip(batch, outcomes, later, strict=True):
+                    if is_later:
                         queue.add(each)
                     elif not each[2].done():
                         each[2].set_result(outcome)
@@ -141,13 +145,13 @@ class Batcher(Generic[Q, A]):
             return [HandlerFailed(member, self._name, f"its answer cannot be read: {wrong}")] * len(questions)
 
 
-def encode_reply(answers: Iterable[Coded]) -> bytes:
-    """The reply to one request. An answer that does not fit is replaced by ``LATER``."""
-    size, parts = 0, []
+def encode_reply(answers: Sequence[Coded]) -> bytes:
+    """The reply to one request. Every answer has room for a ``LATER`` marker, and takes its place if it fits."""
+    free, parts = MESSAGE_BYTES_MAX - len(answers) * len(_MARKER), []
     for each in answers:
         raw = _encode(each)
-        if size + len(raw) >= MESSAGE_BYTES_MAX:
-            raw = _encode([LATER])
-        size += len(raw)
+        if len(raw) - len(_MARKER) >= free:
+            raw = _MARKER
+        free -= len(raw) - len(_MARKER)
         parts.append(msgspec.Raw(raw))
     return _encode(parts)

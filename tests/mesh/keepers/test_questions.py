@@ -5,13 +5,22 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
 from mesh import Busy, NodeId
-from mesh.keepers.batcher import WAITING_BYTES_MAX
+from mesh.keepers.batcher import LATER, MESSAGE_BYTES_MAX, WAITING_BYTES_MAX, encode_reply
 from mesh.keepers.questions import Questions
-from mesh.keepers.wire import DONE, Answer
+from mesh.keepers.wire import DONE, Answer, Line, Offer, Read, decode_answers, decode_questions, encode
 from mesh.transport.tasks import start_later
 
-ME = NodeId(bytes(32))
+ME, OTHER = NodeId(bytes(32)), NodeId(bytes([1]) * 32)
+BODY_BYTES_MAX = 256 << 10
+QUESTIONS_MAX = MESSAGE_BYTES_MAX // len(encode(Offer([])))  # of the shortest kind, in one request
+
+
+def answer_of(size: int) -> Answer:
+    return Answer(DONE, lines=[Line((0, ""), bytes(size), b"")])
 
 
 async def test_a_full_queue_answers_at_once_and_what_it_holds_is_still_asked() -> None:
@@ -28,3 +37,28 @@ async def test_a_full_queue_answers_at_once_and_what_it_holds_is_still_asked() -
     assert [each.code for each in await asyncio.gather(*answers[:4])] == [DONE] * 4
     assert asked == [0, 1, 2, 3]
     assert (await questions.ask(ME, 5, raw)).code == DONE  # there is room again
+
+
+@given(st.lists(st.integers(0, BODY_BYTES_MAX), max_size=4), st.integers(0, 200), st.integers(0, 8000))
+@example([], 100, 4000)
+@example([MESSAGE_BYTES_MAX - 100], 0, QUESTIONS_MAX - 1)
+@settings(max_examples=10, deadline=None)
+def test_a_reply_fits_into_a_message_and_answers_or_defers_each_question(
+    first: list[int], size: int, more: int
+) -> None:
+    answers = [*map(answer_of, first), *[answer_of(size)] * more]
+    reply = encode_reply(answers)
+    assert len(encode(reply)) <= BODY_BYTES_MAX
+    assert all(got.code == LATER or got == sent for got, sent in zip(decode_answers(reply), answers, strict=True))
+
+
+async def test_answers_that_fit_only_without_the_markers_of_others_all_arrive() -> None:
+    answer, requests = answer_of(MESSAGE_BYTES_MAX - 50), 0
+
+    async def request(member, name, raw: bytes, timeout) -> bytes:
+        nonlocal requests
+        requests += 1
+        return encode_reply([answer] * len(decode_questions(raw))) if requests < 100 else b""
+
+    questions = Questions(SimpleNamespace(id=ME, request=request), "keep", start_later, None)
+    assert await asyncio.gather(*(questions.ask(OTHER, Read(f"r{at}", 0)) for at in range(30))) == [answer] * 30
