@@ -11,10 +11,12 @@ A node that stops hands its rights over (``quota_hand_over.py``), and those of a
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
+from crdt.types.counter import whole
 from mesh import MeshError, Node, NodeId, QuotaExceeded, QuotaOverdrawn, QuotaRevoked, Space
 from mesh.agents.quota_hand_over import HandOver
 from mesh.agents.quota_ledger import UNITS_MAX, Ledger
@@ -27,6 +29,8 @@ from mesh.transport.base import SECOND
 ASK_S = 1.0  # how long one holder may take to answer, and the rights to arrive
 HOLDERS_ASKED = 3
 FOREVER_NS = 1 << 62
+
+log = logging.getLogger("gossamer.agents")
 
 
 class Quota:
@@ -57,21 +61,25 @@ class Quota:
 
     def grant(self, units: int) -> None:
         """Raise the limit. The units are this node's at first; others ask for what they need."""
-        self.ledger.counter.increment(units)
+        self.ledger.grant(units)
 
     async def take(self, units: int = 1) -> None:
         """Use ``units``. Raises ``QuotaExceeded``, which says who holds the rest; nothing was used then."""
         await self._need(units)
         if self.per is None:
-            self.ledger.counter.decrement(units)
+            self.ledger.take(units)
             await self._quotas.space.flush()  # else a power cut would give them back
         else:
             self._usage.use(units, self._now())
 
     def give_back(self, units: int) -> None:
-        """Return units that were taken and not needed. Those of a rate limit come back by themselves."""
-        if self.per is None:
-            self.ledger.counter.increment(units)
+        """Return units that were taken, on any node, and not needed. Those of a rate limit come back by themselves.
+
+        Units beyond what this node knows to be taken are ignored, with a warning in the log.
+        """
+        if self.per is None and (returned := self.ledger.give_back(whole(units))) < units:
+            text = "quota %r: %d units were given back, but only %d were taken. Use grant() to raise the limit"
+            log.warning(text, self.key, units, returned)
 
     @asynccontextmanager
     async def hold(self, units: int = 1) -> AsyncIterator[None]:

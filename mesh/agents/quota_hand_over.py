@@ -82,8 +82,13 @@ class HandOver:
         return quotas
 
     def _choose_heir(self, failed: set[NodeId]) -> NodeId | None:
-        """The member that is most likely to stay: one with a disk, and of those the one that has been alive longest."""
-        others = (peer for peer in self._context.peers.values() if peer.id != self._context.id)
+        """The member that is most likely to stay: one with a disk, and of those the one that has been alive longest.
+
+        Rights are safer on this node's disk than in the memory of a member, which loses them when it exits last.
+        """
+        peers = self._context.peers
+        me = peers[self._context.id]
+        others = (peer for peer in peers.values() if peer.id != me.id and (peer.has_disk or not me.has_disk))
         able = [peer for peer in others if peer.is_present and peer.status == "" and peer.id not in failed]
         able.sort(key=lambda peer: (peer.state != "alive", not peer.has_disk, peer.since, peer.id))
         return able[0].id if able else None

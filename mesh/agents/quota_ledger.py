@@ -16,17 +16,22 @@ right again whatever happened concurrently.
     charged    actor -> [units that it used up in writes that were rejected, the length of its log at that time]
     claims     actor -> whether it is reclaiming now (``quota_reclaim.py``)
     used       actor -> counter: rights of a rate limit that it was handed, and that were used in the current period
+
+Two totals bound what can be given back. Older versions do not write them, which shows as a difference in:
+
+    granted - taken = all rights in the counter - reclaimed
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from crdt import Bounded, Map
 from mesh import Space
-from mesh.quota_service import LEDGERS, node_of
+from mesh.quota_service import LEDGERS, TOTALS, node_of
 
 UNITS_MAX = 1 << 62  # of one operation
 
@@ -80,6 +85,51 @@ class Ledger:
         if actor in entries.get("abandoned", ()):
             return 0
         return max(0, rights - int(entries.get("used", {}).get(actor, 0)) + min(0, self._balance(entries)))
+
+    # -- granting and using up ---------------------------------------------------------------------------------------
+
+    def grant(self, units: int) -> None:
+        """Add ``units`` to this node's rights."""
+        with self._counted("granted", units):
+            self.counter.increment(units)
+
+    def take(self, units: int) -> None:
+        """Use up ``units`` of this node's rights."""
+        with self._counted("taken", units):
+            self.counter.decrement(units)
+
+    def give_back(self, units: int) -> int:
+        """Undo ``take`` for at most as many units as all nodes have taken. Returns how many."""
+        if (taken := self._taken()) is not None:
+            units = min(units, taken)
+        if units:
+            with self._counted("taken", -units):
+                self.counter.increment(units)
+        return units
+
+    @property
+    def _totals(self) -> Map:
+        return self.space.map(TOTALS).map(self._key)
+
+    @property
+    def _has_totals(self) -> bool:
+        """False for a quota that an older version began."""
+        return self._key in self.space.map(TOTALS) or self._key not in self.space.live_keys()
+
+    @contextmanager
+    def _counted(self, total: str, units: int) -> Iterator[None]:
+        has_totals = self._has_totals
+        with self.space.transaction():
+            yield
+            if has_totals:
+                counter = self._totals.counter(total)
+                (counter.increment if units >= 0 else counter.decrement)(abs(units))
+
+    def _taken(self) -> int | None:
+        """The units that were taken and not given back. None: unknown, as an older version has changed the counter."""
+        granted, taken = (self._totals.counter(each).value for each in ("granted", "taken"))
+        is_complete = self._has_totals and granted - taken == self.counter.value - self._read().get("reclaimed", 0)
+        return max(0, taken) if is_complete else None
 
     # -- abandoned rights --------------------------------------------------------------------------------------------
 

@@ -10,6 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
 
 from mesh import Fact, Node, QuotaExceeded, QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
 from mesh.agents.quota import Quota
@@ -89,6 +91,45 @@ def test_quotas_hold_in_a_cut_and_a_refusal_names_the_holder(world: World, mesh)
     world.run(take(1, 50))
     world.run_for(1.0)
     assert [each.limit for each in quotas] == [0, 0, 0]
+
+
+@given(
+    st.lists(st.tuples(st.sampled_from(["grant", "take", "give_back", "restart"]), st.booleans(), st.integers(0, 9)))
+)
+@example([("grant", False, 9), ("take", False, 2), ("give_back", False, 9)])
+@example([("grant", False, 9), ("take", True, 5), ("restart", False, 0), ("give_back", False, 4)])
+@settings(max_examples=15, deadline=None)
+def test_any_node_gives_back_what_was_taken_and_no_more(steps: list[tuple[str, bool, int]]) -> None:
+    with World(seed=1) as world:
+        nodes, granted, taken = world.spawn(2), 0, 0
+        world.run_for(1.0)
+        for what, at, units in steps:
+            if what == "grant":
+                quota(nodes[at]).grant(units)
+                granted += units
+            elif what == "take" and units <= granted - taken:
+                world.run_in(nodes[at], quota(nodes[at]).take(units))
+                taken += units
+            elif what == "give_back":
+                quota(nodes[at]).give_back(units)
+                taken = max(0, taken - units)
+            elif what == "restart":
+                stop(world, nodes[at])
+                nodes[at].restart()
+            world.run_for(2.0)
+            assert [quota(each).limit for each in nodes] == [granted - taken] * 2
+
+
+@pytest.mark.parametrize("older", ["began", "took"])
+def test_units_that_an_older_version_took_can_be_given_back(world: World, older: str) -> None:
+    (only,) = world.spawn(1)
+    tokens = quota(only)
+    counter = tokens.ledger.counter  # all that an older version writes
+    (counter.increment if older == "began" else tokens.grant)(10)
+    counter.decrement(10)
+    tokens.grant(1)
+    tokens.give_back(10)
+    assert tokens.limit == 11
 
 
 def test_a_rate_limit_holds_over_a_restart(world: World, mesh) -> None:
@@ -201,7 +242,8 @@ def test_when_all_stop_at_once_they_keep_their_parts_and_are_quick(world: World,
 @pytest.mark.parametrize("delay_ms", range(0, 400, 50))
 def test_an_heir_that_stops_at_any_moment_passes_the_rights_on(world: World, delay_ms: int) -> None:
     first, heir = world.spawn(2)
-    (stays,) = world.spawn(1, data=None)  # a member with a disk is preferred
+    world.run_for(1.0)
+    (stays,) = world.spawn(1)  # the member that has been alive longest is preferred
     world.run_for(2.0)
     give(world, first, 5)
     with world.latency(0.05), first.slow_disk(0.05):
@@ -210,6 +252,19 @@ def test_an_heir_that_stops_at_any_moment_passes_the_rights_on(world: World, del
         stop(world, heir)
         world.run_until(stopping.done)
     assert available(world, stays) == 5
+
+
+@pytest.mark.parametrize("server_data", ["data", None])
+def test_rights_go_to_a_member_without_a_disk_only_from_another_one(world: World, server_data: str | None) -> None:
+    (server,), (script,) = world.spawn(1, data=server_data), world.spawn(1, data=None)
+    world.run_for(2.0)
+    give(world, server, 5)
+    stop(world, server)
+    assert quota(script).free == (0 if server_data else 5)
+    if server_data:
+        stop(world, script)
+        server.restart()
+        assert available(world, server) == 5
 
 
 def test_a_stop_is_bounded_when_no_member_answers(world: World) -> None:
