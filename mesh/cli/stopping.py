@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import os
 import signal
+import threading
 import time
 from collections.abc import Callable
+from functools import partial
 from types import FrameType
 
 from mesh.hosting import HAND_OVER_S
+from mesh.transport.system import aside
 
 REPEAT_S = 0.25  # a signal this soon after the first is a copy: `timeout` and `uv run` pass on what the group also gets
 CLOSE_S = 30.0  # for gateways, quota rights and the last writes to disk; a guess: together they wait at most 10 s
+LINGER_S = 5.0  # guess: for the clean-up of cancelled functions, once the node has stopped. It is part of ``CLOSE_S``
+REPORT_S = 3.0  # for the last lines of output, which may have no reader
 
 
 def stop_timeout_s(grace_s: float) -> float:
@@ -23,6 +29,42 @@ def stop_timeout_s(grace_s: float) -> float:
 def exit_at_once(number: int) -> None:
     """End this process as the signal ``number`` would. For the other members it is a crash."""
     os._exit(128 + number)
+
+
+def exit_soon(code: int, report: Callable[[list[str]], object]) -> None:
+    """End this process with ``code`` if it still runs after ``LINGER_S``. Call it on the loop, after the node's stop.
+
+    asyncio waits without a limit for tasks that ignore their cancellation, and Python for threads. ``report`` gets
+    their names, on another thread. ``atexit`` functions do not run then; once they have begun, they are not cut short.
+    """
+    loop, is_exiting = asyncio.get_running_loop(), threading.Event()
+    atexit.register(is_exiting.set)
+
+    def watch() -> None:
+        if not is_exiting.wait(LINGER_S):
+            try:
+                aside(partial(report, _still_running(loop)))(REPORT_S)
+            finally:
+                os._exit(code)
+
+    aside(watch)
+
+
+def _still_running(loop: asyncio.AbstractEventLoop) -> list[str]:
+    """The cancelled tasks and the threads that keep the process alive, without those that asyncio waits in."""
+    tasks = [f"coroutine {_function_of(each)}" for each in asyncio.all_tasks(loop) if each.cancelling()]
+    threads = [each for each in threading.enumerate() if not each.daemon and each is not threading.main_thread()]
+    return sorted(tasks) + [f"thread {each.name}" for each in threads if "_do_shutdown" not in each.name]
+
+
+def _function_of(task: asyncio.Task[object]) -> str:
+    """The innermost function outside asyncio that ``task`` waits in."""
+    name, awaited = task.get_name(), task.get_coro()
+    while (frame := getattr(awaited, "cr_frame", None)) is not None:
+        if not frame.f_globals.get("__name__", "").startswith("asyncio."):
+            name = f"{frame.f_code.co_name} ({frame.f_code.co_filename}:{frame.f_lineno})"
+        awaited = getattr(awaited, "cr_await", None)
+    return name
 
 
 def handle_signals(stop: Callable[[], object], force: Callable[[int], object] = exit_at_once) -> None:

@@ -10,8 +10,10 @@ import logging
 import os
 import socket
 import sys
+import traceback
 from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any
@@ -25,7 +27,7 @@ from mesh.cli.event_lines import News
 from mesh.cli.gateways import Gateways, prepare
 from mesh.cli.output import EventLines, complain
 from mesh.cli.server import ControlServer
-from mesh.cli.stopping import handle_signals
+from mesh.cli.stopping import LINGER_S, exit_soon, handle_signals
 from mesh.cli.values import escape, show
 from mesh.cli.version import own_version
 from mesh.config import DEFAULT
@@ -50,7 +52,11 @@ REACH_OTHERS = (
 # (github.com/MagicStack/uvloop/issues/738).
 UVLOOP_LEAST = (0, 23)
 HINT = "try in another terminal: gossamer members, gossamer watch. Ctrl-C stops this node"
-STILL_RUNNING = "the node has stopped; waiting for a function that still runs. A second Ctrl-C or SIGTERM ends it"
+STILL_RUNNING = (
+    f"the node has stopped; waiting up to {LINGER_S:g} s for a function that still runs. "
+    "A second Ctrl-C or SIGTERM ends it"
+)
+LEFT_NAMED_MAX = 10  # of the functions and threads that the process ends with
 OPEN_WARNING = "--open: anyone who can reach this node can join, and read and write everything"
 
 
@@ -275,7 +281,6 @@ async def run(options: UpOptions, lines: EventLines) -> None:
         for task in beside:
             task.cancel()
         await asyncio.gather(*beside, return_exceptions=True)
-        loop.call_later(STOP_NOTICE_S, lines.say, STILL_RUNNING)  # asyncio waits for the threads of `to_thread`
 
 
 def surface(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
@@ -292,6 +297,40 @@ def surface(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     loop.default_exception_handler(context)
 
 
+def is_worth_logging(record: logging.LogRecord) -> bool:
+    """False for the traceback of a request that a stopping gateway cancelled. uvicorn also logs how many there were."""
+    return not (record.exc_info and isinstance(record.exc_info[1], asyncio.CancelledError))
+
+
+async def _then_exit(work: Coroutine[Any, Any, None], lines: EventLines) -> None:
+    """Run ``work``. Afterwards the process ends, whatever the functions of its agents still do."""
+    failure, code = None, 0
+    try:
+        await work
+    except Exception as failed:
+        failure, code = failed, failed.exit_code if isinstance(failed, ControlError) else 1
+        raise
+    finally:
+        asyncio.get_running_loop().call_later(STOP_NOTICE_S, lines.say, STILL_RUNNING)
+        exit_soon(code, partial(_report_exit, lines, failure))
+
+
+def _report_exit(lines: EventLines, failure: Exception | None, left: list[str]) -> None:
+    """Print what a forced exit interrupts, and the error that a normal one would print."""
+    lines.close()
+    if isinstance(failure, ControlError):
+        complain(failure.text, failure.remedy)
+    elif failure is not None:
+        traceback.print_exception(failure)
+    names = ", ".join(left[:LEFT_NAMED_MAX]) or "a function"
+    more = f" and {len(left) - LEFT_NAMED_MAX} more" if len(left) > LEFT_NAMED_MAX else ""
+    complain(
+        f"the node has stopped; exiting without waiting for {names}{more}",
+        "let functions end when they are cancelled, and give blocking calls a timeout",
+    )
+    sys.stdout.flush()
+
+
 def main(options: UpOptions, work: Callable[[UpOptions, EventLines], Coroutine[Any, Any, None]] = run) -> None:
     """Run the loop until the node has left: uvloop's where ``gossamer[speed]`` is installed, else asyncio's."""
     run_loop: Callable[[Coroutine[Any, Any, None]], None] = asyncio.run
@@ -300,8 +339,9 @@ def main(options: UpOptions, work: Callable[[UpOptions, EventLines], Coroutine[A
 
         if tuple(int(part) for part in version("uvloop").split(".")[:2]) >= UVLOOP_LEAST:
             run_loop = uvloop.run
+    logging.getLogger("uvicorn.error").addFilter(is_worth_logging)
     with contextlib.closing(EventLines(json=options.json)) as lines:
         try:
-            run_loop(work(options, lines))
+            run_loop(_then_exit(work(options, lines), lines))
         except KeyboardInterrupt:
             pass  # before the handler was set, or where the platform has none

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import logging
 import signal
+from asyncio import CancelledError
 from collections.abc import Iterator
 from subprocess import Popen
 
@@ -11,6 +13,8 @@ import pytest
 
 from mesh import NodeConfig
 from mesh.cli.options import GRACE_S
+from mesh.cli.up import is_worth_logging
+from tests.lan.lan import NEVER_S
 from tests.mesh.cli.nodes import LONG, SHOP, Nodes, read_until, until
 
 
@@ -68,14 +72,55 @@ def test_a_second_signal_stops_a_node_whose_loop_is_blocked(nodes: Nodes) -> Non
     assert until(lambda: ann.terminate() or ann.poll()) == 128 + signal.SIGTERM
 
 
-def test_a_thread_that_outlives_the_node_is_reported(nodes: Nodes) -> None:
-    ann = nodes.spawn("run", SHOP, "ann", "--no-discovery", "--listen", "127.0.0.1:0", "--grace", "0")
+STUBBORN = """
+import asyncio, contextlib, os, threading
+from mesh.cli import stopping
+from tests.mesh.cli.shop import agent, effect
+
+stopping.LINGER_S, stopping.REPORT_S = float(os.environ["LINGER_S"]), 3600.0
+
+@agent.task("ignore")
+async def ignore(folder: str) -> None:
+    threading.Thread(target=asyncio.run, args=[effect(folder)], name="own", daemon=False).start()
+    asyncio.get_running_loop().run_in_executor(None, asyncio.run, effect(folder))
+    while True:
+        with contextlib.suppress(asyncio.CancelledError):
+            await effect(folder)
+"""
+
+
+def start_stubborn(nodes: Nodes, linger_s: str) -> Popen[str]:
+    """A shop with a task that no cancellation ends. The process waits ``linger_s`` for it."""
+    (file := nodes.folder / "stubborn.py").write_text(STUBBORN)
+    local = ("--no-discovery", "--listen", "127.0.0.1:0")
+    ann = nodes.spawn("run", str(file), "ann", *local, "--grace", "0", LINGER_S=linger_s)
     read_until(ann, "ready")
+    return ann
+
+
+def test_the_process_ends_although_its_functions_do_not(nodes: Nodes, capfd) -> None:
+    ann = start_stubborn(nodes, "0.2")
+    nodes.begin("ignore")
+    until(lambda: nodes.effects >= 3)
+    ann.terminate()
+    assert ann.wait(NEVER_S) == 0
+    said = capfd.readouterr().err
+    assert "exiting without waiting for" in said and "coroutine effect (" in said and "thread own" in said
+
+
+def test_a_second_signal_ends_the_wait_for_a_thread(nodes: Nodes) -> None:
+    ann = start_stubborn(nodes, LONG)
     nodes.begin("linger")
     ann.terminate()
     read_until(ann, "a function that still runs")
     ann.terminate()
     assert ann.wait() == 128 + signal.SIGTERM
+
+
+@pytest.mark.parametrize(("error", "is_logged"), [(None, True), (ValueError(), True), (CancelledError(), False)])
+def test_a_request_that_the_stop_cancels_prints_no_traceback(error: BaseException | None, is_logged: bool) -> None:
+    record = logging.makeLogRecord({"exc_info": error and (type(error), error, None)})
+    assert is_worth_logging(record) == is_logged
 
 
 def test_leave_returns_when_the_node_has_stopped(nodes: Nodes) -> None:
