@@ -104,10 +104,15 @@ class Blobs:
         """
         id = _name_of(ref)
         await self._wait_for_mesh()
-        archive = self._archive
-        found = await Lookup.ask(archive, id, archive.placement.here)
+        archive, placement = self._archive, self._archive.placement
+        placement.require_members(id)
+        found = await Lookup.ask(archive, id, placement.here)
         holders = [*{*found.damaged, *(each for each, it in found.headers.items() if not is_tombstone(it))}]
-        unreached = [each for each in found.silent + archive.placement.away if not self._context.is_retired(each)]
+        unreached = [*dict.fromkeys(found.silent + placement.away)]
+        # A tombstone in memory may be lost before a member with a copy on its disk has seen it.
+        has_disk = placement.may_have_disk
+        if any(map(has_disk, unreached)) and not any(map(has_disk, found.answers)):
+            raise KeepersUnreachable(id, unreached)
         if not holders:
             if unreached and not found.headers:
                 raise KeepersUnreachable(id, unreached)
@@ -121,12 +126,16 @@ class Blobs:
         epoch = max((each.epoch for each in found.headers.values()), default=UNOWNED)[0] + 1, ""
         now, best = self._context.now_ms(), found.best
         header = tombstone(Header(BLOB, id, COPIES if best is None else best.copies, epoch), now + TOMBSTONE_MS)
-        members = [*dict.fromkeys(archive.placement.keepers(id, COPIES) + sorted(holders))]
-        answers = await archive.questions.ask_all(members, Extend(header, 0, b"", [FIRST], now))
+        members = [*dict.fromkeys(placement.keepers(id, COPIES) + sorted(holders))]
+        needs_disk = any(map(has_disk, [*found.answers, *members]))
+        first = [each for each in members if has_disk(each) or not needs_disk]
+        question = Extend(header, 0, b"", [FIRST], now)
+        answers = await archive.questions.ask_all(first, question)
         if not any(each.code == DONE for each in answers.values()):
-            if len(answers) < len(members):
-                raise KeepersUnreachable(id, members)
-            raise BlobNotDeleted(id, members, "cannot write to their disks. Free some space there")
+            if not first or len(answers) < len(first):
+                raise KeepersUnreachable(id, first or placement.away)
+            raise BlobNotDeleted(id, first, "cannot write to their disks. Free some space there")
+        await archive.questions.ask_all([each for each in members if each not in first], question)
         return True
 
     # -- getting -----------------------------------------------------------------------------------------------------

@@ -71,4 +71,5 @@ async def locate(archive: Archive, id: str) -> Header:
         raise BlobDamaged(id, found.damaged)
     if unreached := found.silent or placement.away:
         raise KeepersUnreachable(id, unreached)
+    placement.require_members(id)
     raise UnknownBlob(id, "" if best is None else "it was not sent to its end")

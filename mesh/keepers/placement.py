@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from hashlib import blake2b
 
-from mesh import MeshError, Node, NodeId, NoHandler
+from mesh import KeepersUnreachable, MeshError, Node, NodeId, NoHandler
 from mesh.callbacks import Callbacks
 from mesh.extension import Context, Peer
 from mesh.keepers.wire import Names, encode
@@ -66,8 +66,8 @@ class Placement:
         for id, each in here.items():
             if id not in self._here or self._here[id].incarnation != each.incarnation:
                 self._came[id] = now
-        staying = [each for each in here.values() if each.status != "stopping"] or [*here.values()]
-        self._pool = {each.id: each for each in [each for each in staying if each.has_disk] or staying}
+        able = [each for each in here.values() if each.has_disk] or [*here.values()]
+        self._pool = {each.id: each for each in [each for each in able if each.status != "stopping"] or able}
         self._here, self._keepers, self._is_current = here, {}, True
 
     # -- members -----------------------------------------------------------------------------------------------------
@@ -80,18 +80,37 @@ class Placement:
 
     @property
     def pool(self) -> dict[NodeId, Peer]:
-        """The members whose copies count: those that stay if any does, and of these those with a disk if any has."""
+        """The members whose copies count: those with a disk if any has, and of these those that stay if any does."""
         self._refresh()
         return self._pool
 
     @property
     def away(self) -> list[NodeId]:
-        """Members that may come back, and have what no member here has."""
-        return [each.id for each in self._context.peers.values() if each.state in ("suspect", "down")]
+        """Members that may come back, and have what no member here has. Some may be known only from this node's disk.
+
+        A member that left in order has handed its copies over, but not to members without a disk.
+        """
+        context, peers = self._context, self._context.peers
+        away = [each.id for each in peers.values() if each.state in ("suspect", "down")]
+        away += [each for each in context.voters() if each not in peers]
+        if not any(each.has_disk for each in self.pool.values()):
+            away += [each.id for each in peers.values() if each.state == "left" and each.has_disk]
+        return [each for each in away if not context.is_retired(each)]
+
+    def may_have_disk(self, member: NodeId) -> bool:
+        """Whether ``member`` has a disk, or was not heard since this node started."""
+        peer = self._context.peers.get(member)
+        return peer is None or peer.has_disk
+
+    def require_members(self, id: str) -> None:
+        """Raise ``KeepersUnreachable`` if this node has no disk, was told to join others, and has met none."""
+        context = self._context
+        if context.joins and len(context.peers) == 1 and not context.peers[context.id].has_disk:
+            raise KeepersUnreachable(id, [], "this node has no data directory, and reaches no other member")
 
     @property
     def is_leaving(self) -> bool:
-        """Whether this node stops, and another member stays."""
+        """Whether this node stops, and other members take its copies."""
         self._refresh()
         me = self._context.id
         return self._here[me].status == "stopping" and me not in self._pool

@@ -97,6 +97,49 @@ def test_a_delete_that_reaches_no_copy_raises(world: World) -> None:
         world.run(other.node.blobs.delete(ref))
 
 
+@pytest.mark.parametrize("end", ["stop", "kill", "failing_disk"])
+def test_a_delete_that_no_disk_records_raises(world: World, end: str) -> None:
+    (script,) = world.spawn(1, data=None)
+    ref = world.run(script.node.blobs.put(DATA))
+    (server,) = world.spawn(1)
+    world.run(script.node.wait_for_members(2))
+    world.run(script.node.blobs.put(DATA))
+    assert all(str(ref) in record_store(each.node, "blobs").sizes for each in world.nodes)
+    getattr(server, end)()
+    with pytest.raises(BlobNotDeleted if end == "failing_disk" else KeepersUnreachable):
+        world.run(script.node.blobs.delete(ref))
+    assert world.run(script.node.blobs.get(ref)) == DATA
+
+
+def test_a_mesh_without_disks_deletes_while_a_member_is_down(world: World) -> None:
+    one, other = world.spawn(2, data=None)
+    world.run_for(1.0)
+    ref = world.run(one.node.blobs.put(DATA))
+    other.kill()
+    world.run_for(20.0)
+    assert world.run(one.node.blobs.delete(ref))
+
+
+def test_a_restarted_node_waits_for_the_members_on_its_disk_until_they_are_retired(world: World) -> None:
+    nodes = world.spawn(2)
+    world.run_for(1.0)
+    ref = world.run(nodes[0].node.blobs.put(DATA, 1))
+    (keeper,) = holders(nodes, DATA)
+    (other,) = [each for each in nodes if each is not keeper]
+    id = keeper.node.id
+    for each in nodes:
+        each.kill()
+    other.restart()
+    for call in (other.node.blobs.get, other.node.blobs.delete):
+        with pytest.raises(KeepersUnreachable) as raised:
+            world.run(call(ref))
+        assert raised.value.nodes == (id,)
+    other.node.retire(id)
+    world.run_for(1.0)
+    with pytest.raises(UnknownBlob):
+        world.run(other.node.blobs.get(ref))
+
+
 def test_tombstones_are_bounded_in_number_and_in_time(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.keepers.blob_keeper.TOMBSTONES_MAX", 5)
     nodes = world.spawn(3)

@@ -44,7 +44,7 @@ def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
 @settings(max_examples=12, deadline=None)
 def test_eight_of_ten_nodes_stop_and_nothing_is_lost(seed: int, delays: list[float], data: str | None) -> None:
     with World(seed=seed) as world:
-        leaving, staying = world.spawn(8), world.spawn(2, data=data)
+        leaving, staying = world.spawn(8, data=data), world.spawn(2, data=data)
         world.run_for(3.0)
         one = staying[0].node
         refs = [world.run(one.blobs.put(each, 1 + at % 2)) for at, each in enumerate(DATA)]
@@ -53,6 +53,21 @@ def test_eight_of_ten_nodes_stop_and_nothing_is_lost(seed: int, delays: list[flo
         assert stop(world, dict(zip(leaving, delays, strict=True))) < 3.0
         assert [world.run(one.blobs.get(each)) for each in refs] == DATA
         assert all(world.run(records(one).read(f"r{at}")).entries[0].body == at for at in range(len(DATA)))
+
+
+def test_a_member_with_a_disk_hands_nothing_to_one_without(world: World, caplog) -> None:
+    (server,), (script,) = world.spawn(1), world.spawn(1, data=None)
+    world.run_for(1.0)
+    ref = world.run(script.node.blobs.put(DATA[0]))
+    world.run(records(script.node).create("test", "r", 0, head={}))
+    server.stop()
+    assert not warnings(caplog)
+    for call in (script.node.blobs.get(ref), script.node.blobs.delete(ref), records(script.node).read("r")):
+        with pytest.raises(KeepersUnreachable):
+            world.run(call)
+    server.restart()
+    world.run_for(3.0)
+    assert world.run(script.node.blobs.get(ref)) == DATA[0]
 
 
 def test_all_copies_are_made_before_the_node_ends(world: World) -> None:
@@ -146,6 +161,8 @@ def test_a_node_without_a_disk_that_reaches_no_member_raises(world: World) -> No
     joins = {"bootstrap": server.node.addresses, "discovery": False}
     server.stop()
     (bare,), (able,) = world.spawn(1, data=None, **joins), world.spawn(1, **joins)
-    with pytest.raises(KeepersUnreachable, match="no data directory"):
-        world.run_in(bare, bare.node.blobs.put(b"tea"))
-    assert world.run_in(able, able.node.blobs.put(b"tea")).copies == 1
+    ref = world.run_in(able, able.node.blobs.put(b"tea"))
+    assert ref.copies == 1
+    for call in (bare.node.blobs.put(b"tea"), bare.node.blobs.get(ref), bare.node.blobs.delete(ref)):
+        with pytest.raises(KeepersUnreachable, match="no data directory"):
+            world.run_in(bare, call)
