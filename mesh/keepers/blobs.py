@@ -110,7 +110,7 @@ class Blobs:
         holders = [*{*found.damaged, *(each for each, it in found.headers.items() if not is_tombstone(it))}]
         unreached = [*dict.fromkeys(found.silent + placement.away)]
         # A tombstone in memory may be lost before a member with a copy on its disk has seen it.
-        has_disk = placement.may_have_disk
+        has_disk = placement.has_disk
         if any(map(has_disk, unreached)) and not any(map(has_disk, found.answers)):
             raise KeepersUnreachable(id, unreached)
         if not holders:

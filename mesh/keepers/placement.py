@@ -92,15 +92,15 @@ class Placement:
         """
         context, peers = self._context, self._context.peers
         away = [each.id for each in peers.values() if each.state in ("suspect", "down")]
-        away += [each for each in context.voters() if each not in peers]
+        away += context.unheard()
         if not any(each.has_disk for each in self.pool.values()):
             away += [each.id for each in peers.values() if each.state == "left" and each.has_disk]
         return [each for each in away if not context.is_retired(each)]
 
-    def may_have_disk(self, member: NodeId) -> bool:
-        """Whether ``member`` has a disk, or was not heard since this node started."""
+    def has_disk(self, member: NodeId) -> bool:
+        """Whether ``member``, which is here or away, has a disk."""
         peer = self._context.peers.get(member)
-        return peer is None or peer.has_disk
+        return peer is None or peer.has_disk  # unheard members are away only if they have one
 
     def require_members(self, id: str) -> None:
         """Raise ``KeepersUnreachable`` if this node has no disk, was told to join others, and has met none."""
