@@ -59,7 +59,8 @@ def _still_running(loop: asyncio.AbstractEventLoop) -> list[str]:
 
 def _function_of(task: asyncio.Task[object]) -> str:
     """The innermost function outside asyncio that ``task`` waits in."""
-    name, awaited = task.get_name(), task.get_coro()
+    name = task.get_name()
+    awaited: object = task.get_coro()
     while (frame := getattr(awaited, "cr_frame", None)) is not None:
         if not frame.f_globals.get("__name__", "").startswith("asyncio."):
             name = f"{frame.f_code.co_name} ({frame.f_code.co_filename}:{frame.f_lineno})"
