@@ -7,7 +7,7 @@ import asyncio
 import sys
 from pathlib import Path
 
-from mesh import Node
+from gossamer import Node
 
 
 async def read(node: Node) -> None:

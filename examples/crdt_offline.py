@@ -3,7 +3,7 @@
 Run it: ``python examples/crdt_offline.py``
 """
 
-from crdt import Change, Document
+from gossamer.crdt import Change, Document
 
 laptop = Document("laptop")
 phone = Document("phone")

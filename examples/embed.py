@@ -2,7 +2,7 @@
 
 import asyncio
 
-from mesh import Node
+from gossamer import Node
 
 
 async def main() -> None:

@@ -8,7 +8,7 @@ import asyncio
 import sys
 from pathlib import Path
 
-from mesh import MemberDown, MemberUp, Node
+from gossamer import MemberDown, MemberUp, Node
 
 
 async def main(secret: str) -> None:

@@ -7,7 +7,7 @@ gossamer task pause ID                      and later: gossamer task resume ID
 
 import asyncio
 
-from mesh import Agent, TaskContext
+from gossamer import Agent, TaskContext
 
 agent = Agent("nightly", max_concurrency=1)
 

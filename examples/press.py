@@ -7,7 +7,7 @@ gossamer task answer ID true --data one     once it asks; kill a node before, an
 
 import asyncio
 
-from mesh import Agent, TaskContext
+from gossamer import Agent, TaskContext
 
 agent = Agent("press")
 

@@ -9,7 +9,7 @@ import os
 import random
 import sys
 
-from mesh import Node
+from gossamer import Node
 
 SECRET = os.environ.get("SENSORS_SECRET", "change-me: gossamer secret makes a good one")
 

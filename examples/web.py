@@ -11,7 +11,7 @@ import sys
 
 from aiohttp import web
 
-from mesh import Node
+from gossamer import Node
 
 PAGE = """<!doctype html><title>guests</title>
 <form><input name=name placeholder="your name" autofocus> <button>I am here</button></form><pre></pre>

@@ -13,7 +13,7 @@ import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
-from mesh import Message, Node
+from gossamer import Message, Node
 
 SECRET = os.environ.get("WORK_SECRET", "change-me: gossamer secret makes a good one")
 DATA = Path(os.environ.get("WORK_DATA", tempfile.gettempdir())) / "gossamer-work"

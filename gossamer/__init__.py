@@ -1,32 +1,412 @@
-"""The public names under the name that is installed: ``from gossamer import Node``. They live in ``mesh``.
+"""A peer-to-peer mesh with shared state, messages, agents and durable tasks.
 
-Importing it loads nothing else, since every run of pytest does so where gossamer is installed.
+Start with ``Node``. This module also has every error that a node raises, every event that it reports, and every type
+that its methods take or return. The simulator is in ``gossamer.sim``, documents without a node are in
+``gossamer.crdt``, and the gateways are in ``gossamer.a2a`` and ``gossamer.mcp``. All other modules are internal.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+__all__ = [
+    "Agent",
+    "AgentRecord",
+    "AlreadyAnswered",
+    "AmbiguousName",
+    "AnotherLoop",
+    "AnotherThread",
+    "AnswerLost",
+    "Answers",
+    "AntiEntropyConfig",
+    "Backend",
+    "BacklogFull",
+    "BlobDamaged",
+    "BlobNotDeleted",
+    "BlobRef",
+    "Blobs",
+    "BlobsFull",
+    "BodyInvalid",
+    "BoundExceeded",
+    "Bounded",
+    "Busy",
+    "Call",
+    "CallInfo",
+    "CannotListen",
+    "Capability",
+    "ChainTooLong",
+    "ChangeTooLarge",
+    "ClockAhead",
+    "Closed",
+    "Conversation",
+    "Counter",
+    "CrdtError",
+    "DataOfAnotherMesh",
+    "DeadLetter",
+    "DialerConfig",
+    "DropReason",
+    "Dropped",
+    "Env",
+    "EventLoopBlocked",
+    "Expired",
+    "Fact",
+    "Fatal",
+    "Flag",
+    "FrameSourcesConfig",
+    "Group",
+    "HandlerFailed",
+    "HyParViewConfig",
+    "InvalidValue",
+    "KeepersUnreachable",
+    "KeyTaken",
+    "LanesConfig",
+    "LinkLost",
+    "LinkOpened",
+    "List",
+    "LocalBackend",
+    "LogForked",
+    "LogRenewed",
+    "LostWrite",
+    "MajorityOverridden",
+    "Map",
+    "MayNotListen",
+    "Member",
+    "MemberDown",
+    "MemberGone",
+    "MemberSuspect",
+    "MemberUp",
+    "MembersMissing",
+    "MeshBackend",
+    "MeshError",
+    "Message",
+    "MessageContext",
+    "MessageDeadLettered",
+    "MessagingConfig",
+    "Misuse",
+    "Multi",
+    "Namespace",
+    "NoEndpoint",
+    "NoHandler",
+    "NoProvider",
+    "NoQuorum",
+    "NoSuchLetter",
+    "Node",
+    "NodeConfig",
+    "NodeId",
+    "NotAMessage",
+    "NotAsked",
+    "NotConfirmed",
+    "NotReached",
+    "NotSupported",
+    "NotUncertain",
+    "ObjectRemoved",
+    "Origin",
+    "OutboxFull",
+    "Part",
+    "PartitionConfig",
+    "PartitionHealed",
+    "PartitionSuspected",
+    "PeerMisbehaved",
+    "PeerRefused",
+    "PendingLetter",
+    "PlumtreeConfig",
+    "Pool",
+    "ProberConfig",
+    "ProvidersBusy",
+    "PublishFull",
+    "Quota",
+    "QuotaExceeded",
+    "QuotaOverdrawn",
+    "QuotaReclaimed",
+    "QuotaRevoked",
+    "RecordFenced",
+    "Register",
+    "Remote",
+    "Reply",
+    "Request",
+    "RequestTimeout",
+    "Scan",
+    "Set",
+    "Space",
+    "SpaceDropped",
+    "SpaceReadOnly",
+    "SpaceRemoved",
+    "SpaceRestoring",
+    "SpaceStalled",
+    "StackConfig",
+    "StateConfig",
+    "StateDamaged",
+    "StateLost",
+    "StorageFailed",
+    "StorageFault",
+    "StorageInUse",
+    "Store",
+    "Subscription",
+    "SuspicionConfig",
+    "SwimConfig",
+    "TaskCanceled",
+    "TaskContext",
+    "TaskDuplicated",
+    "TaskEvent",
+    "TaskFailed",
+    "TaskHandle",
+    "TaskList",
+    "TaskOver",
+    "TaskStatus",
+    "TaskSummary",
+    "TasksFull",
+    "Text",
+    "TooFewCopies",
+    "TooManySpaces",
+    "TookTooLong",
+    "TopicMessage",
+    "Trace",
+    "Traced",
+    "Transaction",
+    "TransactionOpen",
+    "TransactionSpansAwait",
+    "Turn",
+    "TypeClash",
+    "Uncertain",
+    "UnfitValue",
+    "UnknownBlob",
+    "UnknownDataFormat",
+    "UnknownMember",
+    "UnknownRecord",
+    "UnknownTask",
+    "ValueRefused",
+    "Watch",
+    "WritesLost",
+    "WritesRefused",
+]
+
 if TYPE_CHECKING:
-    from mesh import *  # noqa: F403
+    from crdt import Bounded, Counter, Flag, List, Map, Multi, Register, Set, Text
+    from crdt.core.errors import (
+        BoundExceeded,
+        ChangeTooLarge,
+        CrdtError,
+        InvalidValue,
+        ObjectRemoved,
+        TransactionOpen,
+        TypeClash,
+    )
+    from mesh.agents.agent import Agent
+    from mesh.agents.call import Call
+    from mesh.agents.caller import Answers
+    from mesh.agents.conversation import Conversation
+    from mesh.agents.errors import NoProvider, ProvidersBusy, QuotaExceeded
+    from mesh.agents.namespace import Namespace
+    from mesh.agents.pools import Pool
+    from mesh.agents.quota import Quota
+    from mesh.agents.records import AgentRecord, Capability
+    from mesh.config import NodeConfig
+    from mesh.errors import (
+        AmbiguousName,
+        AnotherLoop,
+        AnotherThread,
+        AnswerLost,
+        BacklogFull,
+        BodyInvalid,
+        Busy,
+        CannotListen,
+        ChainTooLong,
+        Closed,
+        DataOfAnotherMesh,
+        Expired,
+        HandlerFailed,
+        MayNotListen,
+        MemberGone,
+        MembersMissing,
+        MeshError,
+        NoHandler,
+        NoSuchLetter,
+        NotConfirmed,
+        NotReached,
+        OutboxFull,
+        PublishFull,
+        RequestTimeout,
+        SpaceDropped,
+        SpaceReadOnly,
+        SpaceRestoring,
+        StorageFailed,
+        StorageFault,
+        StorageInUse,
+        TooManySpaces,
+        TransactionSpansAwait,
+        UnknownDataFormat,
+        UnknownMember,
+        ValueRefused,
+    )
+    from mesh.gateway.backends.base import Backend, NoEndpoint, NotAMessage, NotSupported, Reply, Turn
+    from mesh.gateway.backends.local import LocalBackend
+    from mesh.gateway.backends.on_mesh import MeshBackend
+    from mesh.gateway.backends.remote import Remote
+    from mesh.keepers.blobs import BlobRef, Blobs
+    from mesh.keepers.errors import (
+        BlobDamaged,
+        BlobNotDeleted,
+        BlobsFull,
+        KeepersUnreachable,
+        RecordFenced,
+        UnknownBlob,
+        UnknownRecord,
+    )
+    from mesh.membership import Member
+    from mesh.messaging.calls.hooks import CallInfo
+    from mesh.messaging.config import MessagingConfig
+    from mesh.messaging.content.metadata import Context as MessageContext
+    from mesh.messaging.content.metadata import Trace
+    from mesh.messaging.content.part import Part
+    from mesh.messaging.content.received import Message, Request
+    from mesh.messaging.content.trace import Arrived as Traced
+    from mesh.messaging.durable.message import DeadLetter, PendingLetter
+    from mesh.messaging.topics.group import Group
+    from mesh.messaging.topics.subscription import Subscription, TopicMessage
+    from mesh.node import Node
+    from mesh.protocol.antientropy import AntiEntropyConfig
+    from mesh.protocol.facts import (
+        ClockAhead,
+        Dropped,
+        EventLoopBlocked,
+        Fact,
+        LinkLost,
+        LinkOpened,
+        LogForked,
+        LogRenewed,
+        MajorityOverridden,
+        MemberDown,
+        MemberSuspect,
+        MemberUp,
+        MessageDeadLettered,
+        PartitionHealed,
+        PartitionSuspected,
+        PeerMisbehaved,
+        PeerRefused,
+        QuotaOverdrawn,
+        QuotaReclaimed,
+        QuotaRevoked,
+        SpaceRemoved,
+        SpaceStalled,
+        StateDamaged,
+        StateLost,
+        TaskDuplicated,
+        WritesLost,
+        WritesRefused,
+    )
+    from mesh.protocol.frame_sources import TellersConfig as FrameSourcesConfig
+    from mesh.protocol.hyparview import HyParViewConfig
+    from mesh.protocol.partition import PartitionConfig
+    from mesh.protocol.plumtree import PlumtreeConfig
+    from mesh.protocol.prober import ProberConfig
+    from mesh.protocol.reasons import DropReason
+    from mesh.protocol.stack import StackConfig
+    from mesh.protocol.suspicion import SuspicionConfig
+    from mesh.protocol.swim import SwimConfig
+    from mesh.records.errors import NoQuorum
+    from mesh.state.config import StateConfig
+    from mesh.state.replica.rejected_writes import LostWrite
+    from mesh.state.replica.watch import Watch
+    from mesh.state.space import Space, Transaction
+    from mesh.state.store import Scan, Store
+    from mesh.tasks.context import TaskContext
+    from mesh.tasks.errors import (
+        AlreadyAnswered,
+        Fatal,
+        KeyTaken,
+        NotAsked,
+        NotUncertain,
+        TaskCanceled,
+        TaskFailed,
+        TaskOver,
+        TasksFull,
+        TooFewCopies,
+        TookTooLong,
+        Uncertain,
+        UnfitValue,
+        UnknownTask,
+    )
+    from mesh.tasks.handle import TaskHandle
+    from mesh.tasks.listing import TaskList, TaskSummary
+    from mesh.tasks.status import Status as TaskStatus
+    from mesh.tasks.status import TaskEvent
+    from mesh.transport.base import Env
+    from mesh.transport.config import DialerConfig
+    from mesh.transport.errors import Misuse
+    from mesh.transport.identity import NodeId, Origin
+    from mesh.transport.lanes import LanesConfig
 
     __version__: str
 else:
+    # A name is imported on first use, because every run of pytest imports this module where gossamer is installed.
+    # Names that are not listed here come from ``mesh``.
+    _HOMES = {
+        "Answers": "mesh.agents.caller.Answers",
+        "AntiEntropyConfig": "mesh.protocol.antientropy.AntiEntropyConfig",
+        "Backend": "mesh.gateway.backends.base.Backend",
+        "BlobRef": "mesh.keepers.blobs.BlobRef",
+        "Blobs": "mesh.keepers.blobs.Blobs",
+        "Bounded": "crdt.Bounded",
+        "Capability": "mesh.agents.records.Capability",
+        "Counter": "crdt.Counter",
+        "Env": "mesh.transport.base.Env",
+        "Flag": "crdt.Flag",
+        "FrameSourcesConfig": "mesh.protocol.frame_sources.TellersConfig",
+        "Group": "mesh.messaging.topics.group.Group",
+        "HyParViewConfig": "mesh.protocol.hyparview.HyParViewConfig",
+        "List": "crdt.List",
+        "LocalBackend": "mesh.gateway.backends.local.LocalBackend",
+        "LostWrite": "mesh.state.replica.rejected_writes.LostWrite",
+        "Map": "crdt.Map",
+        "MeshBackend": "mesh.gateway.backends.on_mesh.MeshBackend",
+        "MessageContext": "mesh.messaging.content.metadata.Context",
+        "Multi": "crdt.Multi",
+        "Namespace": "mesh.agents.namespace.Namespace",
+        "NoEndpoint": "mesh.gateway.backends.base.NoEndpoint",
+        "NotAMessage": "mesh.gateway.backends.base.NotAMessage",
+        "NotSupported": "mesh.gateway.backends.base.NotSupported",
+        "Origin": "mesh.transport.identity.Origin",
+        "PartitionConfig": "mesh.protocol.partition.PartitionConfig",
+        "PlumtreeConfig": "mesh.protocol.plumtree.PlumtreeConfig",
+        "Pool": "mesh.agents.pools.Pool",
+        "ProberConfig": "mesh.protocol.prober.ProberConfig",
+        "Quota": "mesh.agents.quota.Quota",
+        "Register": "crdt.Register",
+        "Remote": "mesh.gateway.backends.remote.Remote",
+        "Reply": "mesh.gateway.backends.base.Reply",
+        "Scan": "mesh.state.store.Scan",
+        "Set": "crdt.Set",
+        "Subscription": "mesh.messaging.topics.subscription.Subscription",
+        "SuspicionConfig": "mesh.protocol.suspicion.SuspicionConfig",
+        "SwimConfig": "mesh.protocol.swim.SwimConfig",
+        "TaskList": "mesh.tasks.listing.TaskList",
+        "TaskStatus": "mesh.tasks.status.Status",
+        "Text": "crdt.Text",
+        "Traced": "mesh.messaging.content.trace.Arrived",
+        "Transaction": "mesh.state.space.Transaction",
+        "Turn": "mesh.gateway.backends.base.Turn",
+        "Watch": "mesh.state.replica.watch.Watch",
+    }
+    _NAMES = globals().pop("__all__")  # ``import *`` asks ``__getattr__``, which adds the old names of events
 
     def __getattr__(name):
+        from importlib import import_module
+
         if name == "__version__":
-            from importlib.metadata import version
+            return import_module("importlib.metadata").version("gossamer")
+        if name[:1].isupper() or name == "__all__":
+            import mesh
 
-            return version("gossamer")
-        if name.startswith("_") and name != "__all__":
-            raise AttributeError(f"module 'gossamer' has no attribute {name!r}")
-        import mesh
-
-        if not hasattr(mesh, "_HOMES"):
-            raise ImportError(f"{mesh.__file__} hides gossamer's package 'mesh': give your file another name")
-        return getattr(mesh, name)
+            if not hasattr(mesh, "_HOMES"):
+                raise ImportError(f"{mesh.__file__} hides gossamer's package 'mesh': give your file another name")
+            if name == "__all__":
+                return sorted({*_NAMES, *mesh.__all__})
+            if name in _HOMES:
+                module, _, name = _HOMES[name].rpartition(".")
+                return getattr(import_module(module), name)
+            if (found := getattr(mesh, name, None)) is not None:
+                return found
+        raise AttributeError(f"module 'gossamer' has no attribute {name!r}")
 
     def __dir__():
-        import mesh
-
-        return dir(mesh)
+        return sorted({*globals(), *_NAMES})

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Literal, cast, overload
 
 from crdt import Map
+from gossamer.moved import warn_renamed
 from mesh.errors import Closed
 from mesh.extension import Context
 from mesh.handles import SharedState
@@ -124,19 +125,34 @@ class Hosting(SharedState):
         timeout: float | None = CALL_S, retries: int = 3, namespace: str = "default",
         progress: Callable[[int, int], object] | None = None,
     ) -> Any:  # fmt: skip
-        """``node.map(key)`` is the shared map under ``key``: values and nested objects under keys.
+        """The shared map ``key`` in the space "main": values and nested objects under keys.
 
-        ``await node.map(capability, items)`` is the list of results for ``items``, in their order, computed by all
-        agents that offer the capability. Each call gets one item; with ``batch`` a list of at most so many, and
-        returns as many results. A call that is lost is repeated elsewhere, ``retries`` times, so the function may run
-        twice for an item. ``progress(done, total)`` is called as results arrive.
+        With ``items`` this is the old name of ``call_each``.
         """
         if items is None:
             return self.space().map(key)
+        warn_renamed("node.map(capability, items)", "node.call_each")
+        return self.call_each(
+            key, items, batch=batch, timeout=timeout, retries=retries, namespace=namespace, progress=progress
+        )
+
+    def call_each(
+        self, capability: str, items: Iterable[Any], *, batch: int | None = None, timeout: float | None = CALL_S,
+        retries: int = 3, namespace: str = "default", progress: Callable[[int, int], object] | None = None,
+    ) -> Coroutine[Any, Any, builtins.list[Any]]:  # fmt: skip
+        """Call ``capability`` for each of ``items``, in parallel on all agents that offer it. Await the result: a list
+        in the order of ``items``.
+
+        Each call receives one item. With ``batch`` it receives a list of at most that many items, and must return as
+        many results. A lost call is repeated on another agent up to ``retries`` times, so the function may run twice
+        for an item. ``timeout`` applies to each call. ``progress(done, total)`` is called as results arrive.
+
+        Raises the same errors as ``call``.
+        """
         from mesh.agents.parallel_map import Spread
 
-        wish = _wish(key, namespace, None, (), None)
-        caller = self._hosting("node.map()").caller
+        wish = _wish(capability, namespace, None, (), None)
+        caller = self._hosting("node.call_each()").caller
         work = Spread(caller, wish, list(items), batch=batch, timeout=timeout, retries=retries, progress=progress)
         return work.run()
 

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from crdt import CrdtError
-from mesh import Node
-from sim import World, scenario
+from gossamer import Node
+from gossamer.crdt import CrdtError
+from gossamer.sim import World, scenario
 
 from shop import SEATS, charge
 from story import sell

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from mesh import Node
+from gossamer import Node
 
 SEATS = 10
 

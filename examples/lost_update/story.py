@@ -13,11 +13,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from mesh import MeshError
-from sim import World, converged, scenario
-from sim.chaos.draws import draw_plan
-from sim.chaos.nemesis import Nemesis
-from sim.scenarios.split import everybody_sees_everybody
+from gossamer import MeshError
+from gossamer.sim import Nemesis, World, converged, draw_plan, everybody_sees_everybody, scenario
 
 from shop import SEATS, open_office
 

@@ -11,14 +11,16 @@ import os
 import sys
 from pathlib import Path
 
-from mesh import Node
+from gossamer import Node
 
 
 async def answers_to(questions: list[str]) -> list[str]:
     async with Node("asker", mesh=os.environ.get("QUESTIONS_MESH", "default")) as node:
         while not node.agents("answer"):  # noqa: ASYNC110
             await asyncio.sleep(0.1)  # the first worker may still start
-        return await node.map("answer", questions, progress=lambda done, total: print(done, "of", total, flush=True))
+        return await node.call_each(
+            "answer", questions, progress=lambda done, total: print(done, "of", total, flush=True)
+        )
 
 
 questions_file, answers_file = map(Path, sys.argv[1:])

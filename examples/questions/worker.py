@@ -5,7 +5,7 @@ gossamer run examples/questions/worker.py
 
 from model import answer
 
-from mesh import Agent
+from gossamer import Agent
 
 agent = Agent("answerer", max_concurrency=4)
 

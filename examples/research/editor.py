@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator
 
-from mesh import Agent
+from gossamer import Agent
 
 agent = Agent("editor")
 QUESTIONS = ("What is {}?", "Where does {} come from?", "Why do people like {}?")

@@ -4,7 +4,7 @@ import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 
-from mesh import Agent
+from gossamer import Agent
 
 sys.path.append(str(Path(__file__).parent.parent / "questions"))
 from model import tokens

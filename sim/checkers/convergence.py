@@ -108,3 +108,10 @@ class Converged:
 
 
 converged = Converged()
+
+
+def everybody_sees_everybody(world: World) -> bool:
+    """Whether every running node sees every other running node as alive. Pass it to ``World.run_until``."""
+    live = [each for each in world.nodes if each.answers]
+    ids = {each.node.id for each in live}
+    return all(ids <= {member.id for member in each.node.members() if member.state == "alive"} for each in live)

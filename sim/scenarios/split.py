@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from sim.checkers.convergence import check_clocks, converged
+from sim.checkers.convergence import everybody_sees_everybody as everybody_sees_everybody
 from sim.checkers.rounds import demand_rounds
 from sim.scenario import scenario
 from sim.world import World
@@ -24,10 +25,3 @@ def split(world: World) -> None:
     for each in world.nodes:
         assert each.node.counter("n").value == 2
         assert sorted(each.node.set("s")) == [left[0].name, right[0].name]
-
-
-def everybody_sees_everybody(world: World) -> bool:
-    """Every live node holds every other live node to be alive."""
-    live = [each for each in world.nodes if each.answers]
-    ids = {each.node.id for each in live}
-    return all(ids <= {member.id for member in each.node.members() if member.state == "alive"} for each in live)

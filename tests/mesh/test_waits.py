@@ -62,7 +62,7 @@ async def _group(a: SimNode, b: SimNode) -> None:
 
 
 async def _map(a: SimNode, b: SimNode) -> None:
-    await a.node.map("wait", [{}, {}], timeout=FOREVER)
+    await a.node.call_each("wait", [{}, {}], timeout=FOREVER)
 
 
 WAITS: dict[str, Callable[[SimNode, SimNode], Any]] = {

@@ -8,7 +8,7 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 
 from mesh import MeshError, Part
 
-Message: TypeAlias = "str | Part | dict[str, Any] | Sequence[str | Part | dict[str, Any]]"
+Message: TypeAlias = str | Part | dict[str, Any] | Sequence[str | Part | dict[str, Any]]
 Kept = TypeVar("Kept")
 
 CONTEXTS_MAX = 1000  # conversations that a backend remembers; past it the one that spoke longest ago is forgotten

@@ -185,7 +185,7 @@ def test_map_spreads_a_list_and_keeps_its_order(world: World, mesh) -> None:
     world.run_for(0.5)
     told = []
     call = world.start(
-        mesh[2].node.map("square", range(1000), batch=10, progress=lambda done, total: told.append((done, total)))
+        mesh[2].node.call_each("square", range(1000), batch=10, progress=lambda done, total: told.append((done, total)))
     )
     world.run_for(0.2)
     mesh[0].kill()

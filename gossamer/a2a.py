@@ -1,0 +1,32 @@
+"""The Agent2Agent (A2A) protocol. Needs ``pip install 'gossamer[a2a]'``.
+
+``A2AGateway`` serves the agents of a mesh to A2A clients. ``A2ABackend`` connects ``Node.remote`` to A2A agents
+outside of the mesh. To offer such an agent to all members, use ``Node.import_a2a``.
+"""
+
+try:
+    from mesh.gateway.a2a.backend import A2ABackend
+    from mesh.gateway.a2a.gateway import A2AGateway
+    from mesh.gateway.http.admission import Limits
+    from mesh.gateway.http.callers import Caller, Callers, Tokens
+    from mesh.gateway.http.endpoint import Endpoint
+    from mesh.gateway.http.oidc import Oidc
+    from mesh.gateway.http.outbound import NotAllowed, Outbound
+    from mesh.gateway.http.tls import Tls
+except ModuleNotFoundError as missing:
+    missing.add_note("gossamer.a2a needs an extra: pip install 'gossamer[a2a]'")
+    raise
+
+__all__ = [
+    "A2ABackend",
+    "A2AGateway",
+    "Caller",
+    "Callers",
+    "Endpoint",
+    "Limits",
+    "NotAllowed",
+    "Oidc",
+    "Outbound",
+    "Tls",
+    "Tokens",
+]

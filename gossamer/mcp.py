@@ -1,0 +1,30 @@
+"""The Model Context Protocol (MCP). Needs ``pip install 'gossamer[mcp]'``.
+
+``MCPGateway`` serves the capabilities and tasks of a mesh as MCP tools. To offer the tools of an MCP server to all
+members, use ``Node.import_mcp``.
+"""
+
+try:
+    from mesh.gateway.http.admission import Limits
+    from mesh.gateway.http.callers import Caller, Callers, Tokens
+    from mesh.gateway.http.endpoint import Endpoint
+    from mesh.gateway.http.oidc import Oidc
+    from mesh.gateway.http.outbound import NotAllowed, Outbound
+    from mesh.gateway.http.tls import Tls
+    from mesh.gateway.mcp.server import MCPGateway
+except ModuleNotFoundError as missing:
+    missing.add_note("gossamer.mcp needs an extra: pip install 'gossamer[mcp]'")
+    raise
+
+__all__ = [
+    "Caller",
+    "Callers",
+    "Endpoint",
+    "Limits",
+    "MCPGateway",
+    "NotAllowed",
+    "Oidc",
+    "Outbound",
+    "Tls",
+    "Tokens",
+]

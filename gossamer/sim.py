@@ -1,0 +1,101 @@
+"""The simulator: real nodes in virtual time, with a network, disks and clocks that follow a seed.
+
+Start with ``World``, which runs nodes and injects faults. ``@scenario`` turns a function into a test that can be
+replayed from its seed. ``schedules`` needs the package ``hypothesis``.
+"""
+
+from typing import TYPE_CHECKING
+
+from mesh.messages import LinkMessage
+from sim import (
+    Deadlock,
+    Fault,
+    Gone,
+    Livelock,
+    NeverFired,
+    NodeFailed,
+    NotReached,
+    NotSimulated,
+    SimError,
+    SimNode,
+    Survived,
+    World,
+    check_clocks,
+    converged,
+    scenario,
+    survives,
+)
+from sim.base.faults import Rule
+from sim.base.plan import Broke, Plan, Planned
+from sim.base.seed import Seed, Source
+from sim.base.shapes import Shape, bridge, ring
+from sim.chaos.byzantine import corrupt
+from sim.chaos.crash_points import arm
+from sim.chaos.draws import draw_plan
+from sim.chaos.nemesis import Nemesis
+from sim.chaos.versions import newer, older
+from sim.checkers.convergence import everybody_sees_everybody
+from sim.checkers.linearizability import Answer, Operation, linearizable
+from sim.loop.loop import SimLoop
+from sim.machine.ambient import Logged
+from sim.machine.machine import Process
+from sim.machine.network import Network
+from sim.tools.swarm import Result as SwarmResult
+from sim.tools.swarm import swarm
+
+__all__ = [
+    "Answer",
+    "Broke",
+    "Deadlock",
+    "Fault",
+    "Gone",
+    "LinkMessage",
+    "Livelock",
+    "Logged",
+    "Nemesis",
+    "Network",
+    "NeverFired",
+    "NodeFailed",
+    "NotReached",
+    "NotSimulated",
+    "Operation",
+    "Plan",
+    "Planned",
+    "Process",
+    "Rule",
+    "Seed",
+    "Shape",
+    "SimError",
+    "SimLoop",
+    "SimNode",
+    "Source",
+    "Survived",
+    "SwarmResult",
+    "World",
+    "arm",
+    "bridge",
+    "check_clocks",
+    "converged",
+    "corrupt",
+    "draw_plan",
+    "everybody_sees_everybody",
+    "linearizable",
+    "newer",
+    "older",
+    "ring",
+    "scenario",
+    "schedules",
+    "survives",
+    "swarm",
+]
+
+if TYPE_CHECKING:
+    from sim.chaos.strategies import schedules
+else:
+
+    def __getattr__(name):
+        if name != "schedules":
+            raise AttributeError(f"module 'gossamer.sim' has no attribute {name!r}")
+        from sim.chaos.strategies import schedules
+
+        return schedules

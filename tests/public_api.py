@@ -1,0 +1,97 @@
+"""The public API, as tests walk it: the exported names, their public members, and the classes in their annotations."""
+
+from __future__ import annotations
+
+import ast
+import functools
+import inspect
+import sys
+import typing
+from collections.abc import Iterator
+from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+MODULES = ("gossamer", "gossamer.sim", "gossamer.crdt", "gossamer.a2a", "gossamer.mcp")
+EXTRAS = {"gossamer.a2a": "a2a", "gossamer.mcp": "mcp"}
+PACKAGES = ("crdt", "gossamer", "mesh", "sim", "transport")
+
+
+def is_ours(thing: object) -> bool:
+    return str(getattr(thing, "__module__", "")).partition(".")[0] in PACKAGES
+
+
+@functools.cache
+def names_in(module: str) -> dict[str, Any]:
+    """The globals of a module as a type checker sees them, with those under ``if TYPE_CHECKING``."""
+    names = dict(vars(sys.modules[module]))
+    for node in ast.parse(Path(names["__file__"]).read_text(encoding="utf-8")).body:
+        if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING":
+            exec(compile(ast.Module(node.body, []), module, "exec"), names)
+    return names
+
+
+def classes_in(annotation: object, module: str) -> Iterator[type]:
+    """Our classes in an annotation that is written in ``module``."""
+    if isinstance(annotation, typing.ForwardRef):
+        annotation = annotation.__forward_arg__
+    if isinstance(annotation, str):
+        annotation = eval(annotation.lstrip("*"), names_in(module))
+    origin = typing.get_origin(annotation) or annotation
+    if isinstance(origin, type) and is_ours(origin):
+        yield origin
+    parts = annotation if isinstance(annotation, list) else typing.get_args(annotation)
+    for part in () if origin is typing.Literal else parts[:1] if origin is typing.Annotated else parts:
+        if not isinstance(part, str | typing.ForwardRef):  # an alias that refers to itself
+            yield from classes_in(part, module)
+
+
+def members(cls: type) -> dict[str, Any]:
+    """The public methods and properties of a class, its special methods, and the annotations of its public fields."""
+    found: dict[str, Any] = {}
+    for base in filter(is_ours, reversed(cls.__mro__)):
+        found |= {name: Field(each, base.__module__) for name, each in inspect.get_annotations(base).items()}
+        found |= {name: each for name, each in vars(base).items() if is_ours(function_of(each))}
+    return {name: each for name, each in found.items() if not name.startswith("_") or name.endswith("__")}
+
+
+class Field(typing.NamedTuple):
+    annotation: Any
+    module: str
+
+
+def function_of(member: object) -> Any:
+    """The function behind a method or property, without decorators; None for anything else."""
+    function = getattr(member, "fget", None) or getattr(member, "__func__", member)
+    return inspect.unwrap(function) if inspect.isfunction(function) else None
+
+
+def named_by(member: object, *, only: str | None = None) -> Iterator[type]:
+    """Our classes in the annotations of a function, property or field; with ``only="return"`` in those of results."""
+    if isinstance(member, Field):
+        yield from classes_in(*member)
+    elif (function := function_of(member)) is not None:
+        for variant in (function, *typing.get_overloads(function)):
+            for name, annotation in variant.__annotations__.items():
+                if name != "self" and only in (None, name):
+                    yield from classes_in(annotation, variant.__module__)
+
+
+@functools.cache
+def exported() -> dict[str, Any]:
+    """Each public name, such as "gossamer.sim.World", and its object. Modules that lack their extra are left out."""
+    modules = [each for each in MODULES if each not in EXTRAS or find_spec(EXTRAS[each])]
+    return {f"{each}.{name}": getattr(import_module(each), name) for each in modules for name in listed(each)}
+
+
+def listed(module: str) -> list[str]:
+    """``__all__`` as tools read it, without running the module."""
+    spec = find_spec(module)
+    assert spec is not None and spec.origin is not None
+    (names,) = (
+        node.value
+        for node in ast.parse(Path(spec.origin).read_text(encoding="utf-8")).body
+        if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "__all__"
+    )
+    return list(ast.literal_eval(names))

@@ -1,0 +1,83 @@
+"""Five modules offer everything that a user needs."""
+
+from __future__ import annotations
+
+import ast
+import dataclasses
+import subprocess
+import sys
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+
+import gossamer
+from tests.public_api import MODULES, PACKAGES, exported, listed, members, named_by, names_in
+
+ROOT = Path(__file__).resolve().parent.parent
+
+# Users name these types, but their methods are the interface between our own layers.
+OPAQUE = {
+    "gossamer.Env", "gossamer.TaskStatus", "gossamer.crdt.Op", "gossamer.crdt.Store",
+    "gossamer.sim.LinkMessage", "gossamer.sim.Network", "gossamer.sim.Process", "gossamer.sim.Rule",
+    "gossamer.sim.SimLoop",
+}  # fmt: skip
+# Users create these. Objects of other classes come from methods, so their constructors are internal.
+CREATED = {
+    "A2ABackend", "A2AGateway", "Agent", "Conversation", "Document", "Endpoint", "LocalBackend", "MCPGateway",
+    "MeshBackend", "Nemesis", "Node", "Oidc", "Outbound", "Tls", "Tokens", "World",
+}  # fmt: skip
+
+
+def test_every_class_in_a_public_signature_can_be_imported() -> None:
+    public = {each for each in exported().values() if isinstance(each, type)}
+    missing = set()
+    for path, thing in exported().items():
+        parts = members(thing) if isinstance(thing, type) else {"__call__": thing}
+        if isinstance(thing, type) and thing.__name__ not in CREATED and not dataclasses.is_dataclass(thing):
+            parts.pop("__init__", None)
+        for name, member in () if path in OPAQUE else parts.items():
+            missing |= {f"{path}.{name}: {each}" for each in named_by(member) if each not in public}
+    assert not missing, "\n".join(sorted(missing))
+
+
+def test_type_checkers_see_the_same_objects_as_programs() -> None:
+    static = names_in("gossamer")
+    assert [name for name in listed("gossamer") if static[name] is not getattr(gossamer, name)] == []
+
+
+@pytest.mark.parametrize(("old", "new"), [("mesh", "gossamer"), ("sim", "gossamer.sim"), ("crdt", "gossamer.crdt")])
+def test_old_imports_give_the_same_objects(old: str, new: str) -> None:
+    before, now = {}, {}
+    exec(f"from {old} import *", before)
+    exec(f"from {new} import *", now)
+    assert [name for name in before if now.get(name) is not before[name]] == []
+    assert set(import_module(old).__all__) - set(listed(new)) <= {"LetterDied", "LoopHeld"}, "add it to __all__"
+
+
+def test_only_the_gateways_need_an_extra_and_they_name_it() -> None:
+    program = """
+import sys
+sys.modules.update(dict.fromkeys(["a2a", "mcp", "mcp_types", "jwt", "starlette", "uvicorn", "hypothesis", "pytest"]))
+from gossamer import *
+import gossamer.crdt, gossamer.sim
+for extra in ("a2a", "mcp"):
+    try:
+        __import__(f"gossamer.{extra}")
+    except ImportError as missing:
+        print(*missing.__notes__)
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert "pip install 'gossamer[a2a]'" in done.stdout and "pip install 'gossamer[mcp]'" in done.stdout, done.stderr
+
+
+def test_examples_import_public_names_only() -> None:
+    wrong = [
+        f"{path.name}: {ast.unparse(node)}"
+        for path in sorted((ROOT / "examples").rglob("*.py"))
+        for node in ast.walk(ast.parse(path.read_text(encoding="utf-8")))
+        if isinstance(node, ast.Import | ast.ImportFrom)
+        for module in ([node.module or ""] if isinstance(node, ast.ImportFrom) else [each.name for each in node.names])
+        if module.partition(".")[0] in PACKAGES and module not in MODULES
+    ]
+    assert not wrong
