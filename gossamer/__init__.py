@@ -26,6 +26,7 @@ __all__ = [
     "BlobRef",
     "Blobs",
     "BlobsFull",
+    "BlockingNode",
     "BodyInvalid",
     "BoundExceeded",
     "Bounded",
@@ -41,6 +42,7 @@ __all__ = [
     "Conversation",
     "Counter",
     "CrdtError",
+    "Cursor",
     "DataOfAnotherMesh",
     "DeadLetter",
     "DialerConfig",
@@ -181,7 +183,7 @@ __all__ = [
 ]
 
 if TYPE_CHECKING:
-    from crdt import Bounded, Counter, Flag, List, Map, Multi, Register, Set, Text
+    from crdt import Bounded, Counter, Cursor, Flag, List, Map, Multi, Register, Set, Text
     from crdt.core.errors import (
         BoundExceeded,
         ChangeTooLarge,
@@ -200,6 +202,7 @@ if TYPE_CHECKING:
     from mesh.agents.pools import Pool
     from mesh.agents.quota import Quota
     from mesh.agents.records import AgentRecord, Capability
+    from mesh.blocking_types import BlockingNode
     from mesh.config import NodeConfig
     from mesh.errors import (
         AmbiguousName,
@@ -346,9 +349,11 @@ else:
         "Backend": "mesh.gateway.backends.base.Backend",
         "BlobRef": "mesh.keepers.blobs.BlobRef",
         "Blobs": "mesh.keepers.blobs.Blobs",
+        "BlockingNode": "mesh.blocking_types.BlockingNode",
         "Bounded": "crdt.Bounded",
         "Capability": "mesh.agents.records.Capability",
         "Counter": "crdt.Counter",
+        "Cursor": "crdt.Cursor",
         "Env": "mesh.transport.base.Env",
         "Flag": "crdt.Flag",
         "FrameSourcesConfig": "mesh.protocol.frame_sources.TellersConfig",
@@ -376,7 +381,6 @@ else:
         "Reply": "mesh.gateway.backends.base.Reply",
         "Scan": "mesh.state.store.Scan",
         "Set": "crdt.Set",
-        "Subscription": "mesh.messaging.topics.subscription.Subscription",
         "SuspicionConfig": "mesh.protocol.suspicion.SuspicionConfig",
         "SwimConfig": "mesh.protocol.swim.SwimConfig",
         "TaskList": "mesh.tasks.listing.TaskList",

@@ -41,6 +41,7 @@ __all__ = [
     "StackConfig",
     "StateConfig",
     "Store",
+    "Subscription",
     "TaskContext",
     "TaskEvent",
     "TaskHandle",
@@ -82,7 +83,7 @@ if TYPE_CHECKING:
     from mesh.messaging.content.part import Part
     from mesh.messaging.content.received import Message, Request
     from mesh.messaging.durable.message import DeadLetter, PendingLetter
-    from mesh.messaging.topics.subscription import TopicMessage
+    from mesh.messaging.topics.subscription import Subscription, TopicMessage
     from mesh.node import Node
     from mesh.protocol.facts import *  # noqa: F403
     from mesh.protocol.reasons import DropReason
@@ -132,6 +133,7 @@ else:
         "StackConfig": "mesh.protocol.stack",
         "StateConfig": "mesh.state.config",
         "Store": "mesh.state.store",
+        "Subscription": "mesh.messaging.topics.subscription",
         "TaskContext": "mesh.tasks.context",
         "TaskEvent": "mesh.tasks.status",
         "TaskHandle": "mesh.tasks.handle",

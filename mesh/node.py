@@ -16,7 +16,7 @@ from itertools import islice
 from os import PathLike
 from pathlib import Path
 from types import TracebackType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from mesh.config import DEFAULT, NodeConfig
 from mesh.errors import AnotherLoop, Closed
@@ -38,6 +38,9 @@ from mesh.transport.discovery.bootstrap import Bootstrap
 from mesh.transport.identity import Identity, Mesh, NodeId, verify
 from mesh.transport.mesh_keys import admission
 from mesh.transport.offload import offloaded
+
+if TYPE_CHECKING:
+    from mesh.blocking_types import BlockingNode
 
 DEFAULT_MESH = type("str", (str,), {})("default")  # equal to the name, and known as the one that nobody gave
 SCOUT = b"scout"  # the purpose under which discovery's datagrams are signed
@@ -133,12 +136,13 @@ class Node(Hosting, Outside, SharedState, Messenger, Membership):
                         trace: TracebackType | None) -> None:  # fmt: skip
         await self.stop()
 
-    def __enter__(self) -> Any:
-        """``with`` instead of ``async with``, for programs without asyncio. See ``mesh.blocking``."""
+    def __enter__(self) -> BlockingNode:
+        """Start the node in a thread of its own, for programs without asyncio. See ``BlockingNode``."""
         from mesh.blocking import begin
 
-        self._blocking = begin(self)
-        return self._blocking
+        blocking: BlockingNode = begin(self)
+        self._blocking = blocking
+        return blocking
 
     def __exit__(self, kind: type[BaseException] | None, wrong: BaseException | None,
                  trace: TracebackType | None) -> None:  # fmt: skip

@@ -23,10 +23,18 @@ def is_ours(thing: object) -> bool:
 
 
 @functools.cache
+def tree_of(module: str) -> ast.Module:
+    """The source of a module, which need not be imported."""
+    spec = find_spec(module)
+    assert spec is not None and spec.origin is not None
+    return ast.parse(Path(spec.origin).read_text(encoding="utf-8"))
+
+
+@functools.cache
 def names_in(module: str) -> dict[str, Any]:
     """The globals of a module as a type checker sees them, with those under ``if TYPE_CHECKING``."""
     names = dict(vars(sys.modules[module]))
-    for node in ast.parse(Path(names["__file__"]).read_text(encoding="utf-8")).body:
+    for node in tree_of(module).body:
         if isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING":
             exec(compile(ast.Module(node.body, []), module, "exec"), names)
     return names
@@ -87,11 +95,9 @@ def exported() -> dict[str, Any]:
 
 def listed(module: str) -> list[str]:
     """``__all__`` as tools read it, without running the module."""
-    spec = find_spec(module)
-    assert spec is not None and spec.origin is not None
     (names,) = (
         node.value
-        for node in ast.parse(Path(spec.origin).read_text(encoding="utf-8")).body
+        for node in tree_of(module).body
         if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "__all__"
     )
     return list(ast.literal_eval(names))

@@ -57,6 +57,7 @@ CORE_NEVER = frozenset(
 DOORS = (
     "transport/system.py", "transport/threads.py", "transport/host_names.py", "sim/*",
     "transport/switch_interval.py", "mesh/agents/threads.py",
+    "mesh/reserved_loop.py",  # for threads of the program, which the simulator does not have
     "mesh/cli/stopping.py",  # the time between two signals, also while the loop is blocked
     "mesh/gateway/http/tls.py",  # whether a certificate has expired
     "mesh/tasks/values.py", "mesh/tasks/failures.py",  # import the class UUID, and generate none

@@ -35,7 +35,7 @@ def test_every_class_in_a_public_signature_can_be_imported() -> None:
     for path, thing in exported().items():
         parts = members(thing) if isinstance(thing, type) else {"__call__": thing}
         if isinstance(thing, type) and thing.__name__ not in CREATED and not dataclasses.is_dataclass(thing):
-            parts.pop("__init__", None)
+            parts = {name: each for name, each in parts.items() if name not in ("__init__", "__new__")}
         for name, member in () if path in OPAQUE else parts.items():
             missing |= {f"{path}.{name}: {each}" for each in named_by(member) if each not in public}
     assert not missing, "\n".join(sorted(missing))

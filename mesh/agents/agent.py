@@ -57,6 +57,8 @@ class Agent:
     start its file with ``gossamer run FILE.py``.
     """
 
+    _is_value = True  # not bound to a node's loop: the blocking form returns it without a proxy
+
     def __init__(
         self, name: str, *, namespace: str = "default", type: str = "", tags: Sequence[str] = (),
         max_concurrency: int | None = None, callers: Sequence[str] | None = None,

@@ -17,6 +17,7 @@ class Conversation:
     """
 
     __slots__ = ("id", "interrupted", "observed", "provider", "saved", "sent")
+    _is_value = True  # not bound to a node's loop: the blocking form returns it without a proxy
 
     def __init__(self, id: str = "", saved: Any = None) -> None:
         self.id = id

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from typing import Any
 
-from mesh import AgentRecord, Node, Space
+from mesh import AgentRecord, Node, Space, Subscription
 from mesh.agents.pools import Pool, pools
 from mesh.agents.quota import Quota, Quotas
 from mesh.agents.records import check_word
@@ -39,7 +39,7 @@ class Namespace:
         """As ``node.publish``, on a topic of its own."""
         return self._node.publish(f"{self.name}.{topic}", body, **options)
 
-    def subscribe(self, pattern: str) -> Any:
+    def subscribe(self, pattern: str) -> Subscription:
         """As ``node.subscribe``, on its topics. ``message.topic`` begins with its name."""
         return self._node.subscribe(f"{self.name}.{pattern}")
 

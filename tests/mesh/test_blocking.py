@@ -6,13 +6,15 @@ import os
 import subprocess
 import sys
 import threading
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from crdt import InvalidValue
-from mesh import Node
+from crdt.types.add_wins_set import SetStore
+from mesh import Misuse, Node
 from mesh.errors import Closed, UnknownMember
 from tests.crdt.test_as_python import OURS, WORDS, made, outcome
 
@@ -86,6 +88,49 @@ def test_several_writes_are_one_change_and_any_thread_may_write() -> None:
         for each in threads:
             each.join()
         assert node.counter("a").value == 9
+
+
+def test_a_transaction_is_one_change_or_none_and_other_threads_wait_for_it() -> None:
+    with quiet("ann") as node:
+        space, a, b = node.space("main"), node.counter("a"), node.counter("b")
+        other = threading.Thread(target=a.increment, args=(100,))
+        with pytest.raises(KeyError), space.transaction():
+            other.start()
+            a.increment()
+            b.increment()
+            assert (a.value, b.value) == (1, 1)
+            raise KeyError
+        other.join()
+        assert (a.value, b.value) == (100, 0)
+        with space.transaction():
+            b.increment()
+            with pytest.raises(Misuse, match="inside a transaction"):
+                space.flush()
+        space.flush()
+        assert b.value == 1
+
+
+def test_the_large_value_of_an_event_is_read_on_the_nodes_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+    readers: set[str] = set()
+    read = SetStore.value
+    monkeypatch.setattr(SetStore, "value", lambda *it: readers.add(threading.current_thread().name) or read(*it))
+    with quiet("ann") as node:
+        node.set("s").update(range(1000))
+        changes = node.space("main").watch("s")
+        node.set("s").add(-1)
+        first = next(changes)
+        node.set("s").add(-2)
+        (second,) = changes.take_all()
+        readers.clear()
+        assert len(first.value) == 1002 and readers == {"gossamer"}
+    assert len(second.value) == 1002
+
+
+def test_a_block_may_end_after_the_node() -> None:
+    with ExitStack() as later:
+        with quiet("ann") as node:
+            messages = later.enter_context(node.subscribe("news"))
+        assert list(messages) == [] and "stopped" in repr(messages)
 
 
 def test_what_is_read_in_another_thread_ends_with_the_node() -> None:

@@ -212,7 +212,9 @@ async def test_a_plain_function_of_an_agent_runs_in_a_thread_and_can_use_its_nod
     agent, seen, loop = Agent("worker"), asyncio.Queue(), asyncio.get_running_loop()
 
     def work() -> None:
-        agent.node.counter("n").increment()
+        with agent.node.space().transaction():
+            agent.node.counter("n").increment()
+        agent.node.namespace().quota("tokens").grant(1)
         loop.call_soon_threadsafe(seen.put_nowait, (threading.current_thread(), agent.node.counter("n").value))
 
     (agent.every(3600) if decorator == "every" else getattr(agent, decorator))(work)
@@ -222,7 +224,7 @@ async def test_a_plain_function_of_an_agent_runs_in_a_thread_and_can_use_its_nod
         assert thread is not threading.current_thread() and count == 1
 
 
-@pytest.mark.parametrize("uses", ["the loop", "the node itself", "a transaction", "a quota"])
+@pytest.mark.parametrize("uses", ["the loop", "the node itself"])
 async def test_a_plain_function_that_needs_the_loop_moves_to_it(uses: str, caplog) -> None:
     agent, done = Agent("worker"), asyncio.Event()
 
@@ -233,11 +235,6 @@ async def test_a_plain_function_that_needs_the_loop_moves_to_it(uses: str, caplo
                 asyncio.get_running_loop()
             case "the node itself":
                 node.counter("n").increment()
-            case "a transaction":
-                with agent.node.space().transaction():
-                    agent.node.counter("n").increment()
-            case "a quota":
-                agent.node.namespace().quota("tokens").grant(1)
         done.set()
 
     async with a_node() as node:

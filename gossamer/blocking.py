@@ -1,0 +1,17 @@
+"""The types of the blocking form, for annotations: ``BlockingSpace`` is the ``Space`` of a ``with Node(…)`` block, and
+likewise for ``BlockingTaskHandle``, ``BlockingCounter`` and the others."""
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from mesh.blocking_types import *  # noqa: F403
+else:
+
+    def __getattr__(name):
+        import gossamer
+        from mesh.blocking import blocking_class, is_loop_bound
+
+        cls = getattr(gossamer, name.removeprefix("Blocking"), None) if name.startswith("Blocking") else None
+        if not isinstance(cls, type) or not is_loop_bound(cls):
+            raise AttributeError(f"module 'gossamer.blocking' has no attribute {name!r}")
+        return blocking_class(cls)

@@ -1,0 +1,17 @@
+"""The type of a node in its blocking form. Type checkers read the generated stub beside this file."""
+
+from mesh.blocking import blocking_class
+from mesh.node import Node
+
+BlockingNode = blocking_class(Node)
+"""The node that ``with Node(…) as node`` gives to a program without asyncio.
+
+It has the methods of ``Node``, and each call returns when it is done. The same holds for the objects that it returns:
+write ``for`` instead of ``async for``, ``with`` instead of ``async with``, and ``task.result()`` instead of
+``await task``. Any thread may use it. ``node.run(work)`` calls ``work(node)`` on the node's thread, which is faster
+than many single calls.
+
+Handlers run on the node's thread. There, calls do not block and must be awaited as usual.
+
+For annotations, ``gossamer.blocking`` has the types of the returned objects, such as ``BlockingSpace``.
+"""
