@@ -1,7 +1,7 @@
-"""Values that agree, whatever the order of arrival: a document of typed objects, its changes, its snapshots.
+"""Conflict-free replicated data types: a document of typed objects, its changes and its snapshots.
 
-Pure and in memory; usable without the rest. Imports nothing of ours. ``Document`` is where to start; ``causal`` is the
-kernel under all types, and ``causal.register`` the door for new ones.
+This package does no I/O, and depends on neither the transport nor the node. ``core.causal`` is the kernel of all types,
+and ``causal.register`` adds a new one. Programs import from ``gossamer.crdt``.
 """
 
 import gossamer.moved  # noqa: F401

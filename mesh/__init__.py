@@ -1,8 +1,7 @@
-"""A node of a peer-to-peer mesh: shared state, messages, agents.
+"""The implementation of a node: shared state, messages, agents and tasks. Programs import from ``gossamer``.
 
-``Node`` is the face of it all: ``async with Node("kitchen", secret=…) as node``. Everything that a node raises, each a
-``MeshError``, and what ``node.events()`` yields (``mesh.protocol.facts``) can be imported from here too. Names are
-loaded when first used, so that a command which needs none of them answers at once.
+The names here are for code that runs on a node, and for programs written against earlier releases. Each is imported
+on first use, so that a command that needs none of them starts quickly.
 """
 
 from __future__ import annotations

@@ -28,11 +28,15 @@ class Outside:
         keys: Iterable[str] | Mapping[str, Any] | None = None, allow: Iterable[str] = (), token: str = "",
         tls: SSLContext | None = None,
     ) -> Agent:  # fmt: skip
-        """Offer the skills of the A2A agent at ``url`` as capabilities, under ``name`` or the one in its card.
+        """Offer the skills of the A2A agent at ``url`` as capabilities of the mesh. Needs ``gossamer[a2a]``.
 
-        ``keys``: its card has to be signed by one of these, as ids of nodes, or as key by key id. ``allow``: names and
-        networks that it may lead to although they are not public. ``token``: sent to the host of ``url``. ``tls``: for
-        https, with an authority or a client certificate of your own. Needs ``gossamer[a2a]``. Raises ``NoEndpoint``.
+        - ``name``: the name of the returned agent. The default is the name in its agent card.
+        - ``keys``: the card must be signed by one of these keys. Give node ids, or a mapping from key id to key.
+        - ``allow``: private host names and networks that the card may point to.
+        - ``token``: a bearer token, sent only to the host of ``url``.
+        - ``tls``: an SSL context with your own certificate authority or client certificate.
+
+        Raises ``NoEndpoint``.
         """
         self._running("node.import_a2a()")
         from mesh.gateway.a2a.client import import_a2a
@@ -46,10 +50,10 @@ class Outside:
         self, server: str | Sequence[str], *, name: str | None = None, namespace: str = "default", prefix: str = "",
         token: str = "", allow: Iterable[str] = (), tls: SSLContext | None = None,
     ) -> Agent:  # fmt: skip
-        """Offer the tools of an MCP server as capabilities, their names after ``prefix``.
+        """Offer the tools of an MCP server as capabilities of the mesh. Needs ``gossamer[mcp]``.
 
-        ``server``: its URL, or the words of a command that starts one here: ``["npx", "some-server"]``. ``allow``,
-        ``token`` and ``tls`` as in ``import_a2a``. Needs ``gossamer[mcp]``.
+        ``server`` is a URL, or a command that starts a local server: ``["npx", "some-server"]``. ``prefix`` is put
+        before the name of each tool. ``allow``, ``token`` and ``tls`` are as in ``import_a2a``.
         """
         self._running("node.import_mcp()")
         from mesh.gateway.mcp.client import import_mcp
@@ -62,8 +66,11 @@ class Outside:
     def remote(
         self, name: str, *, context: str = "", namespace: str = "default", backend: Backend | None = None
     ) -> Remote:
-        """A conversation with the agent ``name`` (``AGENT/SKILL`` if it has several), wherever it runs; if a
-        ``backend`` is given, with an agent of that one. ``context``: goes on with an earlier conversation."""
+        """Start a conversation with the agent ``name``. Write ``AGENT/SKILL`` if it has several skills.
+
+        ``backend`` reaches the agent; the default finds it on any node of the mesh. To continue an earlier
+        conversation, pass its ``context``.
+        """
         from mesh.gateway.backends.on_mesh import MeshBackend
         from mesh.gateway.backends.remote import Remote
 

@@ -29,44 +29,45 @@ class SharedState:
         return self._running("node.spaces()").spaces.names
 
     def store(self, name: str) -> Store:
-        """Records that only this node has, on its disk: see ``Store``."""
+        """Return the store ``name``: a key-value store on this node's disk, which is not replicated."""
         return self._running("node.store()").spaces.store(name, partial(self._running, f"store {name!r}"))
 
     async def drop_space(self, name: str) -> bool:
-        """Remove the space ``name`` and its values from all members: on this node before this returns, on the others as
-        soon as they hear of it. False: this node has no such space.
+        """Remove the space ``name`` and its values from all members. Returns False if this node has no such space.
 
-        Writes by members that have not heard of it yet are removed, too. ``node.space`` creates the space again, empty;
-        older objects of it raise ``SpaceDropped``. Raises what a write raises; the space then remains.
+        It is removed on this node before this returns, and on the others as soon as they learn of it. Their concurrent
+        writes are removed, too. ``node.space`` creates the space again, empty; older objects of it raise
+        ``SpaceDropped``. Raises the same errors as a write; the space then remains.
         """
         return await self._running("node.drop_space()").spaces.drop(name)
 
     # -- the space "main" --------------------------------------------------------------------------------------------
 
     def counter(self, key: str) -> Counter:
-        """A counter in the space "main". The same applies to all methods below."""
+        """The counter ``key`` in the space "main". Concurrent increments and decrements add up."""
         return self.space().counter(key)
 
     def bounded_counter(self, key: str) -> Bounded:
-        """A counter that never falls below zero."""
+        """The bounded counter ``key`` in the space "main": a counter that never falls below zero."""
         return self.space().bounded_counter(key)
 
     def register(self, key: str) -> Register:
-        """One value. Of concurrent writes, the later one wins."""
+        """The register ``key`` in the space "main": one value. Of concurrent writes, the later one wins."""
         return self.space().register(key)
 
     def multi_value(self, key: str) -> Multi:
-        """One value. After concurrent writes, all of them are kept."""
+        """The multi-value register ``key`` in the space "main": one value, or all that were written concurrently."""
         return self.space().multi_value(key)
 
     bounded, multi = Renamed("bounded_counter"), Renamed("multi_value")
 
     def set(self, key: str, *, remove_wins: bool = False) -> Set:
-        """A set. Of a concurrent add and remove, the add wins, or with ``remove_wins`` the remove."""
+        """The set ``key`` in the space "main". Of a concurrent add and remove, the add wins, unless ``remove_wins``."""
         return self.space().set(key, remove_wins=remove_wins)
 
     def flag(self, key: str, *, disable_wins: bool = False) -> Flag:
-        """A flag. Of a concurrent enable and disable, the enable wins, or with ``disable_wins`` the disable."""
+        """The flag ``key`` in the space "main". Of a concurrent enable and disable, the enable wins, unless
+        ``disable_wins``."""
         return self.space().flag(key, disable_wins=disable_wins)
 
     def map(self, key: str) -> Map:
@@ -74,9 +75,9 @@ class SharedState:
         return self.space().map(key)
 
     def list(self, key: str) -> List:
-        """An ordered list. An element that two nodes move at the same time is not duplicated."""
+        """The list ``key`` in the space "main". An element that two nodes move at the same time is not duplicated."""
         return self.space().list(key)
 
     def text(self, key: str) -> Text:
-        """A text that several nodes can edit at the same time."""
+        """The text ``key`` in the space "main", which several nodes can edit at the same time."""
         return self.space().text(key)

@@ -53,7 +53,10 @@ class Hosting(SharedState):
         self._records: Records | None = None
 
     def add(self, agent: Agent) -> Agent:
-        """Let ``agent`` live on this node, from now on or from its start. Every member can call it."""
+        """Run ``agent`` on this node, so that every member can call it, and return it.
+
+        If the node is not running yet, the agent starts with it.
+        """
         if agent not in self._added:
             if self._runtime is not None:
                 self._hosting("node.add()").add(agent)
@@ -64,8 +67,11 @@ class Hosting(SharedState):
         self, capability: str | None = None, *, type: str | None = None, tag: str | None = None,
         namespace: str | None = None,
     ) -> builtins.list[AgentRecord]:  # fmt: skip
-        """Agents of all nodes, as this one knows them: no message is sent. Those on nodes that do not answer are marked
-        ``stale``, and left out after ten minutes."""
+        """Return the agents of all nodes that match the given filters. This reads the local directory, and sends
+        nothing.
+
+        Agents on nodes that do not respond are marked ``stale``, and are left out after ten minutes.
+        """
         return [
             each
             for each in self._hosting("node.agents()").directory.records()
@@ -94,15 +100,23 @@ class Hosting(SharedState):
         stream: bool = False, version: str | None = None, tags: Sequence[str] = (), namespace: str = "default",
         agent: str | None = None, conversation: Conversation | None = None, key: str = "",
     ) -> Any:  # fmt: skip
-        """``await`` it: the answer of an agent that offers ``capability``, on whichever node.
+        """Call an agent that offers ``capability``, on any node. Await the result.
 
-        ``arguments``: a dict by parameter name. A provider that is full, gone or not ready is passed over, as long as
-        the function did not run. ``retries``: how often a call that may have run is repeated at another provider; by
-        default twice if the capability is idempotent, else never. ``stream``: the answer is an async iterator.
-        ``version`` must fit, of ``tags`` as many as possible. ``agent``: only agents of that name are asked; then
-        ``capability`` may also be the name of a function that they have by ``@agent.on``. ``key`` as in ``request``.
+        A provider that is full, unreachable or not ready is skipped, as long as the function did not run there.
 
-        Raises ``NoProvider``, ``ProvidersBusy``, ``BodyInvalid`` (it names the field), ``HandlerFailed``,
+        - ``arguments``: a dict by parameter name.
+        - ``timeout``: the time limit in seconds, or None.
+        - ``retries``: how often a call that may have run is repeated at another provider. The default is 2 if the
+          capability is idempotent, else 0.
+        - ``stream``: return an async iterator over the items that the function yields.
+        - ``version``: call only providers of this version.
+        - ``tags``: prefer the providers that have most of these tags.
+        - ``agent``: call only agents of this name. ``capability`` may then also name a function that was registered
+          with ``@agent.on``.
+        - ``conversation``: make this call a turn of that ``Conversation``.
+        - ``key``: an idempotency key, as in ``request``.
+
+        Raises ``NoProvider``, ``ProvidersBusy``, ``BodyInvalid`` (which names the field), ``HandlerFailed``,
         ``RequestTimeout`` and ``AnswerLost``.
         """
         caller = self._hosting("node.call()").caller
@@ -160,23 +174,29 @@ class Hosting(SharedState):
         self, name: str, arguments: Any = None, *, key: str | None = None, namespace: str = "default",
         priority: Priority = "normal", ttl: float | None = None, version: str | int | None = None, about: Any = None,
     ) -> TaskHandle:  # fmt: skip
-        """Submit a task. When this returns, a majority of its keepers has it on disk; ``task.copies`` counts them.
+        """Submit the task ``name``, and return its handle.
 
-        A node that has just started first waits for the mesh. ``key``: submitted again under the same key, also on
-        another node, it is the same task. ``ttl``: seconds in which an agent must start it, or it fails. ``version``:
-        only agents with that one. ``about``: a small value that is stored with the task. Raises ``KeyTaken``,
-        ``TasksFull``, ``UnfitValue`` and ``KeepersUnreachable``.
+        When this returns, a majority of the task's keepers has it on disk; ``task.copies`` counts them. A node that has
+        just started first waits for the mesh.
+
+        - ``arguments``: a dict by parameter name.
+        - ``key``: an idempotency key. Submitting again with the same key, on any node, returns the same task.
+        - ``ttl``: the task fails unless an agent starts it within this many seconds.
+        - ``version``: run it only on agents with this version.
+        - ``about``: a small value that is stored with the task.
+
+        Raises ``KeyTaken``, ``TasksFull``, ``UnfitValue`` and ``KeepersUnreachable``.
         """
         return await self._tasks("node.submit()").submit(
             name, arguments, key=key, namespace=namespace, priority=priority, ttl=ttl, version=version, about=about
         )
 
     def task(self, id: str) -> TaskHandle:
-        """The task of that id, on whichever node it was submitted and runs."""
+        """Return a handle for the task ``id``, wherever it was submitted or runs."""
         return self._tasks("node.task()").task(id)
 
     async def tasks(self) -> TaskList:
-        """All tasks of the mesh, the newest first. The members that did not answer are in its ``silent``."""
+        """Return all tasks of the mesh, the newest first. ``silent`` of the result lists members that did not reply."""
         return await self._tasks("node.tasks()").list()
 
     def _tasks(self, what: str) -> Tasks:
@@ -184,7 +204,7 @@ class Hosting(SharedState):
         return self._task_engine
 
     def namespace(self, name: str = "default") -> Namespace:
-        """Agents, topics, spaces and quotas of one team or purpose, apart from all others."""
+        """Return the namespace ``name``: separate names for the agents, topics, spaces and quotas of one team."""
         from mesh.agents.namespace import Namespace
 
         self._running("node.namespace()")
@@ -193,7 +213,8 @@ class Hosting(SharedState):
     def explain_call(
         self, capability: str, *, version: str | None = None, tags: Sequence[str] = (), namespace: str = "default"
     ) -> builtins.list[dict[str, Any]]:
-        """Who would be asked, the best first, with the parts of each score; or why somebody would not be."""
+        """Return the providers that ``call`` would try, the best first. Each row has the parts of the provider's score,
+        or the reason why it would be skipped."""
         wish = _wish(capability, namespace, version, tags, None)
         return self._hosting("node.explain_call()").caller.explain(wish)
 
@@ -234,7 +255,7 @@ class Hosting(SharedState):
 
     @property
     def blobs(self) -> Blobs:
-        """Large values that some members keep, and any member gets: ``ref = await node.blobs.put(data)``."""
+        """Storage for large data, which a few members keep and all can read: ``ref = await node.blobs.put(data)``."""
         return self._keeping("node.blobs").blobs
 
     def _on_task(self, _: str) -> None:

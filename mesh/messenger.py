@@ -117,7 +117,7 @@ class Messenger:
         """Run ``with hook(call):`` around each call of this node and each run of its handlers, for traces and metrics.
         Returns a function that ends this.
 
-        ``hook`` is most simply a ``@contextmanager``. It receives a ``mesh.CallInfo``. An exception in a hook is
+        ``hook`` is most simply a ``@contextmanager``. It receives a ``CallInfo``. An exception in a hook is
         logged, and does not affect the call.
         """
         return self._registry.hooks.add(hook)

@@ -53,15 +53,20 @@ KNOWN_MAX = 256  # peers remembered for the next start
 class Node(Hosting, Outside, SharedState, Messenger, Membership):
     """One node of a mesh. It finds the other nodes, proves its identity, and shares state with them.
 
-    ``name``: default is this machine's host name. ``secret`` (str or bytes): admits all nodes with the same secret.
-    ``open=True``: admits everyone. With neither, only nodes on this machine. ``listen``: "HOST:PORT". By default the
-    node listens on all interfaces if it has a secret or is open, else on loopback, at a fixed port or the next free
-    one. ``bootstrap``: addresses of other nodes, as a list, one text, or the lines of a file. ``discovery``: whether to
-    search the LAN. ``data``: a directory for the key and the state; None keeps both in memory. ``env``: the system, or
-    a simulated world.
+    Run it with ``async with Node(…) as node``, or without asyncio with ``with Node(…) as node``.
 
-    The secret may change: ``data`` continues to work. The name of the mesh may not. If you give no name, the mesh is
-    the one that ``data`` belongs to.
+    - ``name``: the name that other members see. The default is this machine's host name.
+    - ``mesh``: the name of the mesh. The default is the mesh that ``data`` belongs to, else "default". The name of an
+      existing mesh cannot change.
+    - ``secret``: admit all nodes with the same secret. ``data`` continues to work if the secret changes.
+    - ``open``: admit every node. With neither ``secret`` nor ``open``, only nodes on this machine are admitted.
+    - ``listen``: "HOST:PORT". By default the node listens on all interfaces if it has a secret or is open, else on
+      loopback, at a fixed port or the next free one.
+    - ``bootstrap``: addresses of other nodes, as a list, one string, or the lines of a file.
+    - ``discovery``: whether to search the LAN for other nodes.
+    - ``data``: a directory for the key and the state. None keeps both in memory.
+    - ``config``: limits and intervals.
+    - ``env``: the clock, network and disk to use. The simulator passes its own.
 
     Raises ``ValueError`` for arguments that contradict each other. Starting it raises ``StorageFault``
     (``StorageInUse`` if another node uses ``data``, ``UnknownDataFormat`` if a newer version wrote it),
@@ -377,6 +382,7 @@ class Node(Hosting, Outside, SharedState, Messenger, Membership):
 
     @property
     def mesh_name(self) -> str:
+        """The name of the mesh that this node belongs to."""
         return self._mesh_name
 
     @property

@@ -1,7 +1,6 @@
-"""The simulator: the same nodes in virtual time, with a network, disks and clocks that follow a seed.
+"""The simulator: real nodes in virtual time, with a network, disks and clocks that follow a seed.
 
-A ``World`` gives the real ``mesh.Node`` (or your own program) a virtual clock, a network, disks and chance that all
-follow from one number, and breaks them on request. ``@scenario`` makes a test of it that replays from its seed.
+Programs import from ``gossamer.sim``.
 """
 
 import gossamer.moved  # noqa: F401

@@ -36,7 +36,7 @@ RESTART_S = 1.0  # the only node that can run the task is started again after th
 
 @dataclass(frozen=True, slots=True)
 class Survived:
-    """``result`` came out each time. The others count the runs in which the task's node had that fault."""
+    """The outcome of ``survives``: the task's ``result``, and the number of runs with each kind of fault."""
 
     result: Any
     kills: int
@@ -49,12 +49,17 @@ def survives(
     seed: int = 0, within: float = 86_400.0, same: Callable[[Any, Any], object] = eq,
     faults: Sequence[Fault] = ("kill", "cut", "freeze"),
 ) -> Survived:  # fmt: skip
-    """Run ``task``, a function with ``@agent.task``, once undisturbed. Then run it again for each of the ``faults`` of
-    its node, during and after each call of its context; all in virtual time.
+    """Check that ``task``, a function with ``@agent.task``, returns the same result when its node fails.
 
-    ``answers``: what to answer, by question. ``within``: virtual seconds for one run. ``same(result, other)`` compares
-    results, except after a ``once`` that a fault has made uncertain. Raises ``AssertionError`` for another result, and
-    for a replay that takes another path. It names the fault and the step.
+    The task runs once without faults. Then it runs again for each of ``faults``, during and after each call of its
+    context. All runs use virtual time.
+
+    - ``answers``: the answer to each question of the task.
+    - ``within``: the time limit of one run, in virtual seconds.
+    - ``same``: compares two results. It is not used if a fault has made a ``once`` uncertain.
+
+    Raises ``AssertionError`` if a result differs, or a replay takes another path. The error names the fault and the
+    step.
     """
     __tracebackhide__ = True
     agent, made = getattr(task, "task", (None, None))

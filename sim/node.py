@@ -22,7 +22,7 @@ KILLED = (Fate.LOST, Fate.KEPT)
 
 
 class SimNode(NodeFaults, Generic[P]):
-    """A machine of the world and the program on it. ``node`` is the live program object, a new one after a restart."""
+    """A simulated machine and its program. ``node`` is the running program; a restart creates a new one."""
 
     def __init__(
         self, world: World[Any], machine: Machine, factory: Factory, data: str | None, options: dict[str, Any]
@@ -39,24 +39,24 @@ class SimNode(NodeFaults, Generic[P]):
 
     @property
     def alive(self) -> bool:
-        """Whether a program runs on it (perhaps paused)."""
+        """Whether the program is running or paused."""
         process = self.machine.process
         return process is not None and process.alive
 
     @property
     def answers(self) -> bool:
-        """Whether its program runs, is not paused, has finished starting and does not leave."""
+        """Whether the program has finished starting, and is neither paused nor stopping."""
         process = self.machine.process
         is_up = process is not None and process.alive and not process.stops and self.started
         return is_up and getattr(self.node, "_runtime", self) is not None  # a node that is leaving has none
 
     @property
     def inside(self) -> Any:
-        """What runs behind its ``mesh.Node``: for those who check it, or break it, where its user cannot look."""
+        """The internal runtime of the ``Node``, for checkers and faults. It is not a stable interface."""
         return self.node._runtime  # type: ignore[attr-defined]
 
     def boot(self) -> Coroutine[Any, Any, None]:
-        """A new process with a new program; the coroutine starts it."""
+        """Create a new process and program. The returned coroutine starts the program."""
         process = self.machine.boot()
         env = self._env = SimEnv(process, self._world.network, self._world.suite)
         build = lambda: self._factory(self.name, env=env, data=self._data, **self._options)  # noqa: E731
@@ -78,12 +78,11 @@ class SimNode(NodeFaults, Generic[P]):
         return start()
 
     def crash(self, disk: Disks = "drawn") -> Fault:
-        """Cut its power: no ``finally`` runs, nobody is told, what was not synced is lost, kept or torn.
+        """Cut the machine's power. No ``finally`` block runs, and its peers are not notified.
 
-        ``remove`` of what it returns restarts it, if nobody has.
-
-        ``disk``: what becomes of batches in flight ("drawn" by the seed, or all "kept", "lost" or "torn"); "wiped"
-        loses every record and keeps the key, "replaced" loses both.
+        ``disk`` decides what happens to writes that were not synced: they are all "kept", "lost" or "torn", or this is
+        "drawn" from the seed. "wiped" loses all records but keeps the key, and "replaced" loses both. Removing the
+        returned fault restarts the machine, if it is still down.
         """
         fates: Sequence[Fate] = POWER_CUT if disk in ("drawn", "wiped", "replaced") else (Fate(disk),)
         fault = self._end(power=True, fates=fates, kind="crash")
@@ -97,7 +96,7 @@ class SimNode(NodeFaults, Generic[P]):
         return fault
 
     def kill(self) -> Fault:
-        """End its process (``kill -9``): the kernel lives on and closes its connections; no ``finally`` runs."""
+        """Kill the process, like ``kill -9``. The kernel closes its connections, and no ``finally`` block runs."""
         fault = self._end(power=False, fates=KILLED, kind="kill")
         if not fault.muted:
             self.machine.disk.close_all()
@@ -137,8 +136,11 @@ class SimNode(NodeFaults, Generic[P]):
             self.restart()
 
     def restart(self, **options: Any) -> None:
-        """Boot it again, with the disk it has. Started when this returns (at once, inside a running coroutine).
-        ``options`` are keywords of the program that are others from now on, such as ``secret``."""
+        """Start the program again, with its current disk.
+
+        It has started when this returns, except inside a running coroutine, where this returns at once. ``options``
+        replace arguments of the program from now on, such as ``secret``.
+        """
         self._options.update(options)
         self._world.is_resealed |= "secret" in options
         if self._spared and self.alive:
@@ -151,20 +153,22 @@ class SimNode(NodeFaults, Generic[P]):
         self._world.count("restart")
 
     def stop(self) -> None:
-        """Let it leave in good order, then end its process."""
+        """Stop the program gracefully, then end its process."""
         self._world.run_in(self, _leave(self.node, self._env))
         self.exit()
 
     def begin_stop(self) -> asyncio.Task[None]:
-        """As ``stop``, but return at once, so that several nodes can stop together. The process ends with the returned
-        task, also if that raises. After a kill the task never ends."""
+        """Like ``stop``, but return at once, so that several nodes can stop together.
+
+        The process ends with the returned task, also if that raises. After a kill, the task never ends.
+        """
         assert self.process is not None
         task = self._world.loop.create_task(_leave(self.node, self._env), context=self.process.context.copy())
         task.add_done_callback(lambda _: self.exit())
         return task
 
     def exit(self) -> None:
-        """Its process ends by itself."""
+        """End the process, as if the program had exited."""
         process = self.process
         if process is not None and process.alive:
             process.end()

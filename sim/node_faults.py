@@ -30,12 +30,12 @@ class NodeFaults:
 
     @property
     def process(self) -> Process | None:
-        """The program that runs, or ran last."""
+        """The current process, or the last one."""
         return self.machine.process
 
     def pause(self, seconds: float | None = None) -> Fault:
-        """Stop its program in mid-step (a garbage collection, SIGSTOP) for so long, or until removed; then everything
-        due happens."""
+        """Freeze the program, like SIGSTOP, for the given time or until the fault is removed. Then everything that
+        became due runs."""
         process = self.process
         if process is None or not process.alive:
             raise ValueError(f"{self.name} does not run")
@@ -58,7 +58,7 @@ class NodeFaults:
         return fault
 
     def stutter(self, stall: float, every: float) -> Fault:
-        """A machine that hardly gets on: its program stands still for ``stall`` seconds, every ``every`` seconds."""
+        """Freeze the program for ``stall`` seconds, every ``every`` seconds."""
         process, world = self.process, self._world
         if process is None or not process.alive:
             raise ValueError(f"{self.name} does not run")
@@ -91,9 +91,9 @@ class NodeFaults:
         return fault
 
     def busy(self, mean: float = 0.001) -> Fault:
-        """Let each step of its program take time, a draw of this mean in seconds; what else is due waits for its turn.
+        """Make each step of the program take a random time, with the given mean in seconds.
 
-        Steps take none otherwise: so no message arrives between two steps of a task, unless that waits for time.
+        Without this, steps take no time, so no message arrives between two steps of a task unless it sleeps.
         """
         if mean <= 0.0:
             raise ValueError(f"a step takes some time, got {mean} s")
@@ -111,11 +111,11 @@ class NodeFaults:
         return fault
 
     def skew(self, seconds: float) -> Fault:
-        """Set its wall clock so far off (it may jump back); ``remove`` sets it right."""
+        """Shift the wall clock by the given seconds, which may be negative. ``remove`` corrects it."""
         return self._clock_fault("skew", f"{self.name} by {seconds:g} s", self._skews, round(seconds * 1e9))
 
     def strobe(self, seconds: float, every: float = 0.1) -> Fault:
-        """Let its wall clock jump to and fro: off by so much, right again, every so many seconds."""
+        """Make the wall clock jump back and forth between the right time and a shifted one, at a fixed interval."""
         if every <= 0.0:
             raise ValueError(f"a clock jumps after a time, got {every} s")
         fault = self._clock_fault("strobe", f"{self.name} by {seconds:g} s", self._skews, round(seconds * 1e9))
@@ -133,7 +133,7 @@ class NodeFaults:
         return fault
 
     def drift(self, parts_per_million: int) -> Fault:
-        """Let its wall clock run fast (or slow) from now on."""
+        """Make the wall clock run fast or slow."""
         return self._clock_fault("drift", f"{self.name} by {parts_per_million} ppm", self._drifts, parts_per_million)
 
     def _clock_fault(self, kind: str, text: str, setting: Latest, value: int) -> Fault:
@@ -150,7 +150,7 @@ class NodeFaults:
         return fault
 
     def slow_disk(self, mean: float) -> Fault:
-        """Every offloaded work takes longer by a draw of this mean, in seconds."""
+        """Delay disk operations and other offloaded work by a random time, with the given mean in seconds."""
         fault = self._world.fault("slow_disk", f"{self.name} by {mean:g} s")
         if fault.muted:
             return fault
@@ -163,7 +163,7 @@ class NodeFaults:
         return fault
 
     def failing_disk(self, probability: float = 1.0, reason: str = "no space left on device") -> Fault:
-        """Each commit fails with this probability."""
+        """Make each commit to disk fail with the given probability."""
         fault = self._world.fault("failing_disk", f"{self.name} {probability:.0%}")
         if fault.muted:
             return fault
@@ -179,7 +179,7 @@ class NodeFaults:
         return fault
 
     def lying_disk(self) -> Fault:
-        """Commits return and are kept in a cache only: the next power cut takes all since the last honest one."""
+        """Make the disk acknowledge commits that are only cached. The next power cut loses them."""
         disk = self.machine.disk
         fault = self._world.fault("lying_disk", self.name)
         if fault.muted:
@@ -190,8 +190,10 @@ class NodeFaults:
         return fault
 
     def rot(self, records: int = 1, spare: Callable[[str, bytes], bool] = lambda table, key: False) -> int:
-        """Flip bits on its disk: so many records fail their checksum from now on, none that ``spare(table, key)`` says
-        yes to; how many there were to break."""
+        """Corrupt up to ``records`` records on disk, so that their checksums fail, and return their number.
+
+        Records for which ``spare(table, key)`` is true are not touched.
+        """
         fault = self._world.fault("rot", self.name)
         fault.asked = False  # how many there were to break is the answer
         if fault.muted:

@@ -27,11 +27,11 @@ LOOK_EVERY_NS = (10_000_000, 50_000_000)  # how often ``run_until`` asks its pre
 
 
 class NodeFailed(SimError):
-    """A node raised what nobody handled; ``__cause__`` is what it raised. The world cannot go on."""
+    """A node raised an unhandled exception, which is the ``__cause__``. The simulation cannot continue."""
 
 
 class NotReached(SimError, AssertionError):
-    """What was demanded did not come true by its deadline."""
+    """The awaited condition or result was not reached before its deadline."""
 
 
 class Course:
@@ -48,30 +48,30 @@ class Course:
 
     @property
     def now(self) -> float:
-        """Seconds since the world began."""
+        """Virtual seconds since the world was created."""
         return self.loop.time()
 
     def run_for(self, seconds: float) -> None:
-        """Let so much time pass."""
+        """Advance virtual time by ``seconds``."""
         __tracebackhide__ = True
         self._drive(self.loop.now + self.wait(seconds), None)
 
     def run_to(self, when: int) -> None:
-        """Let time pass until ``when``, in ns; not at all if that is past."""
+        """Advance virtual time to ``when``, in nanoseconds. Does nothing if that time has passed."""
         __tracebackhide__ = True
         if when > self.loop.now:
             self._drive(when, None)
 
     def wait(self, seconds: float) -> int:
-        """The ns that a wait of the story's lasts: as long as it says, unless a replay makes it shorter."""
+        """Record a wait of the scenario, and return its length in nanoseconds. A replay may shorten it."""
         self.waits.append(round(seconds * 1e9))
         return self.plan.waits.get(len(self.waits) - 1, self.waits[-1])
 
     def run_until(self, predicate: Callable[..., object], within: float = 10.0) -> float:
-        """Let time pass until ``predicate()`` (or ``predicate(world)``, if it takes one) is true; the seconds it took.
+        """Advance virtual time until ``predicate()`` or ``predicate(world)`` is true. Returns the seconds that passed.
 
-        It is asked every 10 ms of the world's time, after a second every 50 ms. Raises ``NotReached`` past ``within``;
-        what the predicate's ``explain(world)`` says, if it has one, is told.
+        The predicate is checked every 10 ms, and after a second every 50 ms. Raises ``NotReached`` after ``within``
+        seconds. If the predicate has a method ``explain(world)``, the error includes its text.
         """
         __tracebackhide__ = True
         began, deadline = self.loop.now, self.loop.now + round(within * 1e9)
@@ -91,15 +91,18 @@ class Course:
         return demand.took
 
     def run(self, coroutine: Coroutine[Any, Any, T], within: float | None = None) -> T:
-        """Run a coroutine of the tester's own, on no node: its result, or ``NotReached`` past ``within`` seconds; by
-        default an hour, or longer where hardly anything happens."""
+        """Run a coroutine outside of any node, and return its result.
+
+        Raises ``NotReached`` after ``within`` virtual seconds. The default is an hour, or longer if the world is mostly
+        idle.
+        """
         __tracebackhide__ = True
         task = self.loop.create_task(coroutine)
         self._finish(task, within)
         return task.result()
 
     def run_in(self, node: SimNode[Any], coroutine: Coroutine[Any, Any, T], within: float | None = None) -> T:
-        """Run a coroutine as part of ``node``'s program: a crash stops it for good."""
+        """Run a coroutine as part of ``node``'s program, and return its result. A crash of the node ends it."""
         __tracebackhide__ = True
         assert node.process is not None
         task = self.loop.create_task(coroutine, context=node.process.context.copy())
@@ -107,11 +110,11 @@ class Course:
         return task.result()
 
     def start(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Begin a coroutine of the tester's own, on no node, and do not wait: what it raises fails the run."""
+        """Start a coroutine outside of any node, without waiting for it. An exception in it fails the run."""
         return self._start(coroutine, None)
 
     def start_in(self, node: SimNode[Any], coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Begin a coroutine as part of ``node``'s program and do not wait: what it raises fails the run."""
+        """Start a coroutine as part of ``node``'s program, without waiting for it. An exception in it fails the run."""
         assert node.process is not None
         return self._start(coroutine, node.process)
 

@@ -155,9 +155,10 @@ def scenario(
     story: Story | None = None, /, *, nodes: int = 0, seeds: Iterable[int] = range(3),
     program: Callable[..., Any] | None = None, **options: Any,
 ) -> Any:  # fmt: skip
-    """Make a function of a ``World`` a scenario, and under pytest a test for each of ``seeds``.
+    """Decorator: turn a function of a ``World`` into a scenario. Under pytest it is a test for each of ``seeds``.
 
-    ``options`` are the nodes' keywords, ``program`` stands in for ``mesh.Node``; with ``nodes=0`` the story spawns.
+    The world starts with ``nodes`` nodes; with ``nodes=0`` the function spawns its own. ``options`` are keyword
+    arguments for the nodes. ``program`` replaces ``Node``.
     """
 
     def wrap(story: Story) -> Any:

@@ -27,7 +27,7 @@ SWIZZLED = 0.5  # that a node is clogged in a swizzle: FoundationDB's figure
 
 
 class NeverFired(SimError, AssertionError):
-    """A fault was asked for and never bit, so the run proved nothing about it."""
+    """An injected fault had no effect, so the run did not test it."""
 
 
 class Trouble:
@@ -52,7 +52,7 @@ class Trouble:
     # -- the register ------------------------------------------------------------------------------------------------
 
     def fault(self, kind: str, text: str) -> Fault:
-        """Register a fault of this kind: it has to fire before the world ends, unless it is ``muted``."""
+        """Register a custom fault. It must fire before the world ends, unless it is ``muted``."""
         fault = Fault(text)
         fault.kind = kind
         return self._register(fault)
@@ -83,7 +83,8 @@ class Trouble:
 
     @contextmanager
     def naming(self, name: str) -> Iterator[None]:
-        """Faults that begin in here are called ``name``, so that leaving others out changes neither name nor draws."""
+        """Give the faults that start in this block the name ``name``. Their names and random numbers then stay the same
+        when a replay leaves out other faults."""
         before, self._naming = self._naming, name
         try:
             yield
@@ -98,8 +99,11 @@ class Trouble:
     # -- the network's -----------------------------------------------------------------------------------------------
 
     def partition(self, *groups: Iterable[SimNode[Any] | str] | shapes.Shape) -> Rule:
-        """Cut the groups off from one another (one group: from everybody else), until removed. Or cut along a shape:
-        ``sim.base.shapes`` has ``bridge`` and ``ring``."""
+        """Cut the network between the groups of nodes, until the fault is removed.
+
+        A single group is cut off from all other nodes. Instead of groups, you can pass a shape from ``bridge`` or
+        ``ring``.
+        """
         if len(groups) == 1 and isinstance(groups[0], shapes.Shape):
             return self._rule(Cut(groups[0].text, groups[0].pairs))
         sides = [names_of(group) for group in groups]
@@ -111,24 +115,24 @@ class Trouble:
         return self._rule(Cut(shape.text, shape.pairs))
 
     def one_way(self, sender: Any, receiver: Any) -> Rule:
-        """Nothing from ``sender`` reaches ``receiver``; each a node or several."""
+        """Drop everything from ``sender`` to ``receiver``. Each is one node or several."""
         return self._rule(OneWay(*_from_to(sender, receiver)))
 
     def flapping(self, one: Any, other: Any, *, down: float = 1.0, up: float = 1.0) -> Rule:
-        """The way between the two is cut for ``down`` seconds, whole for ``up``, cut again, and so on."""
+        """Repeatedly cut the connection between two nodes for ``down`` seconds, and restore it for ``up`` seconds."""
         shape = shapes.islands(names_of(one), names_of(other))
         clock = lambda: self.loop.now  # noqa: E731
         return self._rule(Flapping(shape.text, shape.pairs, round(down * 1e9), round(up * 1e9), clock))
 
     def clog(self, sender: Any, receiver: Any) -> Rule:
-        """What ``sender`` says to ``receiver`` queues up, and arrives in a burst when this is removed."""
+        """Hold back everything from ``sender`` to ``receiver``. It arrives in a burst when the fault is removed."""
         return self._rule(Clog(*_from_to(sender, receiver)))
 
     def swizzle(self, seconds: float, nodes: Sequence[SimNode[Any] | str] | None = None) -> Fault:
-        """Clog nodes one after the other, in the first half of the time, and let them go again in another order.
+        """Clog nodes one after another during the first half of the time, then release them in another order.
 
-        ``nodes``: all of these; else each that lives with even chance, and one at least. What is said to and by a
-        clogged node queues up. Source: FoundationDB's swizzle-clogging.
+        Traffic to and from a clogged node is held back. By default, each running node is chosen with probability 0.5,
+        and at least one. This is FoundationDB's swizzle-clogging.
         """
         fault = self.fault("swizzle", f"for {seconds:g} s")
         if fault.muted:
@@ -175,7 +179,7 @@ class Trouble:
         return fault
 
     def block(self, discovery: Literal["scout", "mdns"]) -> Fault:
-        """No datagram of this kind of discovery gets from one machine to another: a switch that drops its group."""
+        """Drop all datagrams of one discovery method between machines, like a switch that filters multicast."""
         fault = self.fault("block", discovery)
         if not fault.muted:
             self.network.blocked[discovery] = fault
@@ -189,12 +193,14 @@ class Trouble:
         return fault
 
     def loss(self, probability: float, *, burst: float = 0.0, between: tuple[Any, Any] | None = None) -> Rule:
-        """Lose packets with this probability, between two (groups of) nodes or everywhere; after one that was lost, the
-        next of that link with probability ``burst``, if that is more."""
+        """Drop packets with the given probability, between two nodes or groups, or everywhere.
+
+        After a lost packet, the next one on that link is lost with probability ``burst``, if that is higher.
+        """
         return self._rule(Loss(probability, _both_ways(between), burst))
 
     def duplicates(self, probability: float, *, between: tuple[Any, Any] | None = None) -> Rule:
-        """Deliver datagrams twice with this probability, the second one some time after or before the first."""
+        """Deliver datagrams twice with the given probability. The copy may arrive before or after the original."""
         return self._rule(Duplicates(probability, _both_ways(between)))
 
     def latency(
@@ -206,7 +212,8 @@ class Trouble:
         tail_chance: float = 0.01,
         between: tuple[Any, Any] | None = None,
     ) -> Rule:
-        """Delay packets by ``least`` plus an exponential draw of ``mean``, sometimes plus one of ``tail``; seconds."""
+        """Delay packets by ``least`` seconds plus an exponentially distributed time with mean ``mean``. Some packets
+        get a further delay with mean ``tail``."""
         rule = Latency(
             round(least * 1e9), round(mean * 1e9), round(tail * 1e9), tail_chance if tail else 0.0, _both_ways(between)
         )  # fmt: skip
@@ -215,8 +222,8 @@ class Trouble:
     def bandwidth(
         self, bytes_per_s: int, *, queue_bytes: int | None = None, between: tuple[Any, Any] | None = None
     ) -> Rule:
-        """Carry at most so many bytes a second on each directed link. What is more waits, without end or as many bytes
-        as ``queue_bytes`` says; then it is lost, and costs a retransmission."""
+        """Limit each directed link to ``bytes_per_s``. Further data is queued. Data beyond ``queue_bytes`` is lost, and
+        must be retransmitted."""
         return self._rule(Bandwidth(bytes_per_s, _both_ways(between), queue_bytes))
 
 

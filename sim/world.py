@@ -55,7 +55,7 @@ def _mesh_node(name: str, *, env: Env, data: str | None, **options: Any) -> Any:
 
 
 class World(Course, Trouble, Generic[P]):
-    """Machines with real nodes, a network and disks, in which one number decides everything that happens.
+    """A deterministic simulation of machines, a network and disks, which runs real nodes. The seed decides everything.
 
         with World(seed=7) as world:
             a, b, c = world.spawn(3)
@@ -64,9 +64,13 @@ class World(Course, Trouble, Generic[P]):
                 world.run_for(10.0)
             world.run_until(lambda: c.node.counter("hits").value == 1, within=10.0)
 
-    ``order="fifo"`` steps tasks in order, for debugging; ``signatures="ed25519"`` uses real ones; ``program`` stands in
-    for ``mesh.Node``; ``latency`` (least, mean) in seconds is the network's own. Leaving it raises ``NodeFailed`` for
-    what a node raised and nobody handled, and ``NeverFired`` for a fault that nobody felt.
+    - ``order``: "fifo" runs ready tasks in order, for debugging.
+    - ``signatures``: "ed25519" uses real signatures.
+    - ``program``: runs on each machine instead of ``Node``.
+    - ``latency``: the minimum and mean delay of the network, in seconds.
+
+    The end of the block raises ``NodeFailed`` for an unhandled exception in a node, and ``NeverFired`` for a fault that
+    had no effect.
     """
 
     def __init__(
@@ -134,7 +138,7 @@ class World(Course, Trouble, Generic[P]):
         self, count: int = 1, *, names: Sequence[str] | None = None, program: Factory | None = None,
         data: str | None = DATA, **options: Any,
     ) -> list[Any]:  # fmt: skip
-        """``count`` more machines, each with a disk and a started node; ``options`` are the node's keywords."""
+        """Add ``count`` machines, each with a disk and a started node. ``options`` are passed to the nodes."""
         first = len(self.nodes) + 1
         chosen = list(names) if names is not None else [f"n{number}" for number in range(first, first + count)]
         made = []
@@ -153,14 +157,14 @@ class World(Course, Trouble, Generic[P]):
         return made
 
     def named(self, name: str) -> SimNode[P]:
-        """The node called so. Raises ``ValueError`` when there is none."""
+        """Return the node called ``name``. Raises ``ValueError`` if there is none."""
         for each in self.nodes:
             if each.name == name:
                 return each
         raise ValueError(f"there is no node called {name}, but {', '.join(each.name for each in self.nodes)}")
 
     def launch(self, nodes: Sequence[SimNode[Any]]) -> None:
-        """Boot these and let time pass until all are started; inside a running coroutine only begin to."""
+        """Boot the given nodes, and advance time until all have started. Inside a running coroutine, do not wait."""
         __tracebackhide__ = True
         tasks = []
         for node in nodes:
@@ -179,7 +183,7 @@ class World(Course, Trouble, Generic[P]):
     # -- what happened ---------------------------------------------------------------------------------------------
 
     def operation(self, name: str) -> bool:
-        """Whether a client may carry out its operation of this name: always, unless a replay leaves it out."""
+        """Whether a client should perform the operation ``name``. This is true unless a replay leaves it out."""
         if not self.plan.wants(name):
             return False
         self.operations.append(name)
@@ -192,17 +196,20 @@ class World(Course, Trouble, Generic[P]):
         self.trace.record(self.loop.now, source, text)
 
     def found(self, text: str) -> None:
-        """Say what this run found out: figures beside the verdict, told with the result."""
+        """Record a finding of this run, which is reported with its result."""
         self.findings.append(text)
         self.note(text)
 
     def sometimes(self, happened: object, what: str) -> None:
-        """``what`` should happen with some seeds; whether it did just now. A swarm says with how many it did: what
-        never does is not tested, whatever holds. (After Antithesis' "sometimes" assertions.)"""
+        """Record whether ``what`` happened, which should be the case for some seeds.
+
+        A swarm reports for how many seeds it did. If it never happens, the scenario does not test it. This follows the
+        "sometimes" assertions of Antithesis.
+        """
         self.marks[what] = self.marks.get(what, False) or bool(happened)
 
     def lost_disk(self, node: SimNode[Any], fate: DiskFate) -> None:
-        """Records on ``node``'s disk are gone for good, or it is: whoever checks what that excuses is told."""
+        """Record that ``node`` has permanently lost data, so that checkers can allow for it."""
         match fate:
             case "rotted":
                 self.rotted.add(node.name)
@@ -215,27 +222,27 @@ class World(Course, Trouble, Generic[P]):
             each(node, fate)
 
     def count(self, what: str, by: int = 1) -> None:
-        """Count something that happened."""
+        """Increment a named counter of this run."""
         if by:
             self._counts[what] = self._counts.get(what, 0) + by
 
     @property
     def trace_hash(self) -> str:
-        """One hash of everything that happened so far: messages, disk, faults, lives."""
+        """A hash of everything that has happened so far: messages, disk operations, faults and restarts."""
         return self.trace.digest()
 
     @property
     def logged(self) -> list[Logged]:
-        """The errors that nodes logged with a traceback: handled (a handler's caller was told), and worth a look."""
+        """The errors that nodes handled and logged with a traceback."""
         return self._ambient.logged
 
     def settings(self) -> list[str]:
-        """What it was made with, in words."""
+        """The arguments of this world, as text."""
         return list(self._settings)
 
     @property
     def stats(self) -> dict[str, Any]:
-        """What became of frames and datagrams, how often each fault fired, what befell machines and disks."""
+        """Counts of packets by outcome, of the effects of each fault, and of events of machines and disks."""
         return {
             "seconds": self.now,
             "steps": self.loop.steps,
@@ -278,7 +285,7 @@ class World(Course, Trouble, Generic[P]):
         return f"seed {self.seed.value}, {self.now:.6f} s into the world" + (f", under {active}" if active else "")
 
     def close(self) -> None:
-        """End everything without a word; a world whose end proves nothing. ``with`` does more."""
+        """End the simulation without the checks that the end of a ``with`` block makes."""
         if self._closed:
             return
         self._closed = True

@@ -147,14 +147,14 @@ class SetStore(Store):
 
 
 class Set(Algebra):
-    """Handle of an add-wins set."""
+    """A shared set with the methods and operators of Python's ``set``. Of a concurrent add and remove, the add wins."""
 
     __slots__ = ()
     _store: ClassVar[Any] = SetStore
     _put = Put
 
     def add(self, element: Value) -> None:
-        """Put ``element`` in; again when it is in, so that it beats removals made elsewhere meanwhile."""
+        """Add ``element``. This is a write even if it is already present, so it wins over concurrent removals."""
         raw = pack(element)
         doc = self._doc
         store = doc.target(self._wire, self._store)
@@ -163,20 +163,20 @@ class Set(Algebra):
         doc.write(self._put(self._wire, raw, True, seen), True, store)
 
     def discard(self, element: Value) -> None:
-        """Take ``element`` out, if it is in."""
+        """Remove ``element`` if it is present."""
         raw = pack(element)
         store = self._doc.target(self._path, self._store)
         if store is not None and raw in store.added:
             self._doc.write(self._put(self._wire, raw, False, self._doc.seen(store.at(raw))))
 
     def remove(self, element: Value) -> None:
-        """Take ``element`` out. Raises ``KeyError`` if it is not in."""
+        """Remove ``element``. Raises ``KeyError`` if it is not present."""
         if element not in self:
             raise KeyError(element)
         self.discard(element)
 
     def pop(self) -> Value:
-        """Take one of its elements out and return it. Raises ``KeyError`` if there is none."""
+        """Remove and return one element. Raises ``KeyError`` if the set is empty."""
         store = self._doc.find(self._path, self._store)
         if store is None or not store.is_live():
             raise KeyError("pop from an empty set")
@@ -185,7 +185,7 @@ class Set(Algebra):
         return element
 
     def clear(self) -> None:
-        """Take all out, as one change."""
+        """Remove all elements, as one change."""
         if self._store is not SetStore or not empty(self._doc, self._path, self._store):
             super().clear()
 
@@ -199,6 +199,6 @@ class Set(Algebra):
 
     @property
     def value(self) -> list[Value]:
-        """Its elements in canonical order; empty while absent."""
+        """The elements as a list, in the same order on every replica. Empty if the set does not exist."""
         store = self._doc.find(self._path, self._store)
         return [] if store is None else store.value(self._doc.actors)

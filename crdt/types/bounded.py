@@ -141,25 +141,33 @@ class BoundedStore(RowStore):
 
 
 class Bounded(Number):
-    """Handle of a bounded counter."""
+    """A shared counter that never falls below zero.
+
+    Each actor holds rights to a part of the value, and can subtract only that part. So no coordination is needed.
+    """
 
     __slots__ = ()
     _store = BoundedStore
 
     def increment(self, amount: int = 1) -> None:
-        """Add ``amount`` >= 0, and with it the rights to take as much away again."""
+        """Add ``amount``, which must not be negative. This actor receives the rights to subtract it."""
         whole(amount)
         debt = min(0, self._held())
         self._grant(min(amount - debt, GRANT_MAX))
 
     def decrement(self, amount: int = 1) -> None:
-        """Take ``amount`` >= 0 away. Raises ``BoundExceeded``, which names who holds the rest of the rights."""
+        """Subtract ``amount``, which must not be negative.
+
+        Raises ``BoundExceeded`` if this actor has too few rights. The error names the actors that hold the others.
+        """
         self._require(whole(amount))
         self._grant(-amount)
 
     def transfer(self, amount: int, to: str) -> None:
-        """Hand ``amount`` of one's own rights over to another actor; on a mesh a node's id will do. Raises
-        ``BoundExceeded``, and ``InvalidValue`` when nobody is called so."""
+        """Give ``amount`` of this actor's rights to the actor ``to``. In a space, ``to`` may be the id of a node.
+
+        Raises ``BoundExceeded`` if this actor has too few rights, and ``InvalidValue`` if ``to`` is not another actor.
+        """
         whole(amount)
         try:
             to = self._doc.actor_of(to)
@@ -174,19 +182,19 @@ class Bounded(Number):
 
     @property
     def rights(self) -> int:
-        """How much this actor may take away now, without asking anybody."""
+        """The amount that this actor may subtract now."""
         return max(0, self._held())
 
     @property
     def holders(self) -> dict[str, int]:
-        """Who holds how many rights, this actor included."""
+        """The rights of each actor, including this one."""
         store, actors = self._doc.find(self._path, BoundedStore), self._doc.actors
         held = {} if store is None else store.rights()
         return {actors.names[index]: held[index] for index in actors.ordered(held) if held[index] > 0}
 
     @property
     def value(self) -> int:
-        """The sum of all rights; 0 while absent."""
+        """The current value, which is the sum of all rights. 0 if the counter does not exist."""
         store = self._doc.find(self._path, BoundedStore)
         return 0 if store is None else store.value(self._doc.actors)
 

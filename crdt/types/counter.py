@@ -113,17 +113,17 @@ class CounterStore(RowStore):
 
 
 class Counter(Number):
-    """Handle of a counter."""
+    """A shared integer. Concurrent increments and decrements add up."""
 
     __slots__ = ()
     _store = CounterStore
 
     def increment(self, amount: int = 1) -> None:
-        """Add ``amount`` >= 0. Raises ``InvalidValue``."""
+        """Add ``amount``. Raises ``InvalidValue`` unless it is a non-negative integer."""
         self._add(amount if type(amount) is int and 0 <= amount <= AMOUNT_MAX else whole(amount))
 
     def decrement(self, amount: int = 1) -> None:
-        """Take ``amount`` >= 0 away."""
+        """Subtract ``amount``. Raises ``InvalidValue`` unless it is a non-negative integer."""
         self._add(-whole(amount))
 
     def _add(self, amount: int) -> None:
@@ -136,7 +136,7 @@ class Counter(Number):
 
     @property
     def value(self) -> int:
-        """The sum; 0 while absent."""
+        """The current value. 0 if the counter does not exist."""
         store = self._doc.find(self._path, CounterStore)
         return 0 if store is None else store.number
 

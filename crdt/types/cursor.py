@@ -22,11 +22,11 @@ class SequenceHandle(Container):
         return 0 if store is None else store.spans.live
 
     def clear(self) -> None:
-        """Remove all of it, as one change."""
+        """Remove all elements, as one change."""
         self._remove(0, len(self))
 
     def cursor(self, index: int) -> Cursor:
-        """A cursor before ``index``: it stays with what is there now, wherever that gets; the end stays the end."""
+        """Return a cursor that follows the element now at ``index``. A cursor at the end stays at the end."""
         store = self._doc.find(self._path, self._store)
         size, index = len(self), operator.index(index)
         if not 0 <= index <= size:
@@ -80,8 +80,10 @@ class SequenceHandle(Container):
 
 
 class Cursor:
-    """A place in a text or a list that stays with its neighbour. ``index`` is where it is now; ``name`` names the
-    neighbour on every replica, so ``(actor, seq, offset)`` may be sent around."""
+    """A position in a text or list that follows its element when others are inserted or removed.
+
+    ``name`` identifies that element on every replica as ``(actor, seq, offset)``, so it can be sent to other nodes.
+    """
 
     __slots__ = ("_handle", "name")
 
@@ -90,8 +92,8 @@ class Cursor:
 
     @property
     def index(self) -> int:
-        """Elements that show before it. Where its neighbour was, once that is removed; the end, once that is
-        forgotten (``collect``)."""
+        """The current position. If the element was removed, this is where it was. After garbage collection has dropped
+        the element, it is the end."""
         doc = self._handle._doc
         store = doc.find(self._handle._path, self._handle._store)
         if self.name is None or store is None:

@@ -75,24 +75,24 @@ class StrictFlagStore(StrictSetStore):
 
 
 class Flag(Handle):
-    """Handle of an enable-wins flag."""
+    """A shared boolean. Of a concurrent enable and disable, the enable wins."""
 
     __slots__ = ()
     _store: ClassVar[Any] = FlagStore
     _turn = Turn
 
     def enable(self) -> None:
-        """Turn it on."""
+        """Set the flag to ``True``."""
         self._write(True)
 
     def disable(self) -> None:
-        """Turn it off."""
+        """Set the flag to ``False``."""
         if self._doc.target(self._path, self._store) is not None and self.value:
             self._write(False)
 
     @property
     def value(self) -> bool:
-        """Whether it is on; ``False`` while absent."""
+        """Whether the flag is enabled. ``False`` if it does not exist."""
         store = self._doc.find(self._path, self._store)
         return store is not None and store.has(ON)
 
@@ -103,12 +103,12 @@ class Flag(Handle):
 
 
 class StrictFlag(Flag):
-    """Handle of a disable-wins flag."""
+    """A shared boolean. Of a concurrent enable and disable, the disable wins."""
 
     __slots__ = ()
     _store = StrictFlagStore
     _turn = TurnStrict
 
     def disable(self) -> None:
-        """Turn it off, and off it stays whatever was enabled elsewhere meanwhile."""
+        """Set the flag to ``False``. This wins over concurrent enables."""
         self._write(False)

@@ -26,10 +26,10 @@ def _compared(operation: Callable[[Any, Any], Any]) -> Callable[[Any, object], b
 
 
 class Handle:
-    """An object at a path. Asking for one writes nothing; the object is there once something live is under it.
+    """The base class of shared objects. A handle refers to a path in a document, and holds no state.
 
-    It is compared, and is true or false, as its ``value`` is. As a key of a dict, or in a set, it stands for its place:
-    what it shows may change.
+    Getting a handle writes nothing: the first write creates the object. A handle compares like its ``value``, and is
+    true or false like it. Its hash depends on its path, so it can be a key of a dict while its value changes.
     """
 
     __slots__ = ("_doc", "_path", "_wire")
@@ -47,16 +47,16 @@ class Handle:
 
     @property
     def path(self) -> tuple[str | int, ...]:
-        """Keys, and indices in lists as they are now, from the document down to it."""
+        """The keys and current list indices that lead from the document to this object."""
         return self._doc.shown_path(self._path)
 
     @property
     def value(self) -> Any:
-        """What it shows, as fresh plain Python."""
+        """The current value, as a plain Python copy."""
         raise NotImplementedError
 
     def conflicts(self) -> list[Any]:
-        """Values in conflict with the one shown."""
+        """Return the concurrently written values that conflict with the current one."""
         store = self._doc.find(self._path, self._store)
         return [] if store is None else store.others(self._doc.actors)
 
@@ -93,5 +93,5 @@ class Container(Handle):
         yield from self.value
 
     def copy(self) -> Any:
-        """As Python has it."""
+        """Return the content as a plain Python value."""
         return self.value

@@ -26,12 +26,12 @@ H = TypeVar("H", bound=Handle)
 
 
 class List(SequenceHandle, Places[int]):
-    """Handle of a list. Indices as those of a Python list.
+    """A shared list with the methods and indices of Python's ``list``.
 
-    Where a type is put in instead of a value (``todo.append(Map)``) there is an object of its own: what ``append`` and
-    ``insert`` return is its handle, and ``todo.map(0)``, ``todo.counter(-1)`` and their kin are the handles of those
-    that are there. A handle stays with its object wherever that is moved; writing through it when the object was
-    removed raises ``ObjectRemoved``.
+    An element is a plain value or a nested object. To create an object, insert its type: ``todo.append(Map)`` returns
+    the new map. ``todo.map(0)``, ``todo.counter(-1)`` and similar methods return existing objects.
+
+    The handle of an element follows it when it moves. Writing to a removed element raises ``ObjectRemoved``.
     """
 
     __slots__ = ()
@@ -43,8 +43,11 @@ class List(SequenceHandle, Places[int]):
     @overload
     def insert(self, index: int, value: Value) -> None: ...
     def insert(self, index: int, value: Any) -> Any:
-        """Put ``value`` in before ``index``; past an end, at that end, as in Python. Of a type, a new object, whose
-        handle is returned. Raises ``InvalidValue``."""
+        """Insert ``value`` before ``index``, like ``list.insert``.
+
+        If ``value`` is a type such as ``Map``, create an object of that type and return it. Raises ``InvalidValue`` for
+        a value that cannot be stored.
+        """
         size, index = len(self), operator.index(index)
         index = max(0, index + size) if index < 0 else min(index, size)
         raw = self._raw(value)
@@ -56,7 +59,7 @@ class List(SequenceHandle, Places[int]):
     @overload
     def append(self, value: Value) -> None: ...
     def append(self, value: Any) -> Any:
-        """Put ``value`` in at the end. Of a type, a new object, whose handle is returned."""
+        """Add ``value`` at the end. If it is a type such as ``Map``, create an object of that type and return it."""
         if type(value) is type:
             return self.insert(len(self), value)
         try:
@@ -70,11 +73,11 @@ class List(SequenceHandle, Places[int]):
         return None
 
     def extend(self, values: Iterable[Value]) -> None:
-        """Put values in at the end, as one change."""
+        """Add ``values`` at the end, as one change."""
         self._insert(len(self), [self._raw(value) for value in values])
 
     def move(self, source: int, to: int) -> None:
-        """As ``insert(to, pop(source))``, but of concurrent moves of one value one counts, so it is never doubled."""
+        """Move an element, like ``insert(to, pop(source))``. Concurrent moves never duplicate it: one of them wins."""
         size, source, to = len(self), operator.index(source), operator.index(to)
         if not -size <= source < size:
             raise IndexError(f"index {source} of a list of {size}")
@@ -94,17 +97,18 @@ class List(SequenceHandle, Places[int]):
         doc.write(Move(self._wire, place, [who, seq if who else doc.upcoming - seq, offset], turn), True)
 
     def pop(self, index: int = -1) -> Value:
-        """Remove a value and return it; of an object, what it shows."""
+        """Remove the element at ``index``, and return its plain value."""
         value = self[index]
         del self[index]
         return value
 
     def remove(self, value: Value) -> None:
-        """Remove the first that is ``value``. Raises ``ValueError`` if there is none."""
+        """Remove the first element that equals ``value``. Raises ``ValueError`` if there is none."""
         del self[self.index(value)]
 
     def index(self, value: Value, start: int = 0, stop: int | None = None) -> int:
-        """Where the first that is ``value`` is, from ``start`` on. Raises ``ValueError`` if there is none."""
+        """Return the index of the first element between ``start`` and ``stop`` that equals ``value``. Raises
+        ``ValueError`` if there is none."""
         places = range(*slice(start, stop).indices(len(self)))
         found = next((at for at in self._places_of(value) if at in places), None)
         if found is None:
@@ -112,17 +116,17 @@ class List(SequenceHandle, Places[int]):
         return found
 
     def count(self, value: Value) -> int:
-        """How many are ``value``."""
+        """Return the number of elements that equal ``value``."""
         return sum(1 for _ in self._places_of(value))
 
     def sort(self, *, key: Callable[[Any], Any] | None = None, reverse: bool = False) -> None:
-        """Move what is out of order, as one change; what others put in meanwhile stays beside its neighbour."""
+        """Sort the list by moving elements, as one change. Concurrent insertions stay beside their neighbours."""
         value = self.value
         places = range(len(value))
         self._arrange(sorted(places, key=lambda at: value[at] if key is None else key(value[at]), reverse=reverse))
 
     def reverse(self) -> None:
-        """Move all into the reverse order, as one change."""
+        """Reverse the list by moving elements, as one change."""
         self._arrange([*range(len(self))][::-1])
 
     def __add__(self, other: Iterable[Value]) -> list[Value]:
@@ -143,7 +147,7 @@ class List(SequenceHandle, Places[int]):
         return unpack(raw) if name is None else self._shown(raw, name)
 
     def __setitem__(self, index: int | slice, value: Any) -> None:
-        """Put ``value`` in the place of another, as one change. Two that do so at once leave both."""
+        """Replace an element, as one change. After two concurrent replacements, the list has both new values."""
         if isinstance(index, slice):
             self._replace(index, [self._raw(each) for each in value])
             return
@@ -161,12 +165,12 @@ class List(SequenceHandle, Places[int]):
 
     @property
     def value(self) -> list[Value]:
-        """All of it as a plain list; empty while absent."""
+        """The elements as a plain list. Empty if the list does not exist."""
         store = self._doc.find(self._path, ListStore)
         return [] if store is None else store.value(self._doc.actors)
 
     def conflicts(self) -> list[Any]:
-        """All conflicts below it: see ``Document.conflicts``."""
+        """Return all conflicts inside this list. See ``Document.conflicts``."""
         return self._doc.conflicts_below(self._path)
 
     def _places_of(self, value: Value) -> Iterator[int]:

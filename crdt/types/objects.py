@@ -37,45 +37,45 @@ class Places(Generic[Where]):
     _path: tuple[Step, ...]
 
     def counter(self, key: Where) -> Counter:
-        """A counter that goes both ways."""
+        """Return the counter at ``key``."""
         return self._open("counter", key)  # type: ignore[no-any-return]
 
     def bounded_counter(self, key: Where) -> Bounded:
-        """A counter that is never below zero."""
+        """Return the bounded counter at ``key``: a counter that never falls below zero."""
         return self._open("bounded", key)  # type: ignore[no-any-return]
 
     def register(self, key: Where) -> Register:
-        """One value; the winner of concurrent writes is shown."""
+        """Return the register at ``key``: one value. Of concurrent writes, the later one wins."""
         return self._open("register", key)  # type: ignore[no-any-return]
 
     def multi_value(self, key: Where) -> Multi:
-        """One value; all of concurrent writes are shown."""
+        """Return the multi-value register at ``key``: one value, or all that were written concurrently."""
         return self._open("multi", key)  # type: ignore[no-any-return]
 
     bounded, multi = Renamed("bounded_counter"), Renamed("multi_value")
 
     def set(self, key: Where, *, remove_wins: bool = False) -> Set:
-        """A set. Between a concurrent add and remove the add wins, or else the remove."""
+        """Return the set at ``key``. Of a concurrent add and remove, the add wins, unless ``remove_wins``."""
         return self._open("set-remove-wins" if remove_wins else "set", key)  # type: ignore[no-any-return]
 
     def flag(self, key: Where, *, disable_wins: bool = False) -> Flag:
-        """A switch. Between a concurrent enable and disable the enable wins, or else the disable."""
+        """Return the flag at ``key``. Of a concurrent enable and disable, the enable wins, unless ``disable_wins``."""
         return self._open("flag-disable-wins" if disable_wins else "flag", key)  # type: ignore[no-any-return]
 
     def map(self, key: Where) -> Map:
-        """Values and objects under keys."""
+        """Return the map at ``key``: values and nested objects under keys."""
         return self._open("map", key)  # type: ignore[no-any-return]
 
     def list(self, key: Where) -> List:
-        """Values and objects in an order, that can be moved."""
+        """Return the list at ``key``: values and nested objects in an order."""
         return self._open("list", key)  # type: ignore[no-any-return]
 
     def text(self, key: Where) -> Text:
-        """Text that several edit at once."""
+        """Return the text at ``key``: a string that several replicas can edit at the same time."""
         return self._open("text", key)  # type: ignore[no-any-return]
 
     def object(self, key: Where, type: type[H]) -> H:
-        """An object by its type, as in ``doc.object("hits", Counter)``: for types that have no method here."""
+        """Return the object of class ``type`` at ``key``: ``doc.object("hits", Counter)``. Use it for custom types."""
         return self._open(type._store.kind, key)  # type: ignore[no-any-return]
 
     def _open(self, kind: str, key: Where) -> Any:
@@ -94,12 +94,15 @@ class Places(Generic[Where]):
 
 
 class Objects(Places[str]):
-    """What a document, a space and a map have in common: typed objects under keys."""
+    """The base class of documents, spaces and maps: typed objects under string keys.
+
+    Getting an object writes nothing. It raises ``TypeClash`` if the key holds an object of another type.
+    """
 
     __slots__ = ()
 
     def delete(self, key: str) -> None:
-        """Remove what is under ``key``, whatever its type; what is written there concurrently survives."""
+        """Remove the object at ``key``, whatever its type. Concurrent writes to it survive."""
         delete(self._doc, self._at(key))
 
     def _at(self, key: str) -> tuple[Step, ...]:
@@ -107,7 +110,11 @@ class Objects(Places[str]):
 
 
 class Map(Objects, Container):
-    """Handle of a map. ``m[key] = value`` writes a register there; ``m.counter(key)`` and its kin open objects."""
+    """A shared dict with string keys, and the methods of Python's ``dict``.
+
+    ``m[key] = value`` writes a register. ``m.counter(key)`` and similar methods return nested objects, and raise
+    ``TypeClash`` if the key holds another type. Reads return plain copies.
+    """
 
     __slots__ = ()
     _store = MapStore
@@ -131,20 +138,20 @@ class Map(Objects, Container):
         self.delete(key)
 
     def update(self, values: Mapping[str, Value] | Iterable[tuple[str, Value]] = (), **more: Value) -> None:
-        """Write a register under each key, as one change."""
+        """Set each of the given keys to its value, as one change."""
         with self._doc.together():
             for key, value in dict(values, **more).items():
                 self[key] = value
 
     def setdefault(self, key: str, default: Value = None) -> Value:
-        """What is shown under ``key``; where nothing is, ``default`` is written first. A copy, as always."""
+        """Set ``key`` to ``default`` if it is missing, and return a copy of its value."""
         if key not in self:
             self[key] = default
         return self[key]
 
     def pop(self, key: str, *default: Value) -> Value:
-        """Remove what is under ``key`` and return what it showed; ``default`` if nothing is there. Raises ``KeyError``
-        without one."""
+        """Remove ``key`` and return its value. If it is missing, return ``default``, or raise ``KeyError`` if no
+        default is given."""
         if default and key not in self:
             return default[0]
         value = self[key]
@@ -152,14 +159,14 @@ class Map(Objects, Container):
         return value
 
     def popitem(self) -> tuple[str, Value]:
-        """Remove the last key and return it with what it showed. Raises ``KeyError`` if there is none."""
+        """Remove the last key, and return it with its value. Raises ``KeyError`` if the map is empty."""
         if not self:
             raise KeyError("popitem(): the map is empty")
         key = self.keys()[-1]
         return key, self.pop(key)
 
     def clear(self) -> None:
-        """Remove all that is under its keys, as one change."""
+        """Remove all keys, as one change."""
         if not empty(self._doc, self._path, self._store):
             with self._doc.together():
                 for key in self.keys():
@@ -177,7 +184,7 @@ class Map(Objects, Container):
         return self
 
     def get(self, key: str, default: Value = None) -> Value:
-        """What is shown under ``key``, or ``default``."""
+        """Return the value of ``key``, or ``default`` if it is missing."""
         store = self._shown(key)
         return default if store is None else store.value(self._doc.actors)
 
@@ -194,26 +201,26 @@ class Map(Objects, Container):
         return len(self.keys())
 
     def keys(self) -> list[str]:
-        """Keys with something under them, in canonical order."""
+        """Return the keys, in the same order on every replica."""
         store = self._doc.find(self._path, MapStore)
         return [] if store is None else store.live_keys()
 
     def values(self) -> list[Value]:
-        """What is shown, in the order of the keys."""
+        """Return the values, in the order of their keys."""
         return list(self.value.values())
 
     def items(self) -> list[tuple[str, Value]]:
-        """Keys and what is shown under them."""
+        """Return the ``(key, value)`` pairs, in the order of their keys."""
         return list(self.value.items())
 
     @property
     def value(self) -> dict[str, Value]:
-        """All of it as a dict; empty while absent."""
+        """The content as a plain dict. Empty if the map does not exist."""
         store = self._doc.find(self._path, MapStore)
         return {} if store is None else store.value(self._doc.actors)
 
     def conflicts(self) -> list[Any]:
-        """All conflicts below it: see ``Document.conflicts``."""
+        """Return all conflicts inside this map. See ``Document.conflicts``."""
         return self._doc.conflicts_below(self._path)
 
     def _shown(self, key: str) -> Store | None:

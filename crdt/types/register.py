@@ -171,31 +171,31 @@ class MultiStore(RegisterStore):
 
 
 class Register(Handle):
-    """Handle of a register."""
+    """A shared value. Of concurrent writes, the later one wins."""
 
     __slots__ = ()
     _store = RegisterStore
     _write = Write
 
     def set(self, value: Value) -> None:
-        """Write ``value``. Raises ``InvalidValue``."""
+        """Write ``value``. Raises ``InvalidValue`` for a value that cannot be stored."""
         assign(self._doc, self._wire, value, self._write)
 
     @property
     def value(self) -> Value:
-        """The winner of the concurrent writes; ``None`` while absent."""
+        """The current value. ``None`` if the register does not exist."""
         store: Any = self._doc.find(self._path, self._store)
         return None if store is None else store.value(self._doc.actors)
 
     @property
     def author(self) -> str | None:
-        """The actor that wrote what ``value`` shows; ``None`` while absent. In a space it begins with the node's id."""
+        """The actor that wrote the current value, or ``None``. In a space, an actor begins with the id of its node."""
         store: Any = self._doc.find(self._path, self._store)
         return None if store is None or store.last is None else store.author(self._doc.actors)
 
 
 class Multi(Register):
-    """Handle of a multi-value register."""
+    """A shared value that keeps all concurrent writes. The next write replaces those that it has seen."""
 
     __slots__ = ()
     _store = MultiStore
@@ -203,7 +203,7 @@ class Multi(Register):
 
     @property
     def value(self) -> list[Value]:
-        """All concurrent writes, in canonical order; empty while absent."""
+        """The concurrently written values, in the same order on every replica. Empty if there was no write."""
         store = self._doc.find(self._path, MultiStore)
         return [] if store is None else store.value(self._doc.actors)
 

@@ -193,18 +193,18 @@ class StrictSetStore(SetStore):
 
 
 class StrictSet(Set):
-    """Handle of a remove-wins set."""
+    """A shared set. Of a concurrent add and remove, the remove wins."""
 
     __slots__ = ()
     _store = StrictSetStore
     _put = PutStrict
 
     def add(self, element: Value) -> None:
-        """Put ``element`` in; loses to removals made elsewhere meanwhile."""
+        """Add ``element``. A concurrent removal wins over this."""
         self._write(element, True)
 
     def discard(self, element: Value) -> None:
-        """Take ``element`` out, and out it stays whatever was added elsewhere meanwhile."""
+        """Remove ``element``. This wins over concurrent adds."""
         self._write(element, False)
 
     def _write(self, element: Value, present: bool) -> None:

@@ -52,7 +52,7 @@ class Algebra(Container):
         raise NotImplementedError
 
     def copy(self) -> set[Value]:
-        """Its elements as a plain set. Raises ``TypeError`` if a list or dict is among them."""
+        """Return the elements as a plain set. Raises ``TypeError`` if an element is a list or dict."""
         try:
             return set(self.value)
         except TypeError as wrong:
@@ -81,54 +81,54 @@ class Algebra(Container):
     __rxor__ = _operator(operator.xor, swapped=True)
 
     def union(self, *others: Iterable[Value]) -> set[Value]:
-        """A plain set of what is in any of them."""
+        """Return a plain set of the elements that are in this set or in any of ``others``."""
         return self.copy().union(*others)
 
     def intersection(self, *others: Iterable[Value]) -> set[Value]:
-        """A plain set of what is in all of them."""
+        """Return a plain set of the elements that are in this set and in all of ``others``."""
         return self.copy().intersection(*others)
 
     def difference(self, *others: Iterable[Value]) -> set[Value]:
-        """A plain set of what is only in here."""
+        """Return a plain set of the elements that are in this set and in none of ``others``."""
         return self.copy().difference(*others)
 
     def symmetric_difference(self, other: Iterable[Value]) -> set[Value]:
-        """A plain set of what is in one of both."""
+        """Return a plain set of the elements that are in this set or in ``other``, but not in both."""
         return self.copy().symmetric_difference(other)
 
     def isdisjoint(self, other: Iterable[Value]) -> bool:
-        """Whether they have nothing in common."""
+        """Whether this set has no element in common with ``other``."""
         return self.copy().isdisjoint(other)
 
     def issubset(self, other: Iterable[Value]) -> bool:
-        """Whether all of it is in ``other``."""
+        """Whether every element of this set is in ``other``."""
         return self.copy().issubset(other)
 
     def issuperset(self, other: Iterable[Value]) -> bool:
-        """Whether all of ``other`` is in here."""
+        """Whether every element of ``other`` is in this set."""
         return self.copy().issuperset(other)
 
     def update(self, elements: Iterable[Value] = (), *more: Iterable[Value]) -> None:
-        """Put several in, as one change."""
+        """Add the elements of all arguments, as one change."""
         with self._doc.together():
             for each in (elements, *more):
                 for element in each:
                     self.add(element)
 
     def difference_update(self, *others: Iterable[Value]) -> None:
-        """Take out all that is in ``others``, as one change."""
+        """Remove the elements that are in any of ``others``, as one change."""
         with self._doc.together():
             for each in others:
                 for element in each:
                     self.discard(element)
 
     def intersection_update(self, *others: Iterable[Value]) -> None:
-        """Take out all that is not in each of ``others``, as one change."""
+        """Keep only the elements that are in all of ``others``, as one change."""
         kept = [{pack(element) for element in each} for each in others]
         self.difference_update([each for each in self.value if any(pack(each) not in raws for raws in kept)])
 
     def symmetric_difference_update(self, other: Iterable[Value]) -> None:
-        """Take out what is in ``other`` too, and put in the rest of that, as one change."""
+        """Remove the elements of ``other`` that are present, and add those that are not, as one change."""
         theirs = {pack(each): each for each in other}
         with self._doc.together():
             for each in theirs.values():

@@ -76,15 +76,18 @@ class TextStore(SequenceStore):
 
 
 class Text(Readable):
-    """Handle of a text. Indices count code points, negative ones from the end, as in a ``str``; what is out of range
-    raises ``IndexError``, and then nothing changed."""
+    """A shared string that several replicas can edit at the same time. It also has common methods of ``str``.
+
+    Indices count code points, and negative ones count from the end. An index out of range raises ``IndexError`` and
+    changes nothing.
+    """
 
     __slots__ = ()
     _store = TextStore
     _erase = EraseText
 
     def insert(self, index: int, text: str) -> None:
-        """Put ``text`` in before ``index``. Raises ``InvalidValue`` for what no text may hold."""
+        """Insert ``text`` before ``index``. Raises ``InvalidValue`` if it is not a valid string."""
         if type(text) is not str or not text.isascii():
             _require_text(text)
         doc = self._doc
@@ -104,11 +107,11 @@ class Text(Readable):
                 doc.write(InsertText(self._wire, place, text[at : at + CHUNK]))
 
     def append(self, text: str) -> None:
-        """Put ``text`` in at the end."""
+        """Add ``text`` at the end."""
         self.insert(len(self), text)
 
     def delete(self, index: int, count: int = 1) -> None:
-        """Remove ``count`` code points from ``index`` on."""
+        """Remove ``count`` code points, starting at ``index``."""
         self._remove(*self._there(index, count))
 
     @overload
@@ -116,9 +119,10 @@ class Text(Readable):
     @overload
     def replace(self, index: str, count: str, text: int = -1) -> str: ...
     def replace(self, index: Any, count: Any, text: Any = -1) -> Any:
-        """Remove ``count`` code points from ``index`` on and put ``text`` in there, as one change.
+        """Replace ``count`` code points, starting at ``index``, with ``text``, as one change.
 
-        Between two strings it is ``str.replace(old, new, count=-1)``: what comes out is plain, and nothing changes.
+        Called with two strings, this is ``str.replace(old, new, count=-1)``: it returns a plain string and changes
+        nothing.
         """
         if type(index) is str:
             return self.value.replace(index, count, text)
@@ -130,8 +134,10 @@ class Text(Readable):
         return None
 
     def edit(self, new: str, base: str | None = None) -> None:
-        """Make the changes that lead from ``base`` to ``new``, as one change; without ``base``, from what it is now.
-        What others changed since it was ``base`` stays."""
+        """Apply the difference between ``base`` and ``new``, as one change.
+
+        ``base`` defaults to the current text. Edits that other replicas have made since ``base`` are kept.
+        """
         for text in (new, "" if base is None else base):
             _require_text(text)
         now = self.value
@@ -166,7 +172,7 @@ class Text(Readable):
 
     @property
     def value(self) -> str:
-        """All of it as a ``str``; empty while absent."""
+        """The content as a ``str``. Empty if the text does not exist."""
         store = self._doc.find(self._path, TextStore)
         return "" if store is None else store.content()
 

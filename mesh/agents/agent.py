@@ -49,12 +49,15 @@ class Loop:
 
 
 class Agent:
-    """An agent: functions under one name, offered to all nodes of a mesh.
+    """A named group of functions that every node of a mesh can call.
 
-    ``callers``: only nodes with one of these agents may call it, and nodes without any agent; None: everybody may.
-    ``type`` and ``tags`` are words for those who choose among agents. ``max_concurrency``: calls at once, in all
-    functions together; a call beyond that goes to another provider. Hand it to a node with ``node.add(agent)``, or
-    start its file with ``gossamer run FILE.py``.
+    Start it with ``node.add(agent)``, or run its file with ``gossamer run FILE.py``.
+
+    - ``namespace``: only calls in this namespace reach it.
+    - ``type``, ``tags``: labels by which callers can select agents.
+    - ``max_concurrency``: the limit of concurrent calls of all its functions. Further calls go to another provider.
+    - ``callers``: the names of the agents whose nodes may call it. Nodes without any agent may always call it. None
+      allows all nodes.
     """
 
     _is_value = True  # not bound to a node's loop: the blocking form returns it without a proxy
@@ -77,24 +80,29 @@ class Agent:
 
     @property
     def node(self) -> Node:
-        """The node it lives on, for use inside its functions. In tests one agent may live on several nodes."""
+        """The node that runs the current function of this agent. Raises ``RuntimeError`` outside of its functions."""
         try:
             return HERE.get()
         except LookupError:
             raise RuntimeError("agent.node is known inside the agent's own functions, while they run") from None
 
     def on(self, name: str, *, timeout: float = TIMEOUT_S) -> Callable[[F], F]:
-        """Decorator: a function that is called by this agent's name: ``node.call("ping", agent="translator")``."""
+        """Decorator: register a function that is called by agent name: ``node.call("ping", agent="translator")``."""
         return self._register(name, timeout, None, None)
 
     def capability(
         self, name: str, *, version: str = "1", tags: Sequence[str] = (), timeout: float = TIMEOUT_S,
         idempotent: bool = False, max_concurrency: int | None = None,
     ) -> Callable[[F], F]:  # fmt: skip
-        """Decorator: a function that is found by what it does: ``node.call("translate", {"text": …})``.
+        """Decorator: offer a function under ``name``, so that any node can call it: ``node.call("translate", …)``.
 
-        An async generator streams its answer. A plain ``def`` runs in a thread. ``idempotent``: running it twice does
-        no harm, so a call whose answer was lost is repeated at another provider by itself.
+        An async generator streams its result. A plain ``def`` runs in a thread.
+
+        - ``version``, ``tags``: labels by which callers can select providers.
+        - ``timeout``: the time limit of one call, in seconds.
+        - ``idempotent``: running the function twice is harmless. A call whose answer was lost is then repeated at
+          another provider.
+        - ``max_concurrency``: the limit of concurrent calls of this function.
         """
         offer = Capability(name, version=str(version), tags=tuple(tags), idempotent=idempotent)
         return self._register(name, timeout, _limit(max_concurrency), offer)
@@ -104,14 +112,21 @@ class Agent:
         stalled: float | None = None, cron: str | None = None, retries: int = RETRIES,
         max_concurrency: int | None = None, exclusive: bool = False, keep: float | timedelta | None = None,
     ) -> Callable[[F], F]:  # fmt: skip
-        """Decorator: long work that ends even if its node does not: ``await node.submit("report", {"topic": …})``.
+        """Decorator: register a durable task, which continues on another node if its node fails.
 
-        The function gets a ``TaskContext`` by a parameter annotated so. ``version``: running tasks stay with the one
-        they began with, so keep the old function beside the new one until none is left. ``timeout``: seconds for one
-        attempt; ``stalled``: the longest time without a sign of progress; neither counts while the task waits.
-        ``retries``: attempts after the first one. ``cron``: submit it at these times, in UTC: "0 2 * * *".
-        ``exclusive``: in a network cut only a side with a majority of its keepers runs it, and ``ctx.epoch`` is a
-        fencing token. ``keep``: seconds for which it stays after its end; by default an hour, or 7 days if it failed.
+        Submit it with ``await node.submit(name, arguments)``. A parameter annotated ``TaskContext`` receives the
+        context.
+
+        - ``version``: a running task keeps the version that it started with. Keep the old function beside the new one
+          until its tasks have ended.
+        - ``timeout``: the time limit of one attempt, in seconds. Time spent waiting does not count.
+        - ``stalled``: the longest time without progress, in seconds. Time spent waiting does not count.
+        - ``cron``: submit the task on this schedule, in UTC: "0 2 * * *".
+        - ``retries``: the number of attempts after the first one.
+        - ``max_concurrency``: the limit of concurrent runs of this task on one node.
+        - ``exclusive``: during a network partition, only the side with a majority of the task's keepers runs it.
+          ``ctx.epoch`` is then a fencing token.
+        - ``keep``: how long an ended task is kept, in seconds. The default is an hour, or 7 days if it failed.
         """
         if callable(name):
             raise TypeError(f'a task has a name: write @agent.task("NAME") above {name!r}')
@@ -140,8 +155,10 @@ class Agent:
         return register
 
     def every(self, seconds: float) -> Callable[[F], F]:
-        """Decorator: run a function again and again, ``seconds`` after it ended. One that raises is logged, and started
-        again after a longer and longer wait."""
+        """Decorator: run a function repeatedly, with a pause of ``seconds`` after each run.
+
+        An exception is logged, and the function runs again after an increasing delay.
+        """
         if not seconds > 0:
             raise ValueError(f"every() takes a number of seconds above 0, not {seconds!r}")
 
@@ -157,13 +174,15 @@ class Agent:
         return work
 
     def warmup(self, work: F) -> F:
-        """Decorator: run a function before the agent takes its first call."""
+        """Decorator: run a function before the agent accepts its first call."""
         self.warmups.append(work)
         return work
 
     def ready(self, check: F) -> F:
-        """Decorator: ask this function every few seconds whether the agent can take calls. While it returns False or
-        raises, the agent stays listed and gets none."""
+        """Decorator: register a readiness check, which runs every few seconds.
+
+        While it returns False or raises an exception, the agent stays listed but receives no calls.
+        """
         self.checks.append(check)
         return check
 

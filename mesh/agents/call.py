@@ -11,11 +11,14 @@ from mesh import NodeId
 
 @dataclass(slots=True)
 class Call:
-    """Annotate a parameter ``Call`` to get it. ``deadline`` is event loop time: ``asyncio.timeout_at`` takes it.
+    """Information about the current call. A function of an agent receives it in a parameter annotated ``Call``.
 
-    ``conversation`` names the conversation of which this is a turn, "" for none. ``saved`` is the value that an earlier
-    turn gave to ``save``; the caller keeps it, so another provider can go on if this node fails. ``observed``: what the
-    caller noted since the last turn. ``interrupted``: it stopped reading or waiting for the last turn before its end.
+    - ``deadline``: the event loop time at which the call times out, as ``asyncio.timeout_at`` expects it.
+    - ``conversation``: the id of the conversation that this call belongs to, or "".
+    - ``saved``: the value that an earlier turn passed to ``save``. The caller stores it, so another provider can
+      continue if this node fails.
+    - ``observed``: the messages that the caller passed to ``Conversation.observe`` since the last turn.
+    - ``interrupted``: whether the caller cancelled the last turn before it ended.
     """
 
     sender: NodeId

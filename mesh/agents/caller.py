@@ -268,10 +268,10 @@ class Caller:
 
 
 class Answers:
-    """What a stream of an agent yields: ``async for item in node.call(…, stream=True)``. Awaiting it gives itself.
+    """The items of a streamed call: ``async for item in node.call(…, stream=True)``.
 
-    Another provider is asked only before the first item came. A read that is called off, by a timeout around it, takes
-    nothing, and the next one goes on.
+    The call moves to another provider only before the first item. A cancelled read, for example after a timeout, loses
+    no item. Awaiting this object returns the object itself.
     """
 
     def __init__(self, caller: Caller, wish: Wish, arguments: Any) -> None:
@@ -340,7 +340,7 @@ class Answers:
             self._caller._ended(self._offer, self._began, outcome)
 
     async def aclose(self) -> None:
-        """Read no further: the function there is ended."""
+        """Stop reading, and cancel the agent's function."""
         if self._items is not None:
             await self._items.aclose()
             if self._wish.conversation is not None:

@@ -10,10 +10,11 @@ OBSERVED_MAX = 256  # messages noted for one turn
 
 
 class Conversation:
-    """Hand the same object to each ``node.call(…, conversation=…)``: the turns go to one agent, under one ``id``.
+    """A series of calls that go to the same agent. Pass the same object to each ``node.call(…, conversation=…)``.
 
-    The agent may save a value with each turn (``Call.save``). It is kept here, so that another provider can go on when
-    the agent's node fails. ``id`` is made up by the first call if none is given. One turn ends before the next begins.
+    The agent may save a value in each turn (``Call.save``). This object stores it, so another provider can continue if
+    the agent's node fails. The first call generates an ``id`` if none is given. Let each turn end before you start the
+    next.
     """
 
     __slots__ = ("id", "interrupted", "observed", "provider", "saved", "sent")
@@ -28,12 +29,15 @@ class Conversation:
         self.interrupted = False  # whether the last turn was called off before its end
 
     def observe(self, message: Any) -> None:
-        """Note ``message`` for the agent without calling it: the next turn brings all that was noted, once."""
+        """Queue ``message`` for the agent without calling it. The next turn delivers all queued messages, once.
+
+        Raises ``ValueError`` if 256 messages are already queued.
+        """
         if len(self.observed) >= OBSERVED_MAX:
             raise ValueError(f"{OBSERVED_MAX} messages are noted already: call the agent, which takes them")
         self.observed.append(message)
 
     def answered(self) -> None:
-        """The agent has taken a turn, with what was noted for it."""
+        """Drop the queued messages that the last turn delivered. The node calls this."""
         del self.observed[: self.sent]
         self.sent, self.interrupted = 0, False

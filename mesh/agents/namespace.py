@@ -12,37 +12,39 @@ from mesh.agents.records import check_word
 
 
 class Namespace:
-    """``team = node.namespace("team-a")``. Two namespaces never meet by accident; members of the mesh can still read
-    both, since all members are equal."""
+    """Separate names for the agents, topics, spaces and quotas of one team: ``node.namespace("team-a")``.
+
+    Namespaces prevent name clashes. They are not access control: every member of the mesh can use all of them.
+    """
 
     def __init__(self, node: Node, name: str, quotas: Quotas) -> None:
         self.name = check_word("namespace", name)
         self._node, self._quotas = node, quotas
 
     def agents(self, capability: str | None = None) -> list[AgentRecord]:
-        """Its agents, on all nodes."""
+        """Return the agents of this namespace on all nodes; with ``capability``, only those that offer it."""
         return self._node.agents(capability, namespace=self.name)
 
     async def pools(self) -> list[Pool]:
-        """Its capabilities: how many agents offer each, and how busy they are. Each node is asked once."""
+        """Return the number of agents and their load for each capability. This sends one request to each node."""
         return await pools(self._node, self.agents())
 
     def call(self, capability: str, arguments: Any = None, **options: Any) -> Any:
-        """As ``node.call``, but of its agents only."""
+        """Like ``Node.call``, for the agents of this namespace."""
         return self._node.call(capability, arguments, namespace=self.name, **options)
 
     def space(self, name: str = "main") -> Space:
-        """Its shared state called ``name``."""
+        """Return the space ``name`` of this namespace."""
         return self._node.space(f"{self.name}/{name}")
 
     def publish(self, topic: str, body: Any, **options: Any) -> Awaitable[None]:
-        """As ``node.publish``, on a topic of its own."""
+        """Like ``Node.publish``, for a topic of this namespace."""
         return self._node.publish(f"{self.name}.{topic}", body, **options)
 
     def subscribe(self, pattern: str) -> Subscription:
-        """As ``node.subscribe``, on its topics. ``message.topic`` begins with its name."""
+        """Like ``Node.subscribe``, for the topics of this namespace. ``message.topic`` begins with its name."""
         return self._node.subscribe(f"{self.name}.{pattern}")
 
     def quota(self, name: str, *, per: float | None = None) -> Quota:
-        """The limit ``name``, which all nodes keep together; ``per`` seconds for a rate limit."""
+        """Return the quota ``name``: a limit that all nodes share. With ``per`` seconds, it is a rate limit."""
         return self._quotas.quota(f"{self.name}/{check_word('quota', name)}", per)

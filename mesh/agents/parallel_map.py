@@ -1,4 +1,4 @@
-"""``node.map``: spreads a list of items over all providers of a capability."""
+"""``node.call_each``: spreads a list of items over all providers of a capability."""
 
 from __future__ import annotations
 

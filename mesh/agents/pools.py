@@ -18,8 +18,13 @@ Load = dict[str, tuple[int, int]]  # of a node: calls under way, and further one
 
 @dataclass(slots=True)
 class Pool:
-    """The agents that offer ``capability``: ``size`` in all, of which ``ready`` take calls. ``running``: calls under
-    way, of all callers. ``free``: how many more they take at once."""
+    """The agents that offer ``capability``, and their load.
+
+    - ``size``: the number of these agents.
+    - ``ready``: how many of them accept calls.
+    - ``running``: the number of calls in progress, from all callers.
+    - ``free``: how many more concurrent calls they accept.
+    """
 
     capability: str
     size: int = 0

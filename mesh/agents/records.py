@@ -31,8 +31,11 @@ def check_word(what: str, name: str) -> str:
 
 
 class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Something that an agent can do. ``arguments`` and ``result`` are JSON schemas, made from the annotations.
-    ``keep_ms``: of a task, how long it stays after its end; 0 for the default."""
+    """The description of a function or task that an agent offers.
+
+    ``arguments`` and ``result`` are JSON schemas, generated from its annotations. ``keep_ms`` is how long an ended task
+    is kept; 0 means the default.
+    """
 
     name: Word
     version: Annotated[str, Meta(max_length=WORD_CHARS_MAX)] = "1"
@@ -45,7 +48,7 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     keep_ms: Annotated[int, Meta(ge=0, le=1 << 53)] = 0
 
     def described(self, function: Callable[..., Any], parameters: Any) -> Capability:
-        """With what ``function`` says of itself."""
+        """Return a copy with the description and schemas of ``function``."""
         return msgspec.structs.replace(
             self, streams=inspect.isasyncgenfunction(function), arguments=parameters.schema, result=parameters.result,
             description=(inspect.getdoc(function) or "")[:DESCRIPTION_CHARS_MAX],
@@ -88,11 +91,13 @@ def decode(value: Any) -> list[Entry]:
 
 @dataclass(frozen=True, slots=True)
 class AgentRecord:
-    """An agent, as this node knows it.
+    """An entry in this node's directory of agents.
 
-    ``state``: "disconnected" while its node does not answer; "draining" and "maintenance" are its operator's word.
-    ``age_s``: seconds since its node was last known to be alive. ``stale``: it is not now, so this may be out of date.
-    ``callers``: the agents that may call it; None: all.
+    - ``state``: "active", or "disconnected" while its node does not respond. An operator sets "draining" and
+      "maintenance".
+    - ``age_s``: seconds since its node was last known to be alive.
+    - ``stale``: its node is not alive now, so this entry may be out of date.
+    - ``callers``: the agents that may call it, or None for all.
     """
 
     name: str
@@ -111,5 +116,5 @@ class AgentRecord:
 
     @property
     def is_callable(self) -> bool:
-        """Whether calls go to it."""
+        """Whether the agent is active and ready, and so receives calls."""
         return self.ready and self.state == "active"

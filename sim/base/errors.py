@@ -4,23 +4,22 @@ from __future__ import annotations
 
 
 class SimError(Exception):
-    """Root of what the simulator itself raises."""
+    """The base class of the simulator's errors."""
 
 
 class NotSimulated(BaseException):
-    """The program tried to leave the world: nothing was done. Use what ``Env`` offers, or keep it out of the run.
+    """The program used something that is not simulated. Nothing was done. Use what ``Env`` offers instead.
 
-    No ``Exception``, so that no ``except Exception`` on the way (a node's around a handler, a caller's who expects the
-    network to fail) lets the run hold all the same.
+    This is a ``BaseException``, so that an ``except Exception`` in the program cannot hide it.
     """
 
 
 class Deadlock(SimError):
-    """Nothing is left that could ever happen, and what was waited for has not."""
+    """The simulation has no pending events, but the awaited result has not arrived."""
 
 
 class Livelock(SimError):
-    """Time stands still while handles keep making each other ready."""
+    """Callbacks keep scheduling each other, so virtual time cannot advance."""
 
 
 class Gone(SimError):

@@ -30,9 +30,9 @@ HOLD = Verdict(hold=True)
 
 
 class Fault:
-    """Something that goes wrong until ``remove``; also a context manager. ``fired`` counts how often it bit.
+    """An injected fault. It lasts until ``remove``, or until the end of its ``with`` block.
 
-    A replay may leave it out: then it is ``muted``, stands in the list under its name, and does nothing.
+    A fault that a replay leaves out is ``muted``: it is still listed, but has no effect.
     """
 
     kind = "fault"
@@ -51,20 +51,20 @@ class Fault:
         self.on_end: Callable[[], None] = lambda: None  # the world's
 
     def fire(self) -> None:
-        """It bit."""
+        """Record that the fault had an effect."""
         self._fired += 1
 
     @property
     def fired(self) -> int:
-        """How often it bit so far."""
+        """How often the fault has had an effect."""
         return self.gauge()
 
     def undo_with(self, undo: Callable[[], None]) -> None:
-        """What ``remove`` does, once."""
+        """Register the function that ``remove`` calls."""
         self._undo = undo
 
     def remove(self) -> None:
-        """Take it away; a second time does nothing."""
+        """End the fault. Further calls do nothing."""
         if self.active:
             self.active = False
             self.on_end()
@@ -106,7 +106,7 @@ class Latest:
 
 
 class Rule(Fault):
-    """A fault of the network. ``pairs`` are the directed links (sender, receiver) it is about; ``None``: all."""
+    """A network fault. ``pairs`` are the directed links (sender, receiver) that it affects, or ``None`` for all."""
 
     def __init__(self, text: str, pairs: Collection[tuple[str, str]] | None) -> None:
         super().__init__(text)

@@ -26,7 +26,7 @@ class BadReplay(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Planned:
-    """One fault: when it begins, how long it lasts (ns), which kind, its parameters as plain values, its name."""
+    """A scheduled fault. ``begin`` and ``length`` are in nanoseconds, and ``parameters`` are plain values."""
 
     begin: int
     length: int
@@ -52,7 +52,7 @@ class Demand:
 
 @dataclass(frozen=True, slots=True)
 class Broke:
-    """How a run ended badly: ``where`` is the same for the same failure, whatever the rest of the run looks like."""
+    """The failure of a run. ``where`` identifies it: it is equal for the same failure in different runs."""
 
     where: str
     text: str
@@ -63,7 +63,7 @@ class Broke:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """What of a seed is told. ``None`` and empty: all of it."""
+    """The parts of a seed's run that a replay includes. By default it includes everything."""
 
     scenario: str = ""
     seed: int = 0
@@ -75,11 +75,11 @@ class Plan:
     broke: Broke | None = None
 
     def wants(self, operation: str) -> bool:
-        """Whether a client's operation of this name is part of it."""
+        """Whether the plan includes the client operation of this name."""
         return self.operations is None or operation in self.operations
 
     def encode(self) -> str:
-        """As the text of a replay file."""
+        """Return the text of a replay file."""
         told: dict[str, Any] = {"format": FORMAT, "scenario": self.scenario, "seed": self.seed}
         if self.broke is not None:
             broke = self.broke
@@ -107,7 +107,7 @@ class Plan:
 
     @classmethod
     def decode(cls, text: str | bytes) -> Plan:
-        """Raises ``BadReplay`` when ``text`` is none. Of bytes the encoding is found out, with or without its mark."""
+        """Parse a replay file. The encoding of bytes is detected. Raises ``BadReplay`` if it is invalid."""
         try:
             told = json.loads(text)
             if not isinstance(told, dict) or told.get("format") != FORMAT:

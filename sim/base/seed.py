@@ -16,7 +16,7 @@ from random import Random
 
 
 class Seed:
-    """The root of all chance in one world."""
+    """The source of all random numbers in one world."""
 
     __slots__ = ("_brief", "_key", "_streams", "value")
 
@@ -29,24 +29,27 @@ class Seed:
         self._brief = Random(0)
 
     def digest(self, name: str, size: int = 32) -> bytes:
-        """``size`` (at most 64) bytes that belong to ``name`` in this world."""
+        """Return ``size`` bytes (at most 64) that depend only on the seed and ``name``."""
         return hashlib.blake2b(name.encode(), key=self._key, digest_size=size).digest()
 
     def stream(self, name: str) -> Random:
-        """The generator called ``name``: the same object, further along, each time it is asked for."""
+        """Return the random generator called ``name``. Repeated calls return the same object."""
         found = self._streams.get(name)
         if found is None:
             found = self._streams[name] = Random(int.from_bytes(self.digest(name), "big"))
         return found
 
     def briefly(self, name: str) -> Random:
-        """The generator called ``name`` from its beginning, for draws that are made at once: the next call takes it
-        back. A stream of its own is 2.5 KB, and there are thousands of operations."""
+        """Return a temporary generator for ``name``, in its initial state. It is valid until the next call.
+
+        This saves the 2.5 KB that each ``stream`` takes.
+        """
         self._brief.seed(int.from_bytes(self.digest(name), "big"))
         return self._brief
 
     def unseed(self) -> str:
-        """What every stream would draw next, in one number: two runs that agree on it drew alike. Draws nothing."""
+        """Return a fingerprint of the state of all streams, without changing them. Two runs with the same fingerprint
+        drew the same random numbers."""
         total = hashlib.blake2b(key=self._key, digest_size=8)
         for name, stream in sorted(self._streams.items()):
             ahead = Random(0)
@@ -55,14 +58,14 @@ class Seed:
         return total.hexdigest()
 
     def source(self, name: str) -> Source:
-        """A fresh breaker of ties for what ``name`` causes."""
+        """Return a new ``Source`` for the events that ``name`` causes."""
         return Source(int.from_bytes(self.digest("tie/" + name, 8), "big"))
 
 
 class Source:
-    """Numbers what one cause brings about, so that ties in time are broken by (cause, number) and by nothing else.
+    """Orders simultaneous events by their cause and a sequence number.
 
-    How often asyncio steps a task, or in which order two causes acted, does not change another cause's numbers.
+    The numbers of one cause do not depend on other causes, or on how often asyncio steps a task.
     """
 
     __slots__ = ("_last",)
@@ -71,12 +74,12 @@ class Source:
         self._last = salt
 
     def tie(self) -> int:
-        """64 bits for the next event of this source, by Knuth's MMIX generator. A ``Random`` would be 2.5 KB."""
+        """Return 64 bits that order the next event, from Knuth's MMIX generator. A ``Random`` would take 2.5 KB."""
         self._last = tie = (self._last * 6364136223846793005 + 1442695040888963407) & 0xFFFF_FFFF_FFFF_FFFF
         return tie
 
     def pick(self, values: Sequence[int]) -> int:
-        """One of 1,024 values, by the next ``tie``."""
+        """Choose one of 1,024 values by the next ``tie``."""
         return values[self.tie() >> 54]
 
 

@@ -16,7 +16,7 @@ RING_MIN = 4  # fewer in a ring, each hearing a majority, all hear each other
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """``pairs``: the directed links (sender, receiver) on which nothing gets through."""
+    """The shape of a network partition. ``pairs`` are the directed links (sender, receiver) that are cut."""
 
     text: str
     pairs: frozenset[tuple[str, str]]
@@ -29,14 +29,16 @@ def islands(*sides: Iterable[str]) -> Shape:
 
 
 def bridge(middle: Iterable[str], one: Iterable[str], other: Iterable[str]) -> Shape:
-    """Two sides that do not hear each other, and ``middle``, which hears both and is heard by both."""
+    """A partition in which ``one`` and ``other`` cannot reach each other, but both can reach ``middle``."""
     cut = islands(one, other)
     return Shape(f"{cut.text} over {','.join(middle)}", cut.pairs)
 
 
 def ring(order: Sequence[str]) -> Shape:
-    """Everybody hears the same number of neighbours on either hand, as few as make a majority with itself: all are in
-    a majority, and no two in the same. Raises ``ValueError`` for fewer than ``RING_MIN``."""
+    """A partition in which each node reaches only its nearest neighbours in ``order``, just enough for a majority.
+
+    Every node sees a majority, and no two see the same one. Raises ``ValueError`` for fewer than 4 nodes.
+    """
     count = len(order)
     if count < RING_MIN:
         raise ValueError(f"a ring of majorities has {RING_MIN} nodes or more, got {count}")

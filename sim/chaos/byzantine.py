@@ -33,13 +33,17 @@ STAMPS_LEFT = 1 << 16  # writes it has until its own clock is at its end
 
 
 def corrupt(world: World, node: SimNode, manner: Manner) -> Fault:
-    """Let ``node`` lie from now on, in this life: ``remove`` makes it honest again.
+    """Make ``node`` violate the protocol, until it restarts or the fault is removed. ``manner`` is one of:
 
-    "forge": frames in others' names. "mutate": changed bytes in frames it relays. "equivocate": two histories of its
-    own log, each told to half of its peers. "replay": frames sent before, again and again. "withhold": it claims what
-    others wrote and never serves it. "flood": genuine frames of ever new logs. "insult": the first thing it says on
-    every new link is none. "future": the stamps of what it writes are near the end of time. "contradict": on topics it
-    publishes one thing to half of its peers and another to the others.
+    - "forge": it sends frames in the names of other nodes.
+    - "mutate": it changes bytes in the frames that it relays.
+    - "equivocate": it writes two histories of its own log, and sends each to half of its peers.
+    - "replay": it repeats earlier frames.
+    - "withhold": it announces the writes of other nodes, but never sends them.
+    - "flood": it sends valid frames of more and more new logs.
+    - "insult": its first message on each new link is invalid.
+    - "future": its writes have timestamps in the far future.
+    - "contradict": it publishes different messages on a topic to the two halves of its peers.
     """
     fault = world.fault("byzantine", f"{node.name} {manner}")
     if fault.muted:

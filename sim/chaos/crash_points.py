@@ -71,8 +71,11 @@ MESSAGE_POINTS: dict[str, tuple[Callable[[SimNode], Any], str]] = {
 
 
 def arm(world: World, node: SimNode, point: str, probability: float = FIRES, disk: Disks = "drawn") -> Fault:
-    """Cut ``node``'s power the next time it passes ``point``, with this probability each time; once. ``fired`` says
-    whether it happened; ``disk`` as for ``node.crash``. Only for the present life of the node; ``remove`` disarms."""
+    """Crash ``node`` once when it reaches the crash point ``point``, with ``probability`` each time.
+
+    ``disk`` is as in ``SimNode.crash``. ``fired`` of the result shows whether it happened. A restart or ``remove``
+    disarms it.
+    """
     owner_of, name = {**MESSAGE_POINTS, **POINTS}[point]
     owner, process = owner_of(node), node.process
     passed, had = getattr(owner, name), vars(owner).get(name)

@@ -91,7 +91,10 @@ CORE = tuple(kind for kind in CLASSES if kind != "busy")
 
 
 def draw_plan(world: World, seconds: float, classes: Sequence[str] = tuple(CLASSES)) -> list[Planned]:
-    """The faults of ``world``'s seed within so many seconds from now, in order of their beginning; or a replay's."""
+    """Draw faults for the next ``seconds`` from the world's seed, ordered by their start.
+
+    ``classes`` are the kinds of faults to draw. In a replay, this returns the recorded faults.
+    """
     if world.plan.faults is not None:
         return list(world.plan.faults)
     some = world.seed.stream("nemesis").random() < 0.5

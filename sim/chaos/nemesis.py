@@ -25,8 +25,11 @@ GRACE_NS = 15 * SECOND  # and so much longer than the faults' time at most
 
 
 class Nemesis:
-    """Carries out a plan. What was drawn from the seed has to bite: it waits for its node to run, and lasts until it
-    has bitten, or the world fails and says which did not. What a replay or a test planned happens just as planned."""
+    """Injects the faults of a plan.
+
+    A fault that was drawn from the seed waits until its node runs, and lasts until it has had an effect. If it never
+    has one, the run fails. Faults from a replay or a test happen exactly as planned.
+    """
 
     def __init__(self, world: World, plan: Sequence[Planned]) -> None:
         self._world = world
@@ -43,7 +46,10 @@ class Nemesis:
         self._pending.append((when, self._number, act))
 
     def run(self, seconds: float) -> None:
-        """Let so much time pass, and do on the way what the plan says; longer if what was drawn has not bitten yet."""
+        """Advance virtual time and inject the planned faults.
+
+        This takes longer if a drawn fault has had no effect yet.
+        """
         world = self._world
         began = self._began = world.loop.now
         until = began + world.wait(seconds)
@@ -78,9 +84,9 @@ class Nemesis:
         return any(is_about(planned, each) for each in dead) or not self._lives.get(planned.name, lambda: True)()
 
     def end(self) -> None:
-        """Take every fault away and boot what is down, unless it died for good.
+        """Remove all faults, and restart the nodes that are down, except those that died permanently.
 
-        Raises ``NeverFired`` when something that was drawn never bit: the run proves nothing about it.
+        Raises ``NeverFired`` if a drawn fault had no effect.
         """
         if idle := self._waits():
             raise NeverFired(f"drawn and never fired: {', '.join(idle)}")

@@ -27,9 +27,10 @@ LENGTHS_MS = (100, 500, 2_000, 5_000)  # how long a fault lasts; the first is th
 def schedules(
     nodes: Sequence[str], seconds: float = 10.0, *, kinds: Sequence[str] = KINDS, faults_max: int = 5
 ) -> st.SearchStrategy[list[Planned]]:
-    """Up to ``faults_max`` faults among ``nodes`` that begin within ``seconds``, in order of their beginning.
+    """A Hypothesis strategy for lists of up to ``faults_max`` faults among ``nodes``, starting within ``seconds``.
 
-    ``kinds``: also "wipe" (a lost disk), "death" (for good) and "point" (a crash at a named point of ``mesh.Node``).
+    ``kinds`` may also include "wipe" (a lost disk), "death" (a permanent crash) and "point" (a crash at a named crash
+    point).
     """
     names = list(nodes)
     unknown = [kind for kind in kinds if kind not in CLASSES]

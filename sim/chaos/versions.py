@@ -44,7 +44,8 @@ class _OfTomorrow:
 
 
 def older(world: World, node: SimNode, lacks: Iterable[type[LinkMessage]] = OLDER_LACKS) -> Fault:
-    """Let ``node`` know nothing of these kinds of messages; each that comes counts. Its links are made anew."""
+    """Make ``node`` behave like an older version, which does not know the message classes ``lacks``. Its links are
+    reopened."""
     fault = world.fault("older", node.name)
     if fault.muted:
         return fault
@@ -72,8 +73,8 @@ def older(world: World, node: SimNode, lacks: Iterable[type[LinkMessage]] = OLDE
 
 
 def newer(world: World, node: SimNode) -> Fault:
-    """Let ``node`` say messages of a kind that nobody knows, five a second on each link, and put a field that nobody
-    knows into each change it writes; each counts."""
+    """Make ``node`` behave like a future version. It sends five messages of an unknown kind per second on each link,
+    and adds an unknown field to each change."""
     fault = world.fault("newer", node.name)
     if fault.muted:
         return fault

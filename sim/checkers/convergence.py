@@ -31,7 +31,7 @@ def _spaces(nodes: Iterable[SimNode], space: str) -> list[tuple[str, Clock, Any]
 
 
 def check_clocks(world: World, space: str = "main") -> None:
-    """Raise ``Diverged`` if two live nodes have equal clocks and unequal digests."""
+    """Raise an ``AssertionError`` if two running nodes have equal clocks but different digests of ``space``."""
     _compare(_spaces(world.nodes, space))
 
 
@@ -65,10 +65,10 @@ def check_values(world: World, space: str = "main") -> None:
 
 
 class Converged:
-    """``converged(world)``: every live node has the same clock and digest of ``space``. For ``world.run_until``.
+    """``converged(world)`` is true if all running nodes have the same clock and digest of ``space``.
 
-    ``but``: names of nodes that need not agree, such as one that lies. ``strict=False`` only asks: while one log has
-    two histories, equal clocks may mean two things until the proof is found.
+    Pass it to ``World.run_until``. ``but`` names nodes that need not agree. With ``strict=False``, equal clocks with
+    different digests are not an error: that can happen until a fork of a log is detected.
     """
 
     name = "converged"

@@ -18,7 +18,7 @@ NEVER: Final = 1 << 62  # an operation whose end nobody saw may take effect at a
 
 
 class Answer(Enum):
-    """What the search found."""
+    """The result of ``linearizable``."""
 
     YES = "linearizable"
     NO = "not linearizable"
@@ -27,7 +27,8 @@ class Answer(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """``call`` and ``end`` are times on one clock; without an ``end`` its result is unknown and not checked."""
+    """One operation of a history. ``call`` and ``end`` are times on one clock. Without ``end``, its result is unknown
+    and is not checked."""
 
     call: int
     what: Hashable
@@ -56,7 +57,11 @@ def register(state: Any, what: Any, result: Any, known: bool) -> tuple[Any] | No
 def linearizable(
     history: Sequence[Operation], model: Model = register, state: Hashable = None, steps_max: int = STEPS_MAX
 ) -> Answer:
-    """Whether some order of the operations, each within its time, explains all results."""
+    """Check whether some order of the operations, each between its call and its end, explains all results.
+
+    ``model`` is the sequential specification, by default a register with read, write and compare-and-set. ``state`` is
+    its initial state. The answer is ``UNKNOWN`` after ``steps_max`` steps.
+    """
     operations = sorted(history, key=lambda each: (each.call, each.end))
     count = len(operations)
     due = sum(1 << number for number, each in enumerate(operations) if each.end < NEVER)

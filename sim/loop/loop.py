@@ -47,7 +47,7 @@ COMPACT_MIN = 256  # cancelled timers are swept once they are this many, and as 
 
 
 class SimLoop(Border):
-    """``picks`` chooses among ready tasks; ``None`` steps them first in, first out (for debugging)."""
+    """The event loop of a world, in virtual time. ``picks`` chooses among ready tasks; ``None`` runs them in order."""
 
     __slots__ = ("_instant_began", "_upkeep_at", "calendar", "now", "steps")  # faster than a dict of over 30 entries
 

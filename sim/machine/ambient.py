@@ -42,7 +42,7 @@ LOGGED_MAX = 1000  # errors kept: the first ones
 
 
 class Logged(NamedTuple):
-    """An error that a node's log told, with a traceback: somebody handled it, and somebody should look at it."""
+    """An error that a node handled and logged with a traceback."""
 
     at: int  # ns
     node: str

@@ -83,7 +83,7 @@ class Waiting(list[Any]):
 
 
 class Process:
-    """One life of a program. When it ends nothing of it is ever stepped again, and nothing of it is finalized."""
+    """One run of a program on a machine. After it ends, none of its code runs again, not even finalizers."""
 
     __slots__ = (
         "_takes", "_turn", "_turns", "alive", "ambient", "conduits", "context", "held", "loop", "machine", "missed",

@@ -120,7 +120,7 @@ class Path:
 
 
 class Network:
-    """All machines and the rules between them. ``frames`` and ``datagrams`` count what became of each."""
+    """The simulated network between all machines. ``frames`` and ``datagrams`` count packets by their outcome."""
 
     def __init__(self, loop: SimLoop, seed: Seed, trace: Trace, least_ns: int, mean_ns: int) -> None:
         if min(least_ns, mean_ns) < 0:

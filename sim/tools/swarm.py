@@ -25,7 +25,7 @@ CHECKED = 0.05  # of the seeds are also checked for determinism
 
 
 class Result(NamedTuple):
-    """One seed's outcome, small enough to cross a process."""
+    """The outcome of a scenario for one seed. ``broke`` describes the failure, and is empty if the run passed."""
 
     seed: int
     broke: str  # one paragraph; empty if it held
@@ -79,10 +79,11 @@ def swarm(
     name: str, seeds: Sequence[int], jobs: int = 1, *, share: float = 0.0, fresh: bool = False,
     executor: Executor | None = None,
 ) -> Iterator[Result]:  # fmt: skip
-    """Results as they come, seeds in order. With one job all runs in this process, unless ``fresh`` ones are asked.
+    """Run a scenario for many seeds, and yield the results in the order of the seeds.
 
-    ``executor``: anything with the ``submit`` of ``concurrent.futures``, here or on other machines, with ``jobs``
-    workers. They need gossamer, and a scenario's file under the same path. The results are the same.
+    With one job, everything runs in this process, unless ``fresh`` is set. ``executor`` is any object with the
+    ``submit`` method of ``concurrent.futures``, with ``jobs`` workers on this or other machines. They need gossamer,
+    and the scenario's file under the same path. The results do not depend on where they run.
     """
     told = find(name)  # an unknown name fails here, not in every process
     if executor is not None:

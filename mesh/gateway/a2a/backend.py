@@ -32,10 +32,14 @@ Keys = Iterable[str] | Mapping[str, Any]
 
 
 class A2ABackend:
-    """An address is the URL of an agent. ``keys``: whose signature a card needs, as node ids, or as key by key id; what
-    the card itself says of keys does not count. ``allow``: names and networks that its card may lead to although they
-    are not public. ``token``: sent with each request to the host of the address, and to no other. ``tls``: for https,
-    with an authority or a client certificate of your own."""
+    """A ``Backend`` for A2A agents outside of the mesh. An address is the URL of an agent.
+
+    - ``keys``: an agent card must be signed by one of these keys. Give node ids, or a mapping from key id to key. Keys
+      that the card itself names are ignored.
+    - ``allow``: private host names and networks that a card may point to.
+    - ``token``: a bearer token, sent only to the host of the address.
+    - ``tls``: an SSL context with your own certificate authority or client certificate.
+    """
 
     def __init__(
         self, *, keys: Keys | None = None, allow: Iterable[str] = (), token: str = "", tls: SSLContext | None = None
@@ -68,11 +72,11 @@ class A2ABackend:
         return name
 
     def card(self, name: str) -> Any:
-        """How a connected agent describes itself."""
+        """Return the agent card of a connected agent."""
         return self._clients[name][2]
 
     async def send(self, connection: str, turn: Turn, *, skill: str = "") -> Reply:
-        """``skill``: which one is meant, where the agent looks at that."""
+        """Send one turn and return the reply. ``skill`` selects a skill, if the agent supports that."""
         key = (connection, turn.context)
         message = new_message([to_outside(each) for each in turn.parts], role=Role.ROLE_USER)
         message.context_id, message.task_id = turn.context, self._tasks.pop(key, "")

@@ -40,11 +40,15 @@ PING_S = 3.0  # a stream without events: the SDK's client gives up after 5 s of 
 
 
 class A2AGateway(Endpoint):
-    """Offers the agents of the mesh to A2A clients: all together at ``url``, each one at ``url/agents/NAME``, and one
-    skill at ``url/agents/NAME/skills/SKILL``. Any gateway answers for any agent, wherever it runs. See ``Endpoint``."""
+    """An HTTP server that offers the agents of the mesh to A2A clients.
+
+    All agents together are at ``url``, one agent is at ``url/agents/NAME``, and one skill is at
+    ``url/agents/NAME/skills/SKILL``. Any gateway serves any agent, wherever it runs. ``Endpoint`` describes the
+    options.
+    """
 
     def __init__(self, node: Node, address: str = "127.0.0.1:0", *, grpc: str | None = None, **options: Any) -> None:
-        """``grpc``: another address, for that binding."""
+        """``grpc``: also serve the gRPC binding, at this address."""
         super().__init__(node, address, **options)
         if grpc is not None:
             known = {each: options.get(each) for each in ("tokens", "tls")}

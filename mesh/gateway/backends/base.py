@@ -23,14 +23,14 @@ class NoEndpoint(MeshError):
 
 
 class NotAMessage(TypeError):
-    """Something was to be sent that is no message. Nothing was sent."""
+    """The value is not a string, a ``Part``, a dict, or a list of those. Nothing was sent."""
 
     def __init__(self, value: object) -> None:
         super().__init__(f"a message is text, a Part, a dict of data, or a list of those, not {type(value).__name__}")
 
 
 class NotSupported(ValueError):
-    """An option that this agent cannot follow. Nothing was sent."""
+    """The agent does not support ``option``. Nothing was sent."""
 
     def __init__(self, option: str, supported: Sequence[str]) -> None:
         super().__init__(f"{option!r} is not supported here; there is: {', '.join(supported) or 'no option'}")
@@ -39,8 +39,10 @@ class NotSupported(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Turn:
-    """What an agent is told. Turns with the same ``context`` belong together. ``on_part`` gets what comes before the
-    reply is whole."""
+    """One message to an agent. Turns with the same ``context`` belong to one conversation.
+
+    ``on_part`` is called with each part that arrives before the reply is complete.
+    """
 
     parts: tuple[Part, ...]
     context: str = ""
@@ -49,10 +51,12 @@ class Turn:
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """What came back, in the same shape from everywhere.
+    """The reply of an agent, in the same form for every backend.
 
-    ``text``: all text of ``parts``. ``raw``: what the protocol gave. ``error``: why there is no answer, in words; then
-    ``text`` is empty. ``asks``: the agent wants an answer before it goes on, with the next turn of this context.
+    - ``text``: the text of all ``parts``, joined.
+    - ``raw``: the original response of the protocol.
+    - ``error``: why there is no answer. ``text`` is then empty.
+    - ``asks``: the agent waits for input. The next turn in this context answers it.
     """
 
     raw: Any = None
@@ -63,28 +67,31 @@ class Reply:
 
     @classmethod
     def of(cls, parts: Sequence[Part], raw: Any = None, *, asks: bool = False) -> Reply:
-        """A reply with these parts."""
+        """Create a reply from ``parts``."""
         return cls(raw, "".join(each.text or "" for each in parts), tuple(parts), asks=asks)
 
 
 class Backend(Protocol):
-    """Reaches agents by name. It may also have ``async def spawn_local_agent(self, agent: Agent) -> str``, which starts
-    one and returns its name. What it raises becomes the ``error`` of a reply."""
+    """The interface through which ``Remote`` reaches agents by name.
+
+    An exception in a method becomes the ``error`` of a ``Reply``. A backend may also have
+    ``async def spawn_local_agent(self, agent: Agent) -> str``, which starts an agent and returns its name.
+    """
 
     async def register_endpoint(self, name: str, address: Any) -> None:
-        """Know an agent as ``name``; what an address is, each backend says."""
+        """Register the agent at ``address`` under ``name``. Each backend defines the form of an address."""
 
     async def connect(self, name: str) -> Any:
-        """A connection for ``send``. Raises ``NoEndpoint``."""
+        """Return a connection to the agent ``name``, for ``send``. Raises ``NoEndpoint``."""
 
     async def send(self, connection: Any, turn: Turn) -> Reply:
-        """Give an agent one turn, and wait for what it says."""
+        """Send one turn to an agent, and return its reply."""
 
     async def health_check(self, name: str) -> bool:
-        """Whether it would answer now."""
+        """Whether the agent ``name`` is reachable now."""
 
     async def close(self) -> None:
-        """End all connections."""
+        """Close all connections."""
 
 
 def parts_of(message: Message) -> tuple[Part, ...]:

@@ -13,8 +13,11 @@ from mesh.gateway.values import to_arguments, to_parts
 
 
 class LocalBackend:
-    """An address is a function of a ``Turn`` (or of its text, if its parameter is called ``text``), also an ``async``
-    one or an async generator."""
+    """A ``Backend`` for functions in this process.
+
+    An address is a function, an async function or an async generator. It receives the ``Turn``, or only its text if the
+    parameter is named ``text``.
+    """
 
     def __init__(self) -> None:
         self._functions: dict[str, Callable[..., Any]] = {}
@@ -23,7 +26,7 @@ class LocalBackend:
         self._functions[name] = address
 
     async def spawn_local_agent(self, agent: Agent) -> str:
-        """Run the only function of ``agent`` here, without a mesh."""
+        """Register the only function of ``agent``, to run without a mesh. Returns the name of the agent."""
         (function,) = agent.functions.values()
         parameters = function.parameters
 

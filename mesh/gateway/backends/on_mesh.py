@@ -16,8 +16,11 @@ if TYPE_CHECKING:
 
 
 class MeshBackend:
-    """An address is the name of an agent, or ``AGENT/SKILL`` for one of several that it offers. A task is followed
-    until it ends or asks; the next turn of the context answers."""
+    """A ``Backend`` for the agents of the mesh. An address is the name of an agent, or ``AGENT/SKILL``.
+
+    If the skill is a task, a turn lasts until the task ends or asks a question. The next turn in the same context
+    answers the question.
+    """
 
     def __init__(self, node: Node, namespace: str = "default") -> None:
         self._node, self._namespace = node, namespace
@@ -29,6 +32,7 @@ class MeshBackend:
         self._addresses[name] = address
 
     async def spawn_local_agent(self, agent: Agent) -> str:
+        """Add ``agent`` to the node, and return its name."""
         self._node.add(agent)
         self._addresses[agent.name] = agent.name
         return agent.name

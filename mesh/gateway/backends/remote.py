@@ -14,10 +14,9 @@ INTERRUPTED = Part(text="(The user interrupted the last answer.)", metadata={"in
 
 
 class Remote:
-    """``remote = node.remote("planner")``, then ``reply = await remote.reply("What now?")``.
+    """A conversation with one agent: ``await node.remote("planner").reply("What now?")``.
 
-    All that is said belongs to one ``context``; another ``Remote`` has another one. One turn follows the other: a
-    second ``reply`` waits for the first.
+    All turns share one ``context``. They run in order: a second ``reply`` waits for the first.
     """
 
     def __init__(self, backend: Backend, name: str, context: str) -> None:
@@ -28,17 +27,22 @@ class Remote:
         self._turn = asyncio.Lock()
 
     async def observe(self, message: Message) -> None:
-        """Something that the agent should know: it goes with the next ``reply``. Raises ``NotAMessage``."""
+        """Queue ``message`` for the agent. It is sent with the next ``reply``. Raises ``NotAMessage``."""
         self._pending += parts_of(message)
 
     async def reply(self, message: Message | None = None, **options: Any) -> Reply:
-        """What the agent says to all that was observed and to ``message``. An error is in the reply's ``error``; then
-        what was observed goes with the next one. Raises ``NotAMessage`` and ``NotSupported``."""
+        """Send the queued messages and ``message``, and return the agent's reply.
+
+        A failure is reported in the reply's ``error``; the queued messages are then sent again with the next turn.
+        Raises ``NotAMessage``, and ``NotSupported`` for any option.
+        """
         return await self._say(message, options, None)
 
     async def reply_stream(self, message: Message | None = None, **options: Any) -> AsyncGenerator[Part | Reply, None]:
-        """Each part as it comes, and the whole ``Reply`` last. If 1000 parts are not read yet, those that follow come
-        with the ``Reply`` only."""
+        """Like ``reply``, but yield each ``Part`` as it arrives, and the complete ``Reply`` last.
+
+        If the reader lags by 1000 parts, the remaining parts come only with the ``Reply``.
+        """
         parts: asyncio.Queue[Part | None] = asyncio.Queue()
         is_behind = False
 
@@ -59,8 +63,7 @@ class Remote:
             await asyncio.gather(saying, return_exceptions=True)
 
     async def handle_interrupt(self) -> None:
-        """The user broke off an answer: the agent learns that with the next turn. A ``reply`` that is canceled does
-        this by itself."""
+        """Report with the next turn that the user interrupted the last reply. Cancelling ``reply`` also does this."""
         if INTERRUPTED not in self._pending:
             self._pending.append(INTERRUPTED)
 

@@ -17,7 +17,7 @@ BUCKETS_MAX = 10_000  # callers whose rate is known; the one that called longest
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """Of one gateway. All are guesses that suit agents: a call of one takes seconds."""
+    """The limits of one gateway on the size, rate and number of requests. The defaults suit calls that take seconds."""
 
     body_bytes_max: int = 4 << 20
     requests_per_s: float = 50.0  # of one caller, on average

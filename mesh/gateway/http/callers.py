@@ -15,19 +15,22 @@ FILE_BYTES_MAX = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """Somebody outside. Never a member: it reaches the agents of ``namespace``, and nothing else."""
+    """A client of a gateway. It is not a member of the mesh, and can reach only the agents of ``namespace``."""
 
     name: str
     namespace: str = "default"
 
 
 class Callers(Protocol):
-    """How a gateway knows who calls. ``scheme``: what a card says of it; "" where nobody has to say who they are."""
+    """The interface by which a gateway authenticates requests.
+
+    ``scheme`` is the security scheme that agent cards announce, or "" if clients need no credentials.
+    """
 
     scheme: str
 
     async def identify(self, headers: Mapping[str, str], scope: Mapping[str, Any]) -> Caller | None:
-        """Who sent this request; None: nobody that is known."""
+        """Return the caller that sent this request, or None if it is not authenticated."""
 
 
 class Anyone:
@@ -43,7 +46,7 @@ class Anyone:
 
 
 class Tokens:
-    """Those who send a known token, as ``Authorization: Bearer TOKEN``."""
+    """Authenticates callers by the header ``Authorization: Bearer TOKEN``."""
 
     scheme = "bearer"
 
@@ -58,6 +61,7 @@ class Tokens:
         self._callers = {_digest(token): each for token, each in callers.items()}
 
     async def identify(self, headers: Mapping[str, str], scope: Mapping[str, Any]) -> Caller | None:
+        """Return the caller with the token of this request, or None."""
         kind, _, token = headers.get("authorization", "").partition(" ")
         given = _digest(token.strip())
         found = None
@@ -68,8 +72,10 @@ class Tokens:
 
     @classmethod
     def read(cls, path: Path) -> Tokens:
-        """The tokens in a file, one a line: ``TOKEN``, or ``TOKEN NAME``, or ``TOKEN NAME NAMESPACE``. Raises
-        ``ValueError`` and ``OSError``."""
+        """Read tokens from a file. Each line is ``TOKEN``, ``TOKEN NAME``, or ``TOKEN NAME NAMESPACE``.
+
+        Raises ``ValueError`` for an invalid file, and ``OSError`` if it cannot be read.
+        """
         with path.open("rb") as file:
             raw = file.read(FILE_BYTES_MAX + 1)
         if len(raw) > FILE_BYTES_MAX:

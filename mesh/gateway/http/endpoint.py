@@ -24,13 +24,17 @@ log = logging.getLogger("gossamer.gateway")
 
 
 class Endpoint(ABC):
-    """``async with Gateway(node, "127.0.0.1:8080") as gateway: gateway.url``.
+    """The base class of gateways. ``async with A2AGateway(node, "127.0.0.1:8080") as gateway`` serves for the block.
 
-    ``tokens``: a file of them (``Tokens.read``), or callers by token, or an own ``Callers``. Without tokens only
-    programs of this machine can be let in; ``no_auth=True`` lets in all who reach another address too. ``tls``: with
-    which certificate it answers, and whose certificates count like tokens. ``hosts``: names under which a gateway
-    without tokens is reached, beside its address. ``outbound``: where it may connect to when a client names an address.
-    Raises ``ValueError`` for an address that needs tokens, and ``OSError`` when it cannot listen.
+    - ``tokens``: the path of a token file (``Tokens.read``), a mapping from token to ``Caller``, or your own
+      ``Callers``. Without tokens or client certificates, the gateway may listen only on loopback.
+    - ``no_auth``: allow other addresses without authentication. Every client that reaches them is admitted.
+    - ``tls``: the server certificate, and the authorities whose client certificates count like tokens.
+    - ``hosts``: further host names that a gateway without tokens accepts in requests.
+    - ``limits``: limits on the size, rate and number of requests.
+    - ``outbound``: the addresses that the gateway may connect to on behalf of a client.
+
+    Raises ``ValueError`` for an address that needs tokens, and ``OSError`` if it cannot listen.
     """
 
     public: tuple[str, ...] = ()  # paths that are read without a token
@@ -51,12 +55,12 @@ class Endpoint(ABC):
 
     @property
     def is_known(self) -> bool:
-        """Whether callers have to say who they are."""
+        """Whether callers must authenticate."""
         return bool(self._admission.callers.scheme)
 
     @property
     def url(self) -> str:
-        """Where clients reach it from this machine."""
+        """The URL at which clients on this machine reach the gateway."""
         return f"{'http' if self._tls is None else 'https'}://{self.address}"
 
     @abstractmethod

@@ -35,10 +35,12 @@ log = logging.getLogger("gossamer.gateway")
 
 
 class Oidc:
-    """``A2AGateway(node, address, tokens=Oidc("https://login.example.com", "mesh"))``.
+    """Authenticates callers by the tokens of an OpenID Connect provider.
 
-    A token has to be of ``issuer`` and for ``audience``. ``claim``: what in it names the caller. ``namespaces``: by
-    caller; all others use ``default``.
+        A2AGateway(node, address, tokens=Oidc("https://login.example.com", "mesh"))
+
+    A token must be issued by ``issuer`` for ``audience``. ``claim`` is the claim that names the caller. ``namespaces``
+    maps callers to namespaces; all others use ``default``.
     """
 
     scheme = "bearer"
@@ -56,7 +58,7 @@ class Oidc:
         self._asking = asyncio.Lock()
 
     async def identify(self, headers: Mapping[str, str], scope: Mapping[str, Any]) -> Caller | None:
-        """Who sent this request; None if the token is none of the provider's, or has expired."""
+        """Return the caller that sent this request, or None if its token is invalid or has expired."""
         kind, _, token = headers.get("authorization", "").partition(" ")
         if kind.lower() != "bearer":
             return None

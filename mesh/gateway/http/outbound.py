@@ -26,12 +26,15 @@ ANSWER_S = 30.0
 
 
 class NotAllowed(ValueError):
-    """An address that somebody outside named leads into this machine or its network, or nowhere. Nothing was sent."""
+    """An address from outside of the mesh is local, private or invalid. Nothing was sent."""
 
 
 class Outbound:
-    """Decides where a gateway may connect to. ``allow``: names and networks that are fine although they are not public:
-    ``("hooks.example.lan", "10.1.0.0/16")``. ``resolve`` gives the addresses of a name."""
+    """Decides which addresses a gateway may connect to. By default, only public ones are allowed.
+
+    ``allow`` lists private host names and networks that are allowed, too: ``("hooks.example.lan", "10.1.0.0/16")``.
+    ``resolve`` returns the addresses of a host name.
+    """
 
     def __init__(self, allow: Iterable[str] = (), resolve: Resolver | None = None) -> None:
         self._resolve = resolve or _resolve
@@ -44,7 +47,7 @@ class Outbound:
                 self._names.add(each.lower())
 
     async def check(self, url: str) -> list[str]:
-        """The addresses to dial for ``url``, in this order. Raises ``NotAllowed``."""
+        """Return the addresses to try for ``url``, in order. Raises ``NotAllowed``."""
         try:
             parts = urlsplit(url)
             host, port = parts.hostname or "", parts.port or PORTS.get(parts.scheme, 0)
@@ -71,8 +74,11 @@ class Outbound:
         return any(address in each for each in self._networks)
 
     def client(self, http: ModuleType, *, tls: SSLContext | None = None, **options: Any) -> Any:
-        """An ``AsyncClient`` of ``http`` (httpx or httpx2) that dials only what was checked, and follows no redirect.
-        ``tls``: whom it trusts, and the certificate that it shows; else the authorities that everybody trusts."""
+        """Return an ``AsyncClient`` of the module ``http`` (httpx or httpx2) that connects only to checked addresses,
+        and follows no redirects.
+
+        ``tls`` sets the trusted authorities and the client certificate. The default trusts the public authorities.
+        """
         limits = http.Limits(max_keepalive_connections=0)  # one that is kept was opened for another name, perhaps
         inner = http.AsyncHTTPTransport(verify=tls or True, limits=limits, trust_env=False)
         outbound = self

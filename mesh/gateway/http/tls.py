@@ -27,13 +27,17 @@ File = str | PathLike[str]
 
 
 class Tls:
-    """``A2AGateway(node, address, tls=Tls("server.pem", "server.key", clients="callers.pem"))``.
+    """The TLS settings of a gateway. All files are PEM.
 
-    All files are PEM. ``certificate`` also has those between it and an authority that clients trust, and the key if
-    ``key`` is not given. ``clients``: authorities. Then each client needs a certificate that one of them has signed,
-    and is known by the name in it, see ``Certificates``. After a renewal new connections get the new certificate; files
-    that cannot be used then are logged, and the former ones stay. Raises ``ValueError`` for a file that cannot be used,
-    and ``OSError`` for one that cannot be read.
+        A2AGateway(node, address, tls=Tls("server.pem", "server.key", clients="callers.pem"))
+
+    - ``certificate``: the server certificate and its intermediate certificates.
+    - ``key``: the private key, unless it is in ``certificate``.
+    - ``clients``: certificate authorities. Each client then needs a certificate that one of them has signed, and is
+      identified by the name in it.
+
+    When the files change, new connections use the new certificate. If the new files are invalid, this is logged and the
+    old ones stay in use. Raises ``ValueError`` for an invalid file, and ``OSError`` for an unreadable one.
     """
 
     def __init__(self, certificate: File, key: File | None = None, *, clients: File | None = None) -> None:
@@ -72,7 +76,7 @@ class Tls:
         return [(each.st_ino, each.st_size, each.st_mtime_ns) for each in found]
 
     def latest(self) -> Tls:
-        """The same with what its files have now; the former one while they cannot be used."""
+        """Return the settings with the current content of the files, or the last valid ones."""
         versions = self._look()
         if versions != self._versions:
             self._versions = versions
@@ -84,7 +88,7 @@ class Tls:
         return self._latest
 
     def context(self) -> ssl.SSLContext:
-        """For servers of the standard library."""
+        """Return an SSL context for a server with these settings."""
         context = self._context()
         current = self, context
 

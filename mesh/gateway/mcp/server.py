@@ -102,12 +102,16 @@ def _no_headers(name: str) -> None:
 
 
 class MCPGateway(Endpoint):
-    """Offers the agents of the mesh as tools, at ``/mcp``. See ``Endpoint``."""
+    """An HTTP server that offers the agents of the mesh as MCP tools, at ``/mcp``.
+
+    ``Endpoint`` describes the options.
+    """
 
     _tools: ToolServer
 
     @property
     def url(self) -> str:
+        """The URL at which clients on this machine reach the gateway, including ``/mcp``."""
         return f"{super().url}/mcp"
 
     @asynccontextmanager

@@ -22,14 +22,17 @@ Kind: TypeAlias = Literal["send", "request", "stream", "publish", "broadcast"]
 
 @dataclass(slots=True, eq=False)
 class CallInfo:
-    """Something that this node asks of others, or, if ``is_handler``, that one of its handlers does for them.
+    """Describes a call to the hooks of ``Node.instrument``.
 
-    ``kind`` is the method that was called; for a handler "request", "stream", or "send" for all that ``on_message``
-    gets. ``name`` is the request's or the topic, and empty for messages. ``peer`` is the other node; None: all of them.
-
-    ``trace`` travels with the call. A hook may set another one before it starts, so that the receiver's spans follow
-    from the program's own. Once it has ended ``outcome`` is "ok", "cancelled" or the name of the exception, and
-    ``duration_s`` how long it took.
+    - ``is_handler``: True for a run of one of this node's handlers, False for a call that this node makes.
+    - ``kind``: the method that was called. For a handler it is "request", "stream", or "send" for everything that
+      ``on_message`` receives.
+    - ``name``: the name of the request or the topic. It is empty for messages.
+    - ``peer``: the other node, or None for all nodes.
+    - ``trace``: the trace that is sent with the call. A hook may replace it before the call starts, so that the
+      receiver's spans become children of the program's own.
+    - ``outcome``: after the call, "ok", "cancelled" or the name of the exception.
+    - ``duration_s``: after the call, how long it took.
     """
 
     kind: Kind

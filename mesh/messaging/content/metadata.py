@@ -37,8 +37,11 @@ _PARENT = re.compile(r"([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})
 
 @dataclass(frozen=True, slots=True)
 class Trace:
-    """One chain of calls across nodes. ``id`` (32 hex digits) is the same for all that follows from one call, ``span``
-    (16) names the call that brought this message. ``str(trace)`` is the W3C ``traceparent``."""
+    """A chain of calls across nodes, as in W3C Trace Context. ``str(trace)`` is the ``traceparent`` header.
+
+    ``id`` (32 hex digits) is the same for all calls of the chain. ``span`` (16 hex digits) identifies the call that
+    brought this message.
+    """
 
     id: str
     span: str
@@ -50,8 +53,10 @@ class Trace:
 
     @classmethod
     def parse(cls, traceparent: str, state: str = "") -> Trace | None:
-        """The trace that the headers ``traceparent`` and ``tracestate`` name; None when the first is not valid: then,
-        says the standard, a new trace begins. A tracestate that is too long is left out, as the standard allows."""
+        """Parse the headers ``traceparent`` and ``tracestate``. Returns None if ``traceparent`` is invalid.
+
+        A ``tracestate`` that is too long is dropped, as the standard allows.
+        """
         found = _PARENT.fullmatch(traceparent.strip())
         if found is None:
             return None
@@ -62,21 +67,21 @@ class Trace:
 
     @classmethod
     def begin(cls, rng: Random) -> Trace:
-        """A new one."""
+        """Start a new trace."""
         return cls(f"{rng.getrandbits(128) or 1:032x}", f"{rng.getrandbits(64) or 1:016x}", SAMPLED)
 
     def checked(self) -> Trace | None:
-        """The same, if it is valid: a program may have made it."""
+        """Return an equal trace if this one is valid, else None."""
         return Trace.parse(str(self), self.state)
 
     def follow(self, rng: Random) -> Trace:
-        """The same trace, one call further."""
+        """Return the same trace with a new span, for the next call."""
         return Trace(self.id, f"{rng.getrandbits(64) or 1:016x}", self.flags, self.state)
 
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """What travelled beside one body. Immutable; ``about`` is its encoding, empty for an empty one."""
+    """The immutable metadata that is sent with a body, such as its trace."""
 
     trace: Trace | None = None
     on_behalf_of: tuple[NodeId, ...] = ()
@@ -85,6 +90,7 @@ class Context:
 
     @property
     def about(self) -> bytes:
+        """The encoded metadata. It is empty if there is none."""
         fields: dict[str, Any] = {}
         if (trace := self.trace) is not None:
             fields["trace"] = bytes.fromhex(trace.id + trace.span) + bytes((trace.flags,))
@@ -98,8 +104,7 @@ class Context:
         return msgspec.msgpack.encode(fields) if fields else b""
 
     def handed_on(self, sender: NodeId, rng: Random) -> Context:
-        """What goes beside a call that follows from a message of ``sender`` which came with this. Raises
-        ``ChainTooLong``."""
+        """Return the metadata for a call that is caused by this message from ``sender``. Raises ``ChainTooLong``."""
         chain = (*self.on_behalf_of, sender)
         if len(chain) > CHAIN_MAX:
             raise ChainTooLong(chain)
@@ -120,12 +125,13 @@ class Accompanied:
 
     @property
     def trace(self) -> Trace | None:
-        """The trace it belongs to; what its handler sends belongs to it too. ``str`` of it is W3C's traceparent."""
+        """The trace of this message. Messages that its handler sends continue it."""
         return self.context.trace
 
     @property
     def on_behalf_of(self) -> tuple[NodeId, ...]:
-        """For whom ``sender`` acts, the first one first: empty for itself. As the nodes say, not proven."""
+        """The nodes whose calls led to this message, the original caller first. It is empty if ``sender`` acts for
+        itself. The nodes report this; it is not verified."""
         return self.context.on_behalf_of
 
 

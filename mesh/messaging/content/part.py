@@ -8,10 +8,11 @@ import msgspec
 
 
 class Part(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, repr_omit_defaults=True):
-    """Exactly one of ``text``, ``raw`` (bytes), ``url`` and ``data`` (a MessagePack value), and what it is.
+    """One piece of content, with the fields of a part in A2A 1.0.
 
-    A body is one of them, or a list: ``[Part(text="look"), Part(raw=png, media_type="image/png")]`` for a handler of
-    ``Message[list[Part]]``. On the wire each is a dict of the fields that are set. They mean what they mean in A2A 1.0.
+    Set exactly one of ``text``, ``raw`` (bytes), ``url`` and ``data`` (a MessagePack value). A body can be one part, or
+    a list such as ``[Part(text="look"), Part(raw=png, media_type="image/png")]`` for a handler of
+    ``Message[list[Part]]``. A part is sent as a dict of the fields that are set.
     """
 
     text: str | None = None

@@ -20,16 +20,16 @@ class Called(Accompanied):
 
     @property
     def key(self) -> str:
-        """The idempotency key it was sent under, or ""."""
+        """The idempotency key of the sender, or ""."""
         return self.context.key
 
 
 @dataclass(frozen=True, slots=True)
 class Message(Called, Generic[T]):
-    """What arrived by ``node.send`` or ``node.broadcast``. Annotated ``Message[Order]``, its body is an ``Order``.
+    """A message from ``node.send`` or ``node.broadcast``. Annotate ``Message[Order]`` to get an ``Order`` as body.
 
-    ``id`` is empty but for durable messages: there it is the same whenever the message comes again, which it does when
-    this node fell between the handler's end and the record of it, and until a handler succeeded.
+    Only durable messages have an ``id``. It stays the same when the message is delivered again. That happens until a
+    handler has succeeded, and if this node crashes before it has recorded the success.
     """
 
     body: T
@@ -40,9 +40,12 @@ class Message(Called, Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class Request(Called, Generic[T]):
-    """What arrived by ``node.request`` or ``node.stream``. ``deadline`` is event loop time in seconds, infinite for a
-    stream: ``asyncio.timeout_at`` takes it. Annotated ``Request[AsyncIterator[Order]]``, its body is what the asker
-    streams: ``async for order in request.body``."""
+    """A request from ``node.request`` or ``node.stream``.
+
+    ``deadline`` is the event loop time at which it times out, as ``asyncio.timeout_at`` expects it. It is infinite for
+    a stream. Annotate ``Request[AsyncIterator[Order]]`` to read a streamed body with
+    ``async for order in request.body``.
+    """
 
     body: T
     sender: NodeId

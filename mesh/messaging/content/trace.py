@@ -11,7 +11,7 @@ from mesh.transport.identity import NodeId
 
 
 class Arrived(Protocol):
-    """A message or request that came from somebody."""
+    """A received message or request. Pass it as ``cause`` to continue its trace."""
 
     @property
     def sender(self) -> NodeId: ...

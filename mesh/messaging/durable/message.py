@@ -69,7 +69,7 @@ class Letter(msgspec.Struct, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class PendingLetter:
-    """A durable message that was not handled yet."""
+    """A durable message that its receiver has not handled yet."""
 
     id: str
     to: NodeId
@@ -81,7 +81,7 @@ class PendingLetter:
 
 @dataclass(frozen=True, slots=True)
 class DeadLetter:
-    """A durable message that was given up. ``redeliver(id)`` sends it again, as a new message."""
+    """A durable message that could not be delivered. ``node.redeliver(id)`` sends it again, as a new message."""
 
     id: str
     to: NodeId

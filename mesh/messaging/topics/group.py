@@ -104,11 +104,11 @@ def _nodes(ids: Iterable[object]) -> list[NodeId]:
 
 
 class Group:
-    """``async with node.group("cooks") as group:`` belongs to it for the block; ``async for`` reads what is said there.
+    """A named group of nodes, and the messages to it.
 
-    ``join`` and ``leave`` alone change who belongs, without reading. A node that falls belongs on until it leaves, or
-    is known not to come back; ``members`` shows only those that are here. Raises ``ValueError`` for a name that is
-    none.
+    ``async with node.group("cooks") as group:`` joins it for the block, and ``async for`` then reads its messages.
+    ``join`` and ``leave`` change the membership without reading. A node that crashes stays in the group until it leaves
+    or is known not to return.
     """
 
     def __init__(
@@ -118,24 +118,24 @@ class Group:
         self._groups, self._messages, self._publish = groups, messages, publish
 
     def join(self) -> None:
-        """This node belongs from now on."""
+        """Add this node to the group, until ``leave``."""
         self._groups.join(self.name)
 
     def leave(self) -> None:
-        """It no longer does, whoever still reads here."""
+        """Remove this node from the group, even if it still reads the group's messages."""
         self._groups.leave(self.name)
 
     def members(self) -> list[NodeId]:
-        """Those that belong and are here now, by their keys; this node too if it does."""
+        """Return the ids of the group's members that are online, including this node if it is one."""
         return self._groups.members(self.name)
 
     async def send(self, body: Any) -> None:
-        """Say ``body`` to all who read here; one need not belong to say something. Waits as ``publish`` does."""
+        """Send ``body`` to all readers of the group, like ``Node.publish``. The sender need not be a member."""
         await self._publish(self.topic, body)
 
     @property
     def dropped(self) -> int:
-        """What this reader missed, as far as known; see ``Subscription``."""
+        """The number of messages that this reader is known to have missed. See ``Subscription``."""
         return self._messages.dropped
 
     async def __aenter__(self) -> Group:

@@ -34,8 +34,7 @@ class _Chunk(NamedTuple):
 
 
 class TopicMessage(Accompanied, msgspec.Struct, frozen=True, gc=False):
-    """A message on a topic. ``id`` is the same at every receiver, and no other message's. It has a trace if it was
-    published inside a handler, or with a ``cause``."""
+    """A message on a topic. It has a trace if it was published inside a handler, or with a ``cause``."""
 
     topic: str
     body: Any
@@ -45,7 +44,7 @@ class TopicMessage(Accompanied, msgspec.Struct, frozen=True, gc=False):
 
     @property
     def context(self) -> Context:
-        """What travelled beside the body; empty when it is not well formed, which is its publisher's fault."""
+        """The metadata that was sent with the body. It is empty if the publisher sent invalid metadata."""
         try:
             return read_about(self.about)
         except ValueRefused:
@@ -58,7 +57,8 @@ class TopicMessage(Accompanied, msgspec.Struct, frozen=True, gc=False):
 
     @property
     def id(self) -> str:
-        """Its origin's text form and its number there: numbers of one sender's life only grow, holes are losses."""
+        """A unique id, the same at every receiver: the sender's log and a sequence number. The numbers of one log only
+        grow, and a gap means that messages were missed."""
         return f"{self.origin}/{self.seq}"
 
     def __repr__(self) -> str:
@@ -66,12 +66,17 @@ class TopicMessage(Accompanied, msgspec.Struct, frozen=True, gc=False):
 
 
 class Subscription:
-    """``async with node.subscribe(pattern) as messages: async for message in messages: …``
+    """The messages of the topics that match a pattern.
 
-    Messages of one sender come in the order it published them. ``dropped`` counts what this reader did not get and is
-    known: what it read too slowly (the oldest go, a frame at a time), what was lost on the way here (whatever its
-    topic), what was no value. Law: for one sender's messages that match, published == read + waiting + dropped, once
-    all has arrived. Iteration ends with the block or the node; what waits then is still read.
+        async with node.subscribe("orders.*") as messages:
+            async for message in messages:
+                ...
+
+    The messages of one sender arrive in order. Iteration ends when the block ends or the node stops; messages that are
+    already queued can still be read.
+
+    ``dropped`` counts the messages that this reader is known to have missed: the oldest ones if it read too slowly,
+    invalid ones, and those lost on the network, whatever their topic. Each matching message is read, queued or counted.
     """
 
     def __init__(
@@ -93,8 +98,10 @@ class Subscription:
     # -- the room's side -------------------------------------------------------------------------------------------
 
     def put(self, entries: Iterator[Entry], count: int, size: int, abouts: Mapping[int, bytes]) -> None:
-        """Take ``count`` messages with ``size`` bytes of bodies, ``abouts`` beside some, by their sequence; wake the
-        reader. The oldest go past the bound."""
+        """Queue ``count`` messages of ``size`` bytes, and drop the oldest beyond the limit. The node calls this.
+
+        ``abouts`` has the metadata of some of them, by sequence number.
+        """
         size += ENTRY_BYTES * count
         self._chunks.append(_Chunk(entries, count, size, abouts))
         self._bytes += size
@@ -106,11 +113,11 @@ class Subscription:
         self._wake()
 
     def lose(self, count: int) -> None:
-        """``count`` messages of some sender will never come here, matching or not."""
+        """Count ``count`` messages as lost on the network, whatever their topic. The node calls this."""
         self.dropped += count
 
     def end(self) -> None:
-        """Nothing more comes."""
+        """End the iteration after the messages that are already queued."""
         self._is_open = False
         self._wake()
 
