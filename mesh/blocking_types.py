@@ -6,10 +6,13 @@ from mesh.node import Node
 BlockingNode = blocking_class(Node)
 """The node that ``with Node(…) as node`` gives to a program without asyncio.
 
-It has the methods of ``Node``, and each call returns when it is done. The same holds for the objects that it returns:
-write ``for`` instead of ``async for``, ``with`` instead of ``async with``, and ``task.result()`` instead of
-``await task``. Any thread may use it. ``node.run(work)`` calls ``work(node)`` on the node's thread, which is faster
-than many single calls.
+It has the methods of ``Node``, and each call returns when it is done. The same holds for the objects that it
+returns: write ``for`` instead of ``async for``, ``with`` instead of ``async with``, and ``task.result()`` instead of
+``await task``. Any thread may use it. ``node.run(work)`` calls ``work(node)`` on the node's thread, which is
+faster than many single calls.
+
+A ``with space.transaction():`` block pauses the node until it ends, so keep it short. Inside it, a call that has to
+wait, such as ``flush``, raises ``Misuse``.
 
 Handlers run on the node's thread. There, calls do not block and must be awaited as usual.
 

@@ -12,7 +12,8 @@ from mesh.transport.base import StorageFault, StorageInUse
 from mesh.transport.identity import NodeId
 
 ON_MESSAGE = "on_message"  # the name of message handlers in errors, where a request has a name of its own
-StorageFailed = StorageFault  # the same class, under the name that applications catch
+StorageFailed = StorageFault
+"""Another name of ``StorageFault``."""
 
 
 def names_of(nodes: Sequence[NodeId]) -> str:

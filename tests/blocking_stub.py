@@ -265,6 +265,9 @@ def assignments(definition: ast.AST, given: dict[str, Any]) -> Iterator[tuple[as
 
 
 def class_body(imports: Imports, cls: type) -> Iterator[str]:
+    if cls is gossamer.Node:
+        docstring = ast.literal_eval(tree_of("mesh.blocking_types").body[-1].value)
+        yield from f'"""{docstring}"""'.splitlines()
     found = blocking_members(cls)
     fields = dict(attributes(imports, cls))
     for name, member in found.items():
@@ -290,7 +293,7 @@ def stub() -> str:
     for cls in loop_bound_classes():
         if cls.__name__ not in listed("gossamer") or getattr(gossamer, cls.__name__) is not cls:
             raise TypeError(f"export {cls} from gossamer under its own name")
-        lines += [f"class Blocking{cls.__name__}:", *(f"    {each}" for each in class_body(imports, cls))]
+        lines += [f"class Blocking{cls.__name__}:", *(f"    {each}".rstrip() for each in class_body(imports, cls))]
     public = f"__all__ = {sorted(f'Blocking{each.__name__}' for each in loop_bound_classes())}"
     return "\n".join([HEADER, *imports.lines(), public, PRELUDE, *lines, ""])
 

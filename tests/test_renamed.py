@@ -52,6 +52,8 @@ def node_of(use: Callable[[Any], Any]) -> Callable[[], Any]:
     ],
 )
 def test_an_old_name_works_and_warns(use: Callable[[], Any], result: Any, new: str) -> None:
+    for each in ("LetterDied", "LoopHeld"):
+        vars(mesh).pop(each, None)  # `from mesh import *` in another test has defined them
     with pytest.warns(DeprecationWarning, match=f" is now {new}$") as told:
         assert use() == result
     assert {each.filename for each in told} == {__file__}, "the warning names the line that has to change"

@@ -108,6 +108,7 @@ class Converged:
 
 
 converged = Converged()
+"""``converged(world)``: whether all running nodes have the same state of the space "main", for ``World.run_until``."""
 
 
 def everybody_sees_everybody(world: World) -> bool:
