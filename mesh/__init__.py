@@ -1,8 +1,7 @@
-"""A node of a peer-to-peer mesh: shared state, messages, agents.
+"""The implementation of a node: shared state, messages, agents and tasks. Programs import from ``gossamer``.
 
-``Node`` is the face of it all: ``async with Node("kitchen", secret=…) as node``. Everything that a node raises, each a
-``MeshError``, and what ``node.events()`` yields (``mesh.protocol.facts``) can be imported from here too. Names are
-loaded when first used, so that a command which needs none of them answers at once.
+The names here are for code that runs on a node, and for programs written against earlier releases. Each is imported
+on first use, so that a command that needs none of them starts quickly.
 """
 
 from __future__ import annotations
@@ -41,6 +40,7 @@ __all__ = [
     "StackConfig",
     "StateConfig",
     "Store",
+    "Subscription",
     "TaskContext",
     "TaskEvent",
     "TaskHandle",
@@ -82,7 +82,7 @@ if TYPE_CHECKING:
     from mesh.messaging.content.part import Part
     from mesh.messaging.content.received import Message, Request
     from mesh.messaging.durable.message import DeadLetter, PendingLetter
-    from mesh.messaging.topics.subscription import TopicMessage
+    from mesh.messaging.topics.subscription import Subscription, TopicMessage
     from mesh.node import Node
     from mesh.protocol.facts import *  # noqa: F403
     from mesh.protocol.reasons import DropReason
@@ -132,6 +132,7 @@ else:
         "StackConfig": "mesh.protocol.stack",
         "StateConfig": "mesh.state.config",
         "Store": "mesh.state.store",
+        "Subscription": "mesh.messaging.topics.subscription",
         "TaskContext": "mesh.tasks.context",
         "TaskEvent": "mesh.tasks.status",
         "TaskHandle": "mesh.tasks.handle",
