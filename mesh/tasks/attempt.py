@@ -378,9 +378,9 @@ class Attempt:
             operation.is_out_of_order = False
         await self.resume(operation)
         self._unpause()
-        await self._line_of(operation).enter(
-            self._tickets[operation], None if self._is_plain else asyncio.current_task()
-        )
+        branch = None if self._is_plain else asyncio.current_task()
+        is_alone = operation.parent is None and self._order.has_one_call
+        await self._line_of(operation).enter(self._tickets[operation], branch, is_alone=is_alone)
         if operation.parent is None:
             self._order.saw(operation.name)
 

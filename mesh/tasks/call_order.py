@@ -36,6 +36,11 @@ class CallOrder:
         self._numbers = count()
         self._timer: asyncio.TimerHandle | None = None
 
+    @property
+    def has_one_call(self) -> bool:
+        """Whether the function is in one call only."""
+        return len(self._open) == 1
+
     def begin(self, operation: str, status: Status) -> list[Called]:
         """The function calls ``operation``; the entries that record this."""
         call = Called(operation, self._last, round((self._loop.time() - self._last_at) * 1000))

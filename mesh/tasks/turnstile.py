@@ -46,9 +46,10 @@ class Turnstile:
             ticket.has_left = True
             self._settle()
 
-    async def enter(self, ticket: Ticket, branch: object) -> None:
-        """Return when it is the turn of ``ticket``, for which the task or thread ``branch`` waits."""
-        is_next = len(self._line) == 1 and (not self._ahead or ticket.position == self._ahead[-1])
+    async def enter(self, ticket: Ticket, branch: object, *, is_alone: bool) -> None:
+        """Return when it is the turn of ``ticket``, for which the task or thread ``branch`` waits. ``is_alone``: no
+        other operation is open, whose outcome may have been written just before and not be in line yet."""
+        is_next = len(self._line) == 1 and (ticket.position == self._ahead[-1] if self._ahead else is_alone)
         if is_next and self._last in (None, branch) and self._in_a_row < AT_ONCE_MAX:
             self._pass(self._line.pop(), branch)
             return

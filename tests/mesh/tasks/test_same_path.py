@@ -55,6 +55,8 @@ branches = st.lists(
 @given(branches, st.sampled_from([None, 0.2, 0.9]), st.booleans(), st.integers(0, 99))
 @example([(0.0, 2.3, 1)], 0.2, True, 0)  # the wait gives up
 @example([(0.3, 0.0, 200_000), (0.0, 0.5, 1)], None, False, 0)  # the winner is called last, and is large
+@example([(0.0, 0.0, 1)] * 3, None, False, 37)  # all are written at once
+@example([(0.0, 0.0, 1)] * 3, None, True, 125)
 def test_a_race_has_the_same_winners_on_replay(branches, timeout, is_killed: bool, seed: int) -> None:
     """Each branch waits outside of steps, then makes a step of some duration and size."""
     seen = []
