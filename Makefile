@@ -16,7 +16,7 @@ SUPPORTED := >=3.11,<3.15
 # Where this is set (many containers do) each process compiles everything anew: 0.3 s of a processor for every node.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test soak fuzz lint bench format clean
+.PHONY: help demo test soak fuzz lint docs bench format clean
 .SILENT:
 
 help:
@@ -25,6 +25,7 @@ help:
 	echo "make soak    the product held to its figures: overload, cuts, 100 kills; minutes, and root for namespaces"
 	echo "make fuzz    hostile bytes at every door, guided by coverage, for FUZZ_SECONDS=600 (Linux on x86-64: atheris)"
 	echo "make lint    ruff and mypy"
+	echo "make docs    the manual and the API reference, as a site in site/"
 	echo "make bench   measurements, each beside its reference"
 
 demo: $(READY)
@@ -46,6 +47,10 @@ lint: $(STAMP)
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 
+docs: $(VENV)/.docs
+	$(BIN)/python -m mkdocs build --strict
+	echo "make: open site/index.html"
+
 format: $(STAMP)
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
@@ -54,7 +59,7 @@ bench: $(STAMP) $(VENV)/.bench
 	$(BIN)/python -m gossamer.bench
 
 clean:
-	rm -rf .venv* .mypy_cache .ruff_cache .pytest_cache .hypothesis dist
+	rm -rf .venv* .mypy_cache .ruff_cache .pytest_cache .hypothesis dist site
 
 # A stamp is older than pyproject.toml when dependencies changed: then everything is installed again. The demo needs gossamer
 # alone, a third of it all. Where the libraries that our values are compared with, or the fuzzer, have no wheel, their tests
@@ -80,6 +85,11 @@ $(STAMP): $(READY)
 	    || echo "make: the extra '$$extra' has no wheels for this Python; the tests that need it are skipped" >&2; \
 	done
 	touch $(STAMP)
+
+$(VENV)/.docs: $(READY)
+	echo "make: installing what the site needs, once" >&2
+	$(INSTALL) --editable '.[docs]'
+	touch $(VENV)/.docs
 
 $(VENV)/.bench: $(STAMP)
 	$(INSTALL) --editable '.[bench]'

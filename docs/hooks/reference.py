@@ -1,0 +1,304 @@
+"""A hook of MkDocs that generates the reference from the code: all public names, the settings and the tree of errors.
+
+A name is public if it is in ``__all__`` of one of ``MODULES``. Each object is described once, under the first name that
+it has there. mkdocstrings renders the lines that begin with ``:::``.
+"""
+
+from __future__ import annotations
+
+import ast
+import dataclasses
+import functools
+import html
+import inspect
+import json
+import re
+import textwrap
+from collections.abc import Iterator
+from importlib import import_module
+from typing import Any
+
+from mkdocs.structure.files import File, Files
+
+import gossamer
+
+MODULES = ("gossamer", "gossamer.sim", "gossamer.crdt", "gossamer.a2a", "gossamer.mcp")
+PACKAGES = ("crdt", "mesh", "sim", "transport")
+PLACEHOLDER = re.compile(r"^\*`make docs` generates .*$", re.M)
+
+# The title of each page, and the class that comes first on it.
+PAGES = {
+    "node": ("Node", "Node"),
+    "blocking": ("Without asyncio", "BlockingNode"),
+    "state": ("Spaces and values", "Space"),
+    "messages": ("Messages", "Message"),
+    "agents": ("Agents", "Agent"),
+    "tasks": ("Tasks", "TaskContext"),
+    "blobs": ("Blobs", "Blobs"),
+    "events": ("Events", "Fact"),
+    "sim": ("gossamer.sim", "World"),
+    "crdt": ("gossamer.crdt", "Document"),
+    "a2a": ("gossamer.a2a", "A2AGateway"),
+    "mcp": ("gossamer.mcp", "MCPGateway"),
+}
+# The page of a name of ``gossamer``, by a part of the module that defines it. All other names are on the page "node".
+PAGE_OF_PACKAGE = {
+    "crdt": "state",
+    "state": "state",
+    "messaging": "messages",
+    "agents": "agents",
+    "gateway": "agents",
+    "tasks": "tasks",
+    "keepers": "blobs",
+    "reasons": "events",
+}
+
+
+@dataclasses.dataclass
+class Public:
+    """A public name. ``path`` is the name under which its object is described."""
+
+    module: str
+    name: str
+    value: Any
+    path: str
+    is_described_here: bool
+
+    @property
+    def page(self) -> str:
+        if inspect.isclass(self.value):
+            if issubclass(self.value, BaseException):
+                return "errors"
+            if issubclass(self.value, gossamer.Fact):
+                return "events"
+            if self.value in setting_groups():
+                return "settings"
+        if self.module != "gossamer":
+            return self.module.removeprefix("gossamer.")
+        if self.name.startswith("Blocking"):
+            return "blocking"
+        parts = getattr(self.value, "__module__", "").split(".")
+        return next((PAGE_OF_PACKAGE[each] for each in parts if each in PAGE_OF_PACKAGE), "node")
+
+    @property
+    def link(self) -> str:
+        return f"[`{self.name}`][{self.path}]"
+
+
+@functools.cache
+def public_names() -> list[Public]:
+    found: list[Public] = []
+    paths: dict[object, str] = {}
+    for module in map(import_module, MODULES):
+        values = {name: getattr(module, name) for name in _listed_names(module)}
+        for name in sorted(values, key=lambda name: name != getattr(values[name], "__name__", name)):  # aliases last
+            value, path = values[name], f"{module.__name__}.{name}"
+            if inspect.isfunction(value) and value.__module__.endswith(f".{name}"):
+                path = f"{value.__module__}.{name}"  # mkdocstrings would find the module of the same name
+            first = paths.setdefault(value, path) if callable(value) else path
+            found.append(Public(module.__name__, name, value, first, is_described_here=first == path))
+    return sorted(found, key=lambda each: each.name.lower())
+
+
+def _listed_names(module: Any) -> list[str]:
+    """``__all__`` as it is written. At run time it also has deprecated names."""
+    for node in ast.parse(inspect.getsource(module)).body:
+        if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "__all__":
+            return list(ast.literal_eval(node.value))
+    raise LookupError(f"{module.__name__} has no __all__")
+
+
+def names_on(page: str) -> list[Public]:
+    return [each for each in public_names() if each.is_described_here and each.page == page]
+
+
+def on_config(config: Any) -> None:
+    (reference,) = (each["Reference"] for each in config.nav if "Reference" in each)
+    (section,) = (each["Python API"] for each in reference if "Python API" in each)
+    section.extend({title: f"reference/{page}.md"} for page, (title, _) in PAGES.items())
+
+
+def on_files(files: Files, config: Any) -> None:
+    for page in PAGES:
+        files.append(File.generated(config, f"reference/{page}.md", content="\n\n".join(_api_page(page))))
+
+
+def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
+    generators = {"reference/api.md": _index, "reference/settings.md": _settings, "reference/errors.md": _errors}
+    if (generate := generators.get(page.file.src_uri)) is None:
+        return markdown
+    markdown, count = PLACEHOLDER.subn(lambda _: "\n\n".join(generate()), markdown)
+    if count != 1:
+        raise LookupError(f"{page.file.src_uri} needs one line that matches {PLACEHOLDER.pattern}")
+    return markdown
+
+
+# -- names -------------------------------------------------------------------------------------------------------------
+
+
+def _index() -> Iterator[str]:
+    titles = {page: title for page, (title, _) in PAGES.items()} | {"settings": "Settings", "errors": "Errors"}
+    for module in MODULES:
+        names = [each for each in public_names() if each.module == module]
+        yield f"## {module}"
+        if module != "gossamer":
+            yield ", ".join(each.link for each in names)
+            continue
+        for page, title in titles.items():
+            if links := ", ".join(each.link for each in names if each.page == page):
+                yield f"**[{title}]({page}.md):** {links}"
+
+
+def _api_page(page: str) -> Iterator[str]:
+    title, first = PAGES[page]
+    yield f"# {title}"
+    if title in MODULES:
+        yield inspect.getdoc(import_module(title)) or ""
+        others = [each.link for each in public_names() if each.module == title and each not in names_on(page)]
+        yield f"Also in this module, and described on other pages: {', '.join(others)}."
+    else:
+        yield "Import these names from `gossamer`."
+    for each in sorted(names_on(page), key=lambda each: each.name != first):
+        if page == "blocking":
+            yield (
+                "`with Node(…) as node` gives a `BlockingNode`. Its methods are those of [`Node`][gossamer.Node], and "
+                "return when they are done. The [quick start](../quick-start.md#without-asyncio) shows how to use it."
+            )
+            yield _described(each, merge_init_into_class=False)
+        elif page == "events":
+            yield _described(each, show_attribute_values=True, inherited_members=False, members_order="source")
+        elif callable(each.value) and not isinstance(each.value, type) and not inspect.isfunction(each.value):
+            yield _described(each)
+            yield inspect.getdoc(type(each.value)) or ""
+        else:
+            is_constant = isinstance(each.value, int)
+            yield _described(each, show_attribute_values=is_constant, merge_init_into_class=_can_be_made(each.value))
+
+
+def _described(name: Public, **options: object) -> str:
+    return f"::: {name.path}\n    options: {json.dumps(options)}"
+
+
+def _can_be_made(cls: Any) -> bool:
+    """Whether a program can call this class: no required argument has an internal type."""
+    if not inspect.isclass(cls) or not inspect.isfunction(cls.__init__) or dataclasses.is_dataclass(cls):
+        return True
+    required = [each for each in inspect.signature(cls.__init__).parameters.values() if each.default is each.empty]
+    types = {word for each in required for word in re.findall(r"\b[A-Z]\w+", str(each.annotation))}
+    types -= {"None", *(each.name for each in public_names())}
+    scope = cls.__init__.__globals__  # it lacks our types that are imported for annotations only
+    return not any(getattr(scope.get(each, cls), "__module__", "").startswith(PACKAGES) for each in types)
+
+
+# -- settings ----------------------------------------------------------------------------------------------------------
+
+
+@functools.cache
+def setting_groups() -> dict[type, str]:
+    """Each class of settings, and the expression that leads to it."""
+    groups: dict[type, str] = {}
+
+    def add(default: Any, place: str) -> None:
+        groups[type(default)] = place
+        for field in reversed(dataclasses.fields(default)):  # so that the protocols come last
+            if dataclasses.is_dataclass(value := getattr(default, field.name)):
+                add(value, f"{place}.{field.name}")
+
+    add(gossamer.NodeConfig(), "config")
+    add(import_module("gossamer.a2a").Limits(), "limits")
+    return groups
+
+
+def _settings() -> Iterator[str]:
+    names = {each.value: each for each in names_on("settings")}
+    for group, place in setting_groups().items():
+        yield _described(names[group], members=False, merge_init_into_class=False)
+        if "." in place:
+            yield f"In `{place}`."
+        defaults, comments = group(), _field_comments(group)
+        rows = ["| setting | default | meaning |", "| --- | --- | --- |"]
+        for field in dataclasses.fields(group):
+            value = getattr(defaults, field.name)
+            shown = names[type(value)].link if type(value) in names else _default(field.name, value)
+            rows.append(f"| `{field.name}` | {shown} | {comments[field.name]} |")
+        yield "\n".join(rows)
+
+
+def _default(name: str, value: Any) -> str:
+    if "bytes" in name and isinstance(value, int):
+        for unit, size in (("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)):
+            if value and value % size == 0:
+                return f"{value // size}&nbsp;{unit}"
+    return f"{value:g}" if isinstance(value, float) else repr(value)
+
+
+def _field_comments(cls: type) -> dict[str, str]:
+    """The description of each field: its docstring, or else the comments beside and above it.
+
+    A comment above a field that begins in lower case continues the one of the field before.
+    """
+    source = textwrap.dedent(inspect.getsource(cls))
+    lines, body = source.splitlines(), ast.parse(source).body[0].body
+    found: dict[str, list[str]] = {}
+    words: list[str] = []
+    end = body[0].lineno - 1
+    for node in body:
+        above = _comments(lines[end : node.lineno - 1])
+        if above and above[0][0].islower():
+            words += above
+            above = []
+        if isinstance(node, ast.AnnAssign):
+            words = found[ast.unparse(node.target)] = above + _comments(lines[node.lineno - 1 : node.end_lineno])
+        elif isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
+            words[:] = str(node.value.value).split()
+        end = node.end_lineno
+    return {name: html.escape(" ".join(each), quote=False).replace("|", "\\|") for name, each in found.items()}
+
+
+def _comments(lines: list[str]) -> list[str]:
+    return [line.split("  # ", 1)[1] for line in lines if "  # " in line]
+
+
+# -- errors ------------------------------------------------------------------------------------------------------------
+
+
+def _errors() -> Iterator[str]:
+    """An error with several of our errors as bases stands below the first one."""
+    errors = {each.value: each for each in names_on("errors")}
+    parents = {error: next((base for base in error.__mro__[1:] if base in errors), None) for error in errors}
+
+    def branch(parent: type | None, indent: str) -> Iterator[tuple[str, type]]:
+        children = [each for each in errors if parents[each] is parent]
+        children.sort(key=lambda each: (each is not gossamer.MeshError, each.__name__))
+        for child in children:
+            line, below = ("", "") if parent is None else ("└─ ", "   ") if child is children[-1] else ("├─ ", "│  ")
+            yield indent + line, child
+            yield from branch(child, indent + below)
+
+    def name(error: type) -> str:
+        each = errors[error]
+        return each.name if each.module == "gossamer" else each.path
+
+    def other_names(error: type) -> str:
+        names = {each.name for each in public_names() if each.value is error} - {errors[error].name}
+        return "".join(f" = {each}" for each in sorted(names))
+
+    def other_bases(error: type) -> str:
+        inherited = (parents[error] or Exception).__mro__
+        bases = [each for each in error.__mro__[1:] if each not in inherited]
+        known = [each for each in bases if each in errors or each.__module__ == "builtins"]
+        nearest = [each.__name__ for each in known if not any(each in other.__mro__[1:] for other in known)]
+        return f"  ({', '.join(nearest)})" if nearest else ""
+
+    tree = list(branch(None, ""))
+    yield "## The tree"
+    yield "Further base classes are in brackets, and `=` marks a second name. A name without a module is in `gossamer`."
+    lines = (
+        f'{lead}<a href="#{errors[each].path}">{name(each)}</a>{other_names(each)}{other_bases(each)}'
+        for lead, each in tree
+    )
+    yield "<pre><code>" + "\n".join(lines) + "</code></pre>"
+    yield "## Each error"
+    for _, error in tree:
+        options = {"merge_init_into_class": False, "inherited_members": False}
+        yield _described(errors[error], heading_level=3, heading=name(error), **options)

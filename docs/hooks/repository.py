@@ -1,0 +1,40 @@
+"""A hook of MkDocs that adds what lies outside of ``docs/``: the README as the home page, and the examples as pages.
+
+Links in the Markdown files are written for the repository. This hook points them at these pages.
+"""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Any
+
+from mkdocs.structure.files import File, Files
+
+ROOT = Path(__file__).resolve().parents[2]
+LANGUAGES = {".py": "python", ".toml": "toml", ".txt": "text"}
+
+
+def on_files(files: Files, config: Any) -> None:
+    for path in sorted((ROOT / "examples").iterdir()):
+        sources = [each for each in (sorted(path.iterdir()) if path.is_dir() else [path]) if each.suffix in LANGUAGES]
+        blocks = [
+            f'````{LANGUAGES[each.suffix]} title="{each.relative_to(ROOT)}"\n{each.read_text(encoding="utf-8")}````'
+            for each in sources
+        ]
+        if blocks:
+            content = "\n\n".join([f"# {path.name}", *blocks])
+            files.append(File.generated(config, f"examples/{path.stem}.md", content=content))
+
+
+def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
+    if page.file.src_uri == "README.md":
+        markdown = (ROOT / "README.md").read_text(encoding="utf-8").replace("](docs/", "](")
+    markdown = markdown.replace("../README.md", "README.md")
+    markdown = re.sub(r"\.\./examples/(\w+)(\.py)?\)", r"examples/\1.md)", markdown)
+    return re.sub(r"^\|.*$", _table_row, markdown, flags=re.M)
+
+
+def _table_row(row: re.Match[str]) -> str:
+    """GitHub needs a backslash before a bar in the code of a table. Python-Markdown would print that backslash."""
+    return re.sub(r"`[^`]*`", lambda code: code[0].replace("\\|", "|"), row[0])

@@ -1,0 +1,117 @@
+site_name: gossamer
+site_description: A peer-to-peer mesh inside your Python programs
+copyright: Apache-2.0
+strict: true
+use_directory_urls: false  # so that the site also opens from a folder
+
+theme:
+  name: material
+  font: false  # the site loads nothing from other hosts
+  icon:
+    logo: material/spider-web
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+      primary: teal
+      accent: teal
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+      primary: teal
+      accent: teal
+  features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight, toc.follow]
+extra_css: [theme/extra.css]
+
+hooks: [docs/hooks/repository.py, docs/hooks/reference.py]
+exclude_docs: /hooks/
+not_in_nav: /examples/
+watch: [README.md]
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+markdown_extensions:
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - tables
+  - toc:
+      permalink: true
+      toc_depth: 3
+
+plugins:
+  - search
+  - mkdocstrings:
+      handlers:
+        python:
+          paths: [.]
+          options:
+            preload_modules: [crdt, mesh, sim]
+            extensions: [docs/hooks/attributes.py]
+            docstring_style: null
+            filters: ["!^_", "^__(await|aiter|aenter|enter)__$"]
+            inherited_members: true
+            members_order: alphabetical
+            merge_init_into_class: true
+            separate_signature: true
+            line_length: 80
+            show_if_no_docstring: true
+            show_root_heading: true
+            show_root_full_path: false
+            show_signature_annotations: true
+            show_source: false
+            show_bases: false
+            show_attribute_values: false
+            show_symbol_type_heading: true
+            signature_crossrefs: true
+
+nav:
+  - Home: README.md
+  - Tutorial:
+      - Quick start: quick-start.md
+      - A task that survives its node: first-task.md
+      - The simulator: simulator.md
+  - How-to:
+      - Agents: agents.md
+      - Tasks: tasks.md
+      - Messages: messages.md
+      - Blobs: blobs.md
+      - Private records: store.md
+      - Events and traces: observing.md
+      - A cluster on a LAN: lan-cluster.md
+      - A2A: a2a.md
+      - MCP: mcp.md
+      - pydantic-ai: pydantic-ai.md
+      - OpenAI Agents SDK: openai-agents.md
+      - LangGraph: langgraph.md
+      - Examples: examples.md
+  - Reference:
+      - Python API:
+          - All names: reference/api.md  # docs/hooks/reference.py adds the other pages
+      - Settings: reference/settings.md
+      - Errors: reference/errors.md
+      - Command line: command-line.md
+      - Values:
+          - All types: values.md
+          - values/counter.md
+          - values/bounded-counter.md
+          - values/register.md
+          - values/multi-value.md
+          - values/set.md
+          - values/flag.md
+          - values/map.md
+          - values/list.md
+          - values/text.md
+      - Guarantees: guarantees.md
+      - Performance: performance.md
+      - Wire format: wire.md
+      - Glossary: glossary.md
+      - Renamed: renamed.md
+  - Design:
+      - Architecture: architecture.md
+      - Design decisions: design.md
+      - Other meshes: comparison-mesh.md
+      - Other CRDT libraries: comparison-values.md
+      - Dependencies: dependencies.md
+      - Contributing: contributing.md
+      - Checkers: checkers.md
