@@ -7,8 +7,10 @@ import asyncio
 import contextlib
 import os
 import re
+import signal
 import subprocess
 import sys
+import sysconfig
 import textwrap
 import uuid
 from pathlib import Path
@@ -17,20 +19,19 @@ from typing import Any
 import pytest
 from aiohttp.test_utils import TestClient, TestServer
 
-from mesh.errors import NotReached
+from gossamer import NotReached
+from gossamer.sim import World
+from tests.public_api import MODULES, PACKAGES, listed
 
 ROOT = Path(__file__).resolve().parent.parent
 BLOCK = re.compile(r"```(python|console)\n(.*?)```", re.S)
-GOSSAMER = (sys.executable, "-m", "mesh.cli")
+PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 NUMBER = re.compile(r"(?P<line>\.py:\d+)|\d+(\.\d+)?")
 
 
-def blocks(page: str, after: str = "") -> list[tuple[str, str]]:
-    """The kind and text of each block of a page, below the heading ``after``, up to the next one of its level."""
-    text = (ROOT / page).read_text(encoding="utf-8")
-    if after:
-        text = text.split(f"\n## {after}", 1)[1].split("\n## ", 1)[0]
-    return BLOCK.findall(text)
+def blocks(page: str) -> list[tuple[str, str]]:
+    """The kind and text of each block of a page."""
+    return BLOCK.findall((ROOT / page).read_text(encoding="utf-8"))
 
 
 def environment() -> dict[str, str]:
@@ -39,23 +40,14 @@ def environment() -> dict[str, str]:
     return {**os.environ, **alone, "PYTHONPATH": str(ROOT), "COLUMNS": "200"}
 
 
-TOLD: dict[
-    str, tuple[int, str]
-] = {}  # of commands about the examples alone: the README and the course have some in common
-
-
 def told(command: str, cwd: Path) -> tuple[int, str]:
     """Its exit code and all that it printed."""
-    if command in TOLD:
-        return TOLD[command]
     program = {"gossamer": ["-m", "mesh.cli"], "pytest": ["-m", "pytest", "-p", "sim.pytest_plugin", "-q"]}
     name, *arguments = command.split()
     done = subprocess.run(
         [sys.executable, *program[name], *arguments], cwd=cwd, env=environment(), capture_output=True, text=True,
         timeout=300, check=False,
     )  # fmt: skip
-    if " examples/" in command:
-        TOLD[command] = done.returncode, done.stdout + done.stderr
     return done.returncode, done.stdout + done.stderr
 
 
@@ -80,20 +72,56 @@ def without_numbers(text: str) -> str:
 
 
 def test_every_link_leads_somewhere() -> None:
-    """To a page and a heading that are there; every page is in the index."""
-    pages = [ROOT / "README.md", ROOT / "CHANGELOG.md", *sorted((ROOT / "docs").rglob("*.md"))]
-    lost, seen = [], set()
-    for page in pages:
+    """To a file and a heading that exist."""
+    lost = []
+    for page in (*PAGES, ROOT / "CHANGELOG.md"):
         for link in re.findall(r"\]\(([^)\s]+)\)", page.read_text(encoding="utf-8")):
             if link.startswith("http"):
                 continue
             path, _, heading = link.partition("#")
             target = (page.parent / path).resolve() if path else page
-            seen |= {target} if page.parent == ROOT / "docs" else set()
             if not target.exists() or (heading and heading not in headings(target)):
                 lost.append(f"{page.relative_to(ROOT)}: {link}")
     assert not lost, lost
-    assert {page for page in pages[2:] if page.name != "README.md"} <= seen
+
+
+def test_the_readme_and_the_site_list_the_same_pages() -> None:
+    """In the same order. The page of each value type is reached through values.md."""
+    _, *site = re.findall(r"^ *- (?:.*: )?(\S+\.md)", (ROOT / "mkdocs.yml").read_text(encoding="utf-8"), re.M)
+    table = (ROOT / "README.md").read_text(encoding="utf-8").split("\n## Documentation\n\n")[1]
+    assert re.findall(r"\]\(docs/(.*?)\)", table) == [each for each in site if not each.startswith("values/")]
+    assert {ROOT / "docs" / each for each in site} == {each for each in PAGES if each.name != "README.md"}
+    assert all(line.startswith("|") for line in table.splitlines()), "the README ends with this table"
+
+
+def test_pages_import_only_public_names() -> None:
+    wrong = []
+    public = {module: listed(module) for module in MODULES}
+    for page in PAGES:
+        for kind, text in blocks(str(page)):
+            for node in ast.walk(ast.parse(text if kind == "python" else "")):
+                if isinstance(node, ast.Import):
+                    found = [each.name for each in node.names if each.name not in public]
+                elif isinstance(node, ast.ImportFrom) and node.module:
+                    allowed = public.get(node.module, ())
+                    found = [f"{node.module}.{each.name}" for each in node.names if each.name not in allowed]
+                else:
+                    continue
+                wrong += [f"{page.name}: {each}" for each in found if each.partition(".")[0] in PACKAGES]
+    assert not wrong, wrong
+
+
+def test_pages_name_no_internal_module_and_no_old_call() -> None:
+    """Also outside of code blocks. ``node.map(key)`` is the shared map; with more arguments it is ``call_each``."""
+    old = re.compile(r"node\.map(`|\([^()]*,)|await node\.map|\b(from|in) `(mesh|sim|crdt)`")
+    dotted = re.compile(r"`((?:mesh|sim|crdt|transport)(?:\.\w+)+)")
+    wrong = []
+    for page in PAGES:
+        if page.name not in {"renamed.md", "architecture.md", "contributing.md", "wire.md"}:
+            text = page.read_text(encoding="utf-8")
+            wrong += [f"{page.name}: {each[0]}" for each in old.finditer(text)]
+            wrong += [f"{page.name}: {each}" for each in dotted.findall(text) if each != "mesh.secret"]
+    assert not wrong, wrong
 
 
 def test_the_map_of_the_code_names_what_is_there() -> None:
@@ -113,13 +141,11 @@ def headings(page: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", each.lower()).strip().replace(" ", "-") for each in found}
 
 
-@pytest.fixture(scope="module")
-def workshop(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """One folder for all pages that tell of the examples: what a command leaves there is there for the next page too,
-    whichever is read first."""
-    folder = tmp_path_factory.mktemp("workshop")
-    (folder / "examples").symlink_to(ROOT / "examples")
-    return folder
+@pytest.fixture
+def workshop(tmp_path: Path) -> Path:
+    """A folder in which commands find the examples."""
+    (tmp_path / "examples").symlink_to(ROOT / "examples")
+    return tmp_path
 
 
 @pytest.mark.timeout(600)
@@ -142,37 +168,97 @@ def test_the_course(workshop: Path) -> None:
     assert "box-office" in page and "seats were sold" in page
 
 
-def test_the_readmes_simulator_section(workshop: Path) -> None:
-    for kind, text in blocks("README.md", "A simulated network"):
-        if kind == "console":
-            runs(text, workshop)
-        else:
-            exec(compile(text, "README.md", "exec"), {})
+class Reader:
+    """Follows a page in one folder, as a person would: saves each file, and types each command into a shell.
+
+    A command whose comment has "keeps running" stays in its terminal. One whose comment has "Ctrl-C" is interrupted,
+    and with "Ctrl-C in both" the previous one too. All others must exit with 0. The lines below a command must be
+    among its output, in order; "…" stands for any text. The next command is typed once they have appeared.
+    """
+
+    def __init__(self, folder: Path, cleanup: contextlib.ExitStack) -> None:
+        self.folder, self.cleanup = folder, cleanup
+        self.running: list[subprocess.Popen[str]] = []
+        self.variables = {
+            **{name: value for name, value in environment().items() if not name.startswith("GOSSAMER_")},
+            "PATH": sysconfig.get_path("scripts") + os.pathsep + os.environ["PATH"],
+            "XDG_STATE_HOME": str(folder / "state"),
+            "PYTHONUNBUFFERED": "1",  # as in a terminal
+        }
+
+    def follow(self, found: list[tuple[str, str]]) -> None:
+        for kind, text in found:
+            if kind == "python":
+                (self.folder / text.split("\n")[0].removeprefix("# ")).write_text(text, encoding="utf-8")
+            else:
+                for each in re.split(r"^\$ ", text, flags=re.M)[1:]:
+                    self.type(*each.strip().split("\n"))
+        for process in self.running:  # the page has stopped all that it started
+            process.communicate()
+
+    def type(self, command: str, *expected: str) -> None:
+        comment = command.partition(" # ")[2]
+        stays = "keeps running" in comment or "Ctrl-C" in comment
+        process = subprocess.Popen(
+            f"exec {command}" if stays else command,
+            shell=True,
+            cwd=self.folder,
+            env=self.variables,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        )
+        self.cleanup.enter_context(process)
+        self.cleanup.callback(process.kill)
+        assert process.stdout is not None
+        output = ""
+        for wanted in expected:
+            for line in process.stdout:
+                output += line
+                if re.fullmatch(re.escape(wanted).replace("…", ".*"), line.rstrip()):
+                    break
+            else:
+                pytest.fail(f"{command} did not print {wanted!r}, but:\n{output}")
+        if not stays:
+            output += process.stdout.read()
+            assert process.wait() == 0, f"{command}:\n{output}"
+            return
+        self.running.append(process)
+        for _ in range(comment.count("Ctrl-C") + comment.count("Ctrl-C in both")):
+            interrupted = self.running.pop()
+            interrupted.send_signal(signal.SIGINT)
+            interrupted.communicate()
 
 
-def test_the_readmes_machines(tmp_path: Path) -> None:
-    """Two machines, each with a state folder of its own: what is put on one is there on the other."""
-    (_, start), (_, use) = blocks("README.md", "A cluster on a LAN")
-    make, up = re.findall(r"^\$ gossamer (.*?)(?:  +#.*)?$", start, re.M)
-    members, put, get = re.findall(r"^\$ gossamer (.*)$", use, re.M)
-    secret = tmp_path / make.removeprefix("secret > ")
-    secret.write_text(told("gossamer secret", tmp_path)[1])
-    homes = [{**environment(), "XDG_STATE_HOME": str(tmp_path / name)} for name in ("one", "other")]
-    with contextlib.ExitStack() as started:
-        for home in homes:
-            node = started.enter_context(
-                subprocess.Popen([*GOSSAMER, *up.split()], env=home, cwd=tmp_path, stdout=subprocess.PIPE, text=True)
-            )
-            started.callback(node.terminate)
-            assert node.stdout is not None
-            assert any(line.startswith("alive: " if home is homes[-1] else "ready: ") for line in node.stdout)
-        assert run(members, homes[0]).count("alive") == 2
-        run(put + " --confirm all", homes[0])
-        assert run(get, homes[1]) == use.strip().rsplit("\n", 1)[1] + "\n"
+def test_the_readme_runs_as_typed_and_in_order(tmp_path: Path) -> None:
+    """Except for its first block, which installs gossamer and runs these tests. CI runs the targets of that one."""
+    (_, install), *rest = blocks("README.md")
+    targets = re.findall(r"^\$ (make \w+)", install, re.M)
+    assert targets and all(each in (ROOT / ".ci/run").read_text(encoding="utf-8") for each in targets)
+    with contextlib.ExitStack() as cleanup:
+        Reader(tmp_path, cleanup).follow(rest)
+    assert "chaos" in (tmp_path / "chaos.html").read_text(encoding="utf-8")
 
 
-def run(command: str, home: dict[str, str]) -> str:
-    return subprocess.run([*GOSSAMER, *command.split()], env=home, capture_output=True, text=True, check=True).stdout
+@pytest.mark.soak  # three nodes and eight commands; CI runs it in a step of its own
+def test_the_tutorial_on_tasks_runs_as_typed_and_in_order(tmp_path: Path) -> None:
+    with contextlib.ExitStack() as cleanup:
+        Reader(tmp_path, cleanup).follow(blocks("docs/first-task.md"))
+
+
+@pytest.mark.parametrize("console", ["$ false", "$ echo one\ntwo", "$ echo one; echo two\ntwo\none"])
+def test_the_reader_notices_a_wrong_page(console: str, tmp_path: Path) -> None:
+    with pytest.raises((AssertionError, pytest.fail.Exception)), contextlib.ExitStack() as cleanup:
+        Reader(tmp_path, cleanup).follow([("console", console)])
+
+
+def test_the_first_agent(capsys: pytest.CaptureFixture[str]) -> None:
+    exec(compile(alone(blocks("docs/agents.md")[0][1]), "agents.md", "exec"), {})
+    assert capsys.readouterr().out == "hello in en\n"
+
+
+def test_the_example_of_settings() -> None:
+    exec(compile(blocks("docs/reference/settings.md")[0][1], "settings.md", "exec"), {})
 
 
 async def _asked_of_itself(block: Any) -> None:
@@ -183,8 +269,6 @@ async def _asked_of_itself(block: Any) -> None:
 
 def _in_a_world(text: str, names: dict[str, Any]) -> None:
     """A piece of a program with a ``node``: told on both nodes of a world, as the body of a coroutine."""
-    from sim import World
-
     body = "async def block():\n" + textwrap.indent(text, "    ")
     with World(seed=1) as world:
         kitchen, hall = world.spawn(names=["kitchen", "hall"])
@@ -244,9 +328,7 @@ def test_the_quick_start(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> 
     for kind, text in blocks("docs/quick-start.md"):
         if kind != "python":
             continue
-        if "from sim import" in text:
-            exec(compile(text, "quick-start.md", "exec"), {})
-        elif "asyncio.run(" in text:
+        if "asyncio.run(" in text:
             _in_two_processes(text, tmp_path)
         elif "web.run_app(" in text:
             asyncio.run(_as_a_web_app(alone(text)))

@@ -1,4 +1,4 @@
-"""The examples run as they stand, and as the README prints them."""
+"""The examples run as they stand."""
 
 from __future__ import annotations
 
@@ -53,16 +53,6 @@ def test_the_lan_example(processes: list[subprocess.Popen[str]], tmp_path: Path)
         processes.append(start("examples/lan.py", str(tmp_path / "secret")))
     for each in processes:
         lines_until(each, "+ ")
-
-
-def test_the_readmes_ten_lines(processes: list[subprocess.Popen[str]], tmp_path: Path) -> None:
-    """Run twice, as it is printed but for the secret: both print what the README says."""
-    text = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.S)[0]
-    (tmp_path / "ten.py").write_text(text.replace("pick a long one", uuid.uuid4().hex))
-    for _ in range(2):
-        processes.append(start("-u", str(tmp_path / "ten.py")))  # the README runs it in a terminal, not in a pipe
-    for each in processes:
-        lines_until(each, "2 visits, 2 members")
 
 
 def test_ten_lines(processes: list[subprocess.Popen[str]]) -> None:
@@ -130,14 +120,6 @@ def test_the_web_apps_pages_show_the_same_and_none_holds_up_the_end(processes: l
         assert any(b'"guests": ["ann"]' in line for line in page)
         processes[0].send_signal(signal.SIGINT)
         assert processes[0].wait(30) == 0
-
-
-def test_the_readme_is_python_that_compiles() -> None:
-    text = (ROOT / "README.md").read_text(encoding="utf-8")
-    blocks = re.findall(r"```python\n(.*?)```", text, re.S)
-    assert len(blocks) >= 2
-    for block in blocks:
-        compile(block, "README.md", "exec")
 
 
 def test_the_page_of_commands_shows_a_demo_that_ran() -> None:
