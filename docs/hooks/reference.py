@@ -159,17 +159,8 @@ def _api_page(page: str) -> Iterator[str]:
     else:
         yield "Import these names from `gossamer`."
     for each in sorted(names_on(page), key=lambda each: each.name != first):
-        if page == "blocking":
-            yield (
-                "`with Node(…) as node` gives a `BlockingNode`. Its methods are those of [`Node`][gossamer.Node], and "
-                "return when they are done. The [quick start](../quick-start.md#without-asyncio) shows how to use it."
-            )
-            yield _described(each, merge_init_into_class=False)
-        elif page == "events":
+        if page == "events":
             yield _described(each, show_attribute_values=True, inherited_members=False, members_order="source")
-        elif callable(each.value) and not isinstance(each.value, type) and not inspect.isfunction(each.value):
-            yield _described(each)
-            yield inspect.getdoc(type(each.value)) or ""
         else:
             is_constant = isinstance(each.value, int)
             yield _described(each, show_attribute_values=is_constant, merge_init_into_class=_can_be_made(each.value))
