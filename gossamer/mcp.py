@@ -10,7 +10,7 @@ try:
     from mesh.gateway.http.endpoint import Endpoint
     from mesh.gateway.http.oidc import Oidc
     from mesh.gateway.http.outbound import NotAllowed, Outbound
-    from mesh.gateway.http.tls import Tls
+    from mesh.gateway.http.tls import Certificates, Tls
     from mesh.gateway.mcp.server import MCPGateway
 except ModuleNotFoundError as missing:
     missing.add_note("gossamer.mcp needs an extra: pip install 'gossamer[mcp]'")
@@ -19,6 +19,7 @@ except ModuleNotFoundError as missing:
 __all__ = [
     "Caller",
     "Callers",
+    "Certificates",
     "Endpoint",
     "Limits",
     "MCPGateway",

@@ -71,6 +71,20 @@ class Parameters:
         own = {*field_types(fields[0][1]), *self.schema.get("properties", ())} if self._single else ()
         self._wrapper = self._names[0] if own and self._names[0] not in own else None
 
+    @property
+    def has_structures(self) -> bool:
+        """Whether an argument may be a dataclass or a model, or contain one."""
+        return self._single or self._fields.has_nested_structures
+
+    def build(self, arguments: Any) -> Any:
+        """``arguments`` with their types, in a form that ``read`` takes again. Raises ``ArgumentsRefused``."""
+        given = self.read(arguments, None)
+        given.pop(self._call or "", None)
+        if not self._single and not isinstance(arguments, Mapping):
+            return given[self._names[0]] if given else arguments
+        is_wrapped = self._wrapper is not None and isinstance(arguments, Mapping) and {*arguments} == {self._wrapper}
+        return given[self._names[0]] if self._single and not is_wrapped else given
+
     def read(self, arguments: Any, call: Any) -> dict[str, Any]:
         """The keyword arguments for the function. A value that is no dict is its only parameter's. Raises
         ``ArgumentsRefused``."""
@@ -82,7 +96,7 @@ class Parameters:
             arguments = arguments[self._wrapper]
         try:
             found = self._fields.convert(arguments)
-            if self._single or self._fields.has_nested_structures:
+            if self.has_structures:
                 _refuse_subclasses(arguments, found)
         except (Mismatch, RecursionError) as wrong:
             raise ArgumentsRefused(str(wrong)) from None

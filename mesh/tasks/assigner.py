@@ -27,7 +27,8 @@ from mesh.keepers.base import Records as Format2Records
 from mesh.records.members import UNKNOWN_S, VERSION
 from mesh.records.wire import Header, Row, encode
 from mesh.tasks import format_2
-from mesh.tasks.decisions import Assign, Finish, Owner, Situation, decide
+from mesh.tasks.decisions import Assign, Decision, Finish, Owner, Situation, decide
+from mesh.tasks.entries import StateChanged
 from mesh.tasks.queue import Kind, Queue
 from mesh.tasks.slots import AT_ONCE
 from mesh.tasks.status import ENDED, Head, decode_head
@@ -37,6 +38,7 @@ from mesh.tasks.wire import FREE, HELD, HELD_MAX, OFFER, OFFERS_MAX, Free, Offer
 LOOK_EVERY_S = 1.0  # at agents, and at tasks whose time may have come
 ASK_EVERY_S = 5.0  # owners, whether they still run what they own
 ANSWER_S = 5.0
+ORPHAN_S = 3.0  # a node that has just come may add its agents within this time
 
 log = logging.getLogger("gossamer.tasks")
 
@@ -248,10 +250,12 @@ class Assigner:
             can_run=head.request != "cancel" or task.kind in self._agents(),
         )
         decision = decide(head, known)
-        if is_delayed or head.request == "cancel":
+        if is_delayed or head.request == "cancel" or self._is_orphaned(task, owner, decision):
             task.look_s = now_s
         if header is None and head.state not in ENDED and self._store.may_migrate(head.namespace, head.name):
             self._write(key, task, self._store.migrate(task.id))
+        elif self._is_orphaned(task, owner, decision) and now_s - self._arrived > ORPHAN_S and header is not None:
+            self._write(key, task, self._mark_orphaned(header, head))
         elif isinstance(decision, Assign):
             if (
                 now_ms is None
@@ -270,6 +274,16 @@ class Assigner:
         else:
             task.look_ms = decision.until_ms
             self.queue.discard(key)
+
+    def _is_orphaned(self, task: Open, owner: Owner, decision: Decision) -> bool:
+        """Whether it seems to run, since its owner is present, while no node will continue it soon."""
+        if owner != "lost" or task.head.state != "processing" or isinstance(decision, Finish):
+            return False
+        return not isinstance(decision, Assign) or task.kind not in self._agents()
+
+    async def _mark_orphaned(self, header: Header, head: Head) -> None:
+        journal = self._store.journal(header)
+        await journal.finish(StateChanged("recovering"), lambda: journal.status.count == head.count)
 
     def _must_wait(self, key: str, task: Open) -> bool:
         """Whether other nodes may be continuing the task, unknown to this one, or may have better clocks."""

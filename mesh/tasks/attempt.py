@@ -51,6 +51,7 @@ class Attempt:
         self.error: Exception | None = None  # what the function raised
         self.unfit = ""  # why the code here cannot continue the task
         self.left_out: list[str] = []  # steps that were refused after a cancel
+        self.unsure = {*self.status.begun} - self.status.outcomes.keys()  # each ``once`` without an outcome
         self.is_closed = False
         self._loop = asyncio.get_running_loop()
         self._began = self._loop.time()
@@ -144,6 +145,22 @@ class Attempt:
             if task in onces:
                 task.cancel()
         await self.own.wait(lambda: not self._branches, UNWIND_S)
+
+    async def end_calls(self, step: Operation) -> None:
+        """Before ``step`` is tried again: let a ``once`` of its last try finish, cancel its other calls, and forget the
+        cancellations that ended the try."""
+
+        def inner() -> list[Operation]:
+            return [each for each in self._branches if each.is_below(step)]
+
+        while step.children:
+            await self.own.wait(lambda: not any(each.is_once for each in inner()))
+            if not any(each.is_once for each in inner()):
+                for task in dict.fromkeys(self._branches[each] for each in inner()):
+                    task.cancel()
+                await self.own.wait(lambda: not step.children, UNWIND_S)
+        for each in self.errors.last_cancels({*step.names}):
+            await self.write(step, Cleared(each, "cancel"))
 
     # -- interruptions -----------------------------------------------------------------------------------------------
 
@@ -266,7 +283,7 @@ class Attempt:
             del self._branches[operation]
             self.activity.change(operation, is_open=False)
             self.update()
-            if self.is_closed:
+            if self.is_closed or operation.parent is not None:
                 self.own.notify()
 
     def check(self, operation: Operation) -> None:

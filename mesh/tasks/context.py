@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Generator
 from datetime import timedelta
 from typing import Any, cast
 
@@ -13,7 +13,7 @@ from mesh.agents import threads
 from mesh.tasks import operations, values
 from mesh.tasks.attempt import STEP, Attempt
 from mesh.tasks.entries import INLINE_BYTES_MAX
-from mesh.tasks.errors import TooFewCopies, UnfitValue
+from mesh.tasks.errors import NotAwaited, TooFewCopies, UnfitValue
 from mesh.tasks.journal import BACKLOG_BYTES_MAX
 from mesh.tasks.operations import Step, encoded
 from mesh.tasks.replay import Operation
@@ -122,9 +122,10 @@ class TaskContext:
         ``TimeoutError`` after ``timeout`` seconds without an answer; a later one is refused.
         """
         seconds = None if timeout is None else _seconds("a timeout", timeout)
-        return self._operate(
+        found = self._operate(
             name or question, lambda it: operations.ask(self._attempt, it, question, data, returns, seconds)
         )
+        return found if self._is_plain else _Answer(found)
 
     # -- for watchers ------------------------------------------------------------------------------------------------
 
@@ -181,7 +182,10 @@ class TaskContext:
         caller's frame."""
         attempt = self._attempt
         if not self._is_plain:
-            return self._run(name, work, attempt.why is not None and attempt.is_cleanup(sys.exception()))
+            pending = self._run(name, work, attempt.why is not None and attempt.is_cleanup(sys.exception()))
+            if asyncio._get_running_loop() is None and (step := STEP.get()) is not None:
+                step.to_await.append(pending)
+            return pending
         if asyncio._get_running_loop() is self._loop:
             if STEP.get() is None:
                 raise RuntimeError(
@@ -209,6 +213,29 @@ class TaskContext:
                 if key not in attempt.status.begun:  # a ``once`` never gets a second try
                     attempt.names.fail(key)
                 raise
+
+
+class _Answer(Coroutine[Any, Any, Any]):
+    """The coroutine of a question. Any other would count as a yes in ``if ctx.ask(…)``."""
+
+    def __init__(self, pending: Pending) -> None:
+        self._pending = pending
+
+    def __bool__(self) -> bool:
+        self.close()
+        raise NotAwaited("`ctx.ask` was called")
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return self._pending.__await__()
+
+    def send(self, value: Any) -> Any:
+        return self._pending.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._pending.throw(*error)
+
+    def close(self) -> None:
+        self._pending.close()
 
 
 def _unnamed() -> str:

@@ -91,7 +91,16 @@ class Started(Entry, frozen=True, tag="began"):
 
 
 class StepCompleted(Entry, frozen=True, tag="step"):
-    """A step or a ``once`` has returned."""
+    """A step or a ``once`` has returned. ``inner``: the operations that it called, whose names stay in use."""
+
+    name: str
+    stored: Raw
+    inner: tuple[str, ...] = ()
+
+
+class Filled(Entry, frozen=True, tag="filled"):
+    """A value from outside with the defaults that its type has made, such as an id or a time, so that they stay the
+    same. ``name``: of the question or the resolved step; "" for the arguments."""
 
     name: str
     stored: Raw
@@ -104,6 +113,7 @@ class StepFailed(Entry, frozen=True, tag="failed"):
     name: str
     failure: Failure
     causes: tuple[str, ...] = ()
+    inner: tuple[str, ...] = ()
 
 
 class OnceStarted(Entry, frozen=True, tag="once"):
@@ -191,9 +201,10 @@ class Checkpoint(Entry, frozen=True, tag="checkpoint"):
 
 
 class StateChanged(Entry, frozen=True, tag="state"):
-    """The task is paused, or continues: with its next attempt, or with what it waited for."""
+    """The task is paused, or continues: with its next attempt, or with what it waited for. "recovering": its owner
+    has restarted, and no node can continue it now."""
 
-    state: Literal["paused", "processing", "checkpointing", "scheduled", "waiting_input"]
+    state: Literal["paused", "processing", "checkpointing", "scheduled", "waiting_input", "recovering"]
     by: str = ""
 
 
@@ -272,6 +283,7 @@ AnyEntry: TypeAlias = (
     Submitted
     | Started
     | StepCompleted
+    | Filled
     | StepFailed
     | OnceStarted
     | Asked

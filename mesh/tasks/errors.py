@@ -25,6 +25,18 @@ class Uncertain(MeshError, Fatal):
         self.step = step
 
 
+class NameInUse(MeshError, Fatal, ValueError):
+    """Two operations of one run have the same name. It ends the task: another attempt from a checkpoint would take the
+    outcome of the first for that of the second."""
+
+
+class NotAwaited(MeshError, Fatal, TypeError):
+    """A call of the context of an async task did nothing, since it was not awaited."""
+
+    def __init__(self, what: str) -> None:
+        super().__init__(f"{what} without `await`, which does nothing: await it, in a function that is `async def`")
+
+
 class UnfitValue(ValueRefused, Fatal, TypeError):
     """A value cannot be recorded, or does not fit its annotation. The text names the step and the field. Trying again
     is useless, so it ends the task unless it is caught."""
@@ -68,8 +80,12 @@ class TaskFailed(MeshError):
     """``task`` has ended without a result: ``state`` is "failed" or "rejected", ``error`` what its last attempt said.
     A failed one can be sent again: ``await task.retry()``."""
 
-    def __init__(self, task: str, name: str, state: str, error: str) -> None:
-        again = "; `await task.retry()` sends it again" if state == "failed" and "task resolve" not in error else ""
+    def __init__(self, task: str, name: str, state: str, error: str, once: str | None = None) -> None:
+        """``once``: the name of the one whose failure has ended it."""
+        again = "; `await task.retry()` sends it again"
+        if once is not None:
+            again = f"; a `once` runs again only after `await task.resolve({once!r:.200}, run_again=True)`"
+        again = again if state == "failed" and "task resolve" not in error else ""
         super().__init__(f"the task {task} ({name}) was {state}: {error}{again}".replace("was failed", "has failed"))
         self.task, self.name, self.state, self.error = task, name, state, error
 
@@ -127,7 +143,9 @@ __all__: list[str] = [
     "AlreadyAnswered",
     "Fatal",
     "KeyTaken",
+    "NameInUse",
     "NotAsked",
+    "NotAwaited",
     "NotUncertain",
     "TaskCanceled",
     "TaskFailed",

@@ -179,7 +179,8 @@ class TaskHandle:
             with self._errors():
                 return values.decode(await source.load(status.end.stored))
         kind = TaskCanceled if status.state == "canceled" else TaskFailed
-        raise kind(self.id, status.task.name, status.state, status.error)
+        once = next((each for each in status.end.clears if each in status.begun and status.has_failed(each)), None)
+        raise kind(self.id, status.task.name, status.state, status.error, once)
 
     async def events(self, after: int = 0) -> AsyncGenerator[TaskEvent, None]:
         """What happened after the event of that number, and what happens until it ends. Raises ``UnknownTask``."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache, partial
@@ -19,6 +20,7 @@ from mesh.tasks.entries import (
     Asked,
     Checkpoint,
     Cleared,
+    Filled,
     OnceStarted,
     StepCompleted,
     StepFailed,
@@ -26,8 +28,8 @@ from mesh.tasks.entries import (
     TimerFired,
     TimerStarted,
 )
-from mesh.tasks.errors import Fatal, Uncertain, UnfitValue
-from mesh.tasks.replay import Operation
+from mesh.tasks.errors import Fatal, NotAwaited, Uncertain, UnfitValue
+from mesh.tasks.replay import Operation, bounded_names
 from mesh.tasks.status import Outcome
 
 STEP_TRIES, STEP_AGAIN_S = 3, 1.0  # a step that raises is tried again after this long, doubled each time
@@ -81,10 +83,15 @@ class Step:
         is_once = is_once or self._name in attempt.status.begun  # also if the code has made it a step since
         outcome = await attempt.outcome(operation, self._run_once if is_once else self._run)
         entry = outcome.entry
+        if isinstance(entry, StepCompleted | StepFailed) and not operation.names:
+            attempt.names.replayed(operation, entry.inner, attempt.status)
         if isinstance(entry, StepCompleted | Answered):
-            raw = await attempt.load(operation, entry.stored) if self._raw is None else self._raw
             try:
-                value = values.decode(raw, self._wanted)
+                if self._name in attempt.status.resolved:
+                    value = await _from_outside(attempt, operation, entry.stored, self._wanted)
+                else:
+                    raw = await attempt.load(operation, entry.stored) if self._raw is None else self._raw
+                    value = values.decode(raw, self._wanted)
             except values.ValueUnfit as wrong:
                 if self._name in attempt.status.resolved:
                     self._note = f"The result that was given for it was refused: {wrong}"[:1000]
@@ -117,6 +124,7 @@ class Step:
             log.info(
                 "the step %r of the task %s failed, and is tried again: %r", self._name, attempt.status.id, self._error
             )
+            await attempt.end_calls(operation)
             attempt.names.release(operation)
             await attempt.wait(operation, lambda: False, STEP_AGAIN_S * 2**number)
             await attempt.safe_point(operation)
@@ -138,6 +146,7 @@ class Step:
             attempt.journal.write(Cleared(self._name, "start"))
             raise
         operation.is_once = True
+        attempt.unsure.add(self._name)
         await self._try()
         return await self._record()
 
@@ -157,26 +166,45 @@ class Step:
         attempt.check(operation)
 
     async def _try(self) -> None:
-        self._error, token = None, STEP.set(self._operation)
+        attempt, operation, task = self._attempt, self._operation, asyncio.current_task()
+        assert task is not None
+        self._error, token, cancels = None, STEP.set(operation), task.cancelling()
         try:
-            self._raw = encoded(await self._call(), f"the result of the step {self._name!r}", self._wanted)
+            value = await self._call()
+            if operation.to_await:
+                await self._check_awaited()
+            self._raw = encoded(value, f"the result of the step {self._name!r}", self._wanted)
         except Exception as error:  # noqa: BLE001 - it is the step's outcome
             self._error = error
         finally:
             STEP.reset(token)
+        if task.cancelling() > cancels and (attempt.why is not None or attempt.is_closed) and not operation.is_once:
+            raise asyncio.CancelledError("what a step makes of the end of its attempt is no outcome")
+
+    async def _check_awaited(self) -> None:
+        await asyncio.sleep(0)  # its thread may have handed them to the loop
+        calls, self._operation.to_await = self._operation.to_await, []
+        if forgotten := [each for each in calls if inspect.getcoroutinestate(each) == inspect.CORO_CREATED]:
+            for each in forgotten:
+                each.close()
+            raise NotAwaited(f"the plain step {self._name!r} has called the context of an async task")
 
     async def _record(self) -> Outcome:
         attempt, operation = self._attempt, self._operation
         operation.is_once = False  # from here on it may be cancelled: its outcome is written all the same
+        attempt.unsure.discard(self._name)
+        inner = bounded_names(operation.names)
+        if operation.parent is not None:
+            attempt.own.notify()
         if self._raw is not None:
             try:
-                await attempt.write(operation, StepCompleted(self._name, Raw(self._raw)))
+                await attempt.write(operation, StepCompleted(self._name, Raw(self._raw), inner))
             except UnfitValue as error:
                 self._error, self._raw = UnfitValue(f"the result of the step {self._name!r}", error.rule), None
         if self._error is not None:
             attempt.errors.unseen[self._name] = None
             causes = attempt.errors.causes(self._error, operation.names) if operation.names else ()
-            await attempt.write(operation, StepFailed(self._name, failures.describe(self._error), causes))
+            await attempt.write(operation, StepFailed(self._name, failures.describe(self._error), causes, inner))
         return await _outcome_of(attempt, operation)
 
 
@@ -186,6 +214,15 @@ async def _outcome_of(attempt: Attempt, operation: Operation) -> Outcome:
         await attempt.stop_here("moved")
     assert outcome is not None
     return outcome
+
+
+async def _from_outside(attempt: Attempt, operation: Operation, stored: Raw, wanted: Any) -> Any:
+    """An answer or a resolved result, with the same defaults in each run. Raises ``ValueUnfit``."""
+    raw = await attempt.load(operation, attempt.status.filled.get(operation.name, stored))
+    filled = values.with_defaults(raw, partial(values.decode, wanted=wanted))
+    if filled is not raw and not attempt.journal.is_format_2:
+        await attempt.write(operation, Filled(operation.name, Raw(filled)))
+    return values.decode(filled, wanted)
 
 
 async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, returns: Any, timeout: float | None) -> Any:
@@ -220,9 +257,7 @@ async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, retu
             attempt.errors.add(name, error, "question")
             raise error
         try:
-            value = values.decode(
-                await attempt.load(operation, outcome.entry.stored), Any if returns is None else returns
-            )
+            value = await _from_outside(attempt, operation, outcome.entry.stored, Any if returns is None else returns)
         except values.ValueUnfit as wrong:  # a check that its schema cannot express, or other code than asked it
             asked = attempt.status.questions.get(name)
             if attempt.journal.is_format_2 or asked is None or asked.returns != schema:

@@ -6,17 +6,17 @@ The shell in ``attempt`` reports what the function does, and carries out what fo
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Coroutine, Iterable
 from dataclasses import dataclass, field
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Any, Literal, NamedTuple, TypeAlias
 
 from mesh.tasks import failures
 from mesh.tasks.entries import AttemptFailed, Ended, TimerStarted
-from mesh.tasks.errors import Fatal
+from mesh.tasks.errors import Fatal, NameInUse
 from mesh.tasks.status import NAMED, TIMER, Status
 
 NAME_BYTES_MAX = 32 << 10  # a question is its own name
-CLEARS_BYTES_MAX = 64 << 10
+NAMES_BYTES_MAX = 40 << 10  # of one list in an entry
 JITTER_MAX = 3.0  # durations that differ by less than this factor are similar
 RETRY_S, RETRY_MAX_S = 1.0, 300.0  # the pause before the next attempt, doubled each time
 
@@ -38,6 +38,11 @@ class Operation:
     waits: int = 0  # above 0 while it waits for something other than its own function
     children: int = 0
     names: list[str] = field(default_factory=list)  # of the operations below it, in its current try
+    to_await: list[Coroutine[Any, Any, Any]] = field(default_factory=list)  # the calls that its thread has made
+
+    def is_below(self, step: Operation) -> bool:
+        """Whether ``step`` has called it, at any depth."""
+        return self.parent is not None and (self.parent is step or self.parent.is_below(step))
 
     @property
     def is_in_once(self) -> bool:
@@ -110,15 +115,25 @@ class Names:
             number += 1
             operation = f"{first} ({number})"
         if operation in self._used:
-            raise ValueError(
+            raise NameInUse(
                 f"the step {name!r} was used already in this run: give each its own name, as in f'{name}-{{i}}'; "
                 "a question takes `name=`"
             )
+        self._take(operation, parent)
+        return operation
+
+    def _take(self, operation: str, parent: Operation | None) -> None:
         self._used.add(operation)
         while parent is not None:
             parent.names.append(operation)
             parent = parent.parent
-        return operation
+
+    def replayed(self, step: Operation, inner: Iterable[str], status: Status) -> None:
+        """``step`` is replayed. When it ran, it called the operations ``inner``."""
+        for each in inner:
+            self._take(each, step)
+            if status.has_failed(each) and each not in status.begun:
+                self._failed.add(each)
 
     def fail(self, operation: str) -> None:
         """It has ended without a value. Another call with its name is a new operation: "NAME (2)"."""
@@ -202,7 +217,14 @@ class Errors:
     def causes(self, error: BaseException, among: Collection[str]) -> tuple[str, ...]:
         """Those of these operations whose errors led to ``error``."""
         chain, names = {*map(id, failures.chain(error))}, {*among}
-        return _names(each.operation for each in self._raised if each.operation in names and id(each.error) in chain)
+        return bounded_names(
+            each.operation for each in self._raised if each.operation in names and id(each.error) in chain
+        )
+
+    def last_cancels(self, among: Collection[str]) -> list[str]:
+        """Those of these operations that were cancelled after the last call: nothing recorded follows from that."""
+        last = (each.operation for each in self._raised if each.kind == "cancel" and each.began == self.began)
+        return [*dict.fromkeys(each for each in last if each in among)]
 
     def judge(
         self, error: BaseException, status: Status, *, retries: int, now_ms: int, jitter: float
@@ -227,17 +249,18 @@ class Errors:
         if status.tries >= retries or any(isinstance(each, Fatal) or id(each) in final for each in (error, *leaves)):
             beside = [each for each in self._raised if each.kind == "step" and each.began == self.began]
             names = [*(each.operation for each in causes + beside), *self.unseen]
-            return Ended("failed", now_ms, error=text, clears=_names(names))
+            return Ended("failed", now_ms, error=text, clears=bounded_names(names))
         pause_s = min(RETRY_S * 2 ** min(status.tries, 30), RETRY_MAX_S) * (0.75 + jitter / 2)
         latest = [each.operation for each in causes if each.began == self.began and each.kind != "question"]
-        return AttemptFailed(text, now_ms, now_ms + int(pause_s * 1000), _names(latest))
+        return AttemptFailed(text, now_ms, now_ms + int(pause_s * 1000), bounded_names(latest))
 
 
-def _names(operations: Iterable[str]) -> tuple[str, ...]:
+def bounded_names(operations: Iterable[str]) -> tuple[str, ...]:
+    """As many of them as fit into an entry."""
     names, size = [], 0
     for each in operations:
         size += len(each.encode()) + 5
-        if size > CLEARS_BYTES_MAX:
+        if size > NAMES_BYTES_MAX:
             break
         names.append(each)
     return tuple(names)

@@ -21,7 +21,7 @@ from mesh.tasks import failures, values
 from mesh.tasks.attempt import CATCH_UP_S, CLEANUP_S, SLOW_WRITE_S, Attempt
 from mesh.tasks.context import TaskContext
 from mesh.tasks.decisions import canceled
-from mesh.tasks.entries import AnyEntry, AttemptFailed, Ended, Released, Started, StateChanged
+from mesh.tasks.entries import NOTHING, AnyEntry, AttemptFailed, Ended, Filled, Released, Started, StateChanged
 from mesh.tasks.errors import Fatal, UnfitValue
 from mesh.tasks.format_2 import NEWER_FORM
 from mesh.tasks.operations import encoded
@@ -120,8 +120,12 @@ class Run:
             return
         journal.is_exclusive = function.exclusive
         try:
-            arguments = await self._unhurried(own.load(self.status.task.stored))
-            function.parameters.read(values.decode(arguments), None)
+            given = arguments = await self._unhurried(own.load(self.status.filled.get("", self.status.task.stored)))
+            if function.parameters.has_structures and not journal.is_format_2:
+                given = b"\x80" if given == bytes(NOTHING) else given  # no arguments are an empty dict
+                arguments = values.with_defaults(given, lambda raw: function.parameters.build(values.decode(raw)))
+            else:
+                function.parameters.read(values.decode(arguments), None)
         except (ArgumentsRefused, values.ValueUnfit, Fatal) as wrong:
             await self._finish(self._refuse(wrong, function))
             return
@@ -137,6 +141,8 @@ class Run:
         else:
             journal.add(started)
             self._watching = asyncio.get_running_loop().call_later(WATCH_AFTER_S, journal.watch)
+        if arguments is not given:
+            await self._unhurried(journal.write(Filled("", Raw(arguments))))
         while isinstance(entry := await self._attempt(function, arguments), AttemptFailed):
             if (last := await self._back_off(entry)) is not None:
                 await self._finish(last)
@@ -199,7 +205,11 @@ class Run:
             note = "" if main.done() else f"its clean-up did not end within {CLEANUP_S:g} s"
             if attempt.unreached:
                 note = f"its clean-up may not have run: a replay did not reach where it stood in {CATCH_UP_S:g} s"
-            return canceled(request.by, now_ms, f"left out: {names}" if names else note)
+            if attempt.error is not None:
+                note = f"its clean-up failed: {failures.describe(attempt.error).text}"
+            notes = [f"left out: {names}" if names else note]
+            notes += [f"the `once` {each!r:.200} may have had its effect" for each in sorted(attempt.unsure)]
+            return canceled(request.by, now_ms, "; ".join(filter(None, notes[:NAMES_SHOWN])))
         if attempt.unfit:
             return self._wait_for_other_code(attempt.unfit)
         if attempt.why == "moved":

@@ -26,6 +26,7 @@ from mesh.tasks.entries import (
     Cleared,
     Command,
     Ended,
+    Filled,
     Migrated,
     OnceStarted,
     Progress,
@@ -153,6 +154,7 @@ class Status:
     progress: float = 0.0
     text: str = ""
     outcomes: dict[str, Outcome] = field(default_factory=dict)
+    filled: dict[str, Raw] = field(default_factory=dict)  # see ``Filled``
     cancelled: dict[str, Cancelled] = field(default_factory=dict)
     calls: dict[str, Called] = field(default_factory=dict)  # since the last checkpoint
     frontier: str = ""  # the operation of the last entry since then
@@ -175,6 +177,7 @@ class Status:
     accepted: set[str] = field(default_factory=set)  # ids of the commands that had an effect
     is_busy: bool = False
     is_paused: bool = False
+    is_orphaned: bool = False  # its owner no longer runs it
     is_migrated: bool = False  # from format 2
     is_retried: bool = False  # it was sent again, and has not started since
     was_resolved: bool = False  # the last retry came with a ``Resolved``
@@ -194,6 +197,8 @@ class Status:
             return "paused"
         if not self.starts or self.released is not None or self.is_retried:
             return "created" if self.task is UNKNOWN else "pending"
+        if self.is_orphaned:
+            return "recovering"
         if self.is_paused:
             return "paused"
         return "retrying" if self.backoff is not None else self.waiting_state
@@ -337,6 +342,11 @@ class Status:
             case Requested(do=do):
                 return TaskOver(self.id, self.state, do) if self.is_over and do != "retry" else None
 
+    def has_failed(self, operation: str) -> bool:
+        """Whether it has ended without a value, or not at all."""
+        outcome = self.outcomes.get(operation)
+        return outcome is None or operation in self.cancelled or isinstance(outcome.entry, StepFailed | TimedOut)
+
     def _has_result(self, name: str) -> bool:
         return name in self.outcomes and isinstance(self.outcomes[name].entry, StepCompleted)
 
@@ -405,6 +415,11 @@ class Status:
                 self.progress = self.progress if entry.progress is None else entry.progress
                 self.text = self.text if entry.text is None else entry.text
                 self._event(self.text, entry.stored)
+            case Filled():
+                self.filled[entry.name] = entry.stored
+            case StateChanged(state="recovering"):
+                self.is_orphaned = True
+                self._event(CAUSES["lost"])
             case StateChanged(state=state, by=by):
                 self.is_paused, self.backoff = state == "paused", None
                 if state == "processing":
@@ -432,6 +447,7 @@ class Status:
             case Resolved(name=name):
                 self.outcomes.pop(name, None)
                 self.cancelled.pop(name, None)
+                self.filled.pop(name, None)
                 self.resolved.discard(name)
                 if command.run_again:
                     self.begun.discard(name)
@@ -461,7 +477,7 @@ class Status:
     def _leave_attempt(self) -> None:
         """Open operations stay in the journal, and are waited for again when the function reaches them."""
         self.waits.clear()
-        self.is_busy, self.is_paused, self.backoff = False, False, None
+        self.is_busy, self.is_paused, self.is_orphaned, self.backoff = False, False, False, None
 
     def _end(self, entry: Ended) -> None:
         self._leave_attempt()
@@ -482,7 +498,8 @@ class Status:
     def _forget(self, operations: tuple[str, ...]) -> None:
         """Let operations run again that failed or were cancelled. A ``once`` that has begun never does."""
         for each in operations:
-            if self.cancelled.pop(each, None) is not None or each in self.begun or each not in self.outcomes:
+            self.cancelled.pop(each, None)
+            if each in self.begun or each not in self.outcomes:
                 continue
             if isinstance(entry := self.outcomes[each].entry, StepFailed | TimedOut):
                 del self.outcomes[each]
@@ -514,6 +531,7 @@ class Status:
         elif entry.what == "start":
             self.begun.discard(operation)
         elif self.outcomes.pop(operation, None) is not None:
+            self.filled.pop(operation, None)
             self._work_event(entry.reason)
 
     def _note_timer(self, operation: str) -> None:

@@ -209,7 +209,8 @@ class Tasks:
             case "pending" if status.released is not None and status.released.next_ms is not None:
                 return status.left
             case "recovering" | "pending":
-                return ("its node does not answer, and " if state == "recovering" else "") + self._why_pending(status)
+                cause = "its node was restarted" if status.is_orphaned else "its node does not answer"
+                return (f"{cause}, and " if state == "recovering" else "") + self._why_pending(status)
         return ""
 
     def _why_pending(self, status: Status) -> str:

@@ -29,7 +29,7 @@ import msgspec
 from mesh.agents.values.conversion import Mismatch
 from mesh.agents.values.converter import converter_of
 from mesh.agents.values.differences import Difference, differences
-from mesh.agents.values.fields import TYPES_CACHED, fields_of
+from mesh.agents.values.fields import TYPES_CACHED, fields_of, has_default_factory
 from mesh.agents.values.hints import annotations_of, resolved, type_name
 from mesh.agents.values.plain import SCALARS, is_same, plain
 from mesh.agents.values.schema import FIELDS, KEYS, LAX, LIMITS
@@ -75,13 +75,31 @@ def encode(value: Any, wanted: Any = Any) -> bytes:
     converter = converter_of(wanted)
     if converter.can_lose:
         try:
-            found = differences(value, built, converter.union_members)
+            found = [*differences(value, built, converter.union_members)]
             loss = next((each for each in found if each.dropped or each.is_changed), None)
         except Exception as error:
             raise _unfit(f"the value cannot be compared with its stored form ({_summary(error)})") from error
         if loss is not None:
             raise _explain_loss(loss)
+        if any(map(_has_made_defaults, found)):
+            return with_defaults(raw, partial(decode, wanted=wanted))
     return raw
+
+
+def with_defaults(raw: bytes, build: Callable[[bytes], Any]) -> bytes:
+    """``raw`` with the fields that a ``default_factory`` adds when ``build`` decodes it, so that each run gets the same
+    id or time. It is ``raw`` itself if there are none, or if they cannot be stored. Raises what ``build`` raises."""
+    built = build(raw)
+    with suppress(Exception):
+        if type(built) not in SCALARS and any(map(_has_made_defaults, differences(_unpack(raw), built))):
+            filled = _encoded(built)
+            if is_same(plain(build(filled)), plain(built)):
+                return filled
+    return raw
+
+
+def _has_made_defaults(difference: Difference) -> bool:
+    return difference.filled > 0 and has_default_factory(difference.cls)
 
 
 def _is_as_wanted(value: Any, wanted: Any) -> bool:

@@ -40,6 +40,19 @@ def has_fields(cls: type) -> bool:
 
 
 @cached
+def has_default_factory(cls: type) -> bool:
+    """Whether a default of ``cls`` is made by a function, other than that of an empty collection."""
+    if issubclass(cls, msgspec.Struct):
+        factories = [getattr(each, "factory", None) for each in cls.__struct_defaults__]
+    elif hasattr(cls, "__attrs_attrs__"):
+        factories = [getattr(each.default, "factory", None) for each in cls.__attrs_attrs__]
+    else:
+        fields = dataclasses.fields(cls) if dataclasses.is_dataclass(cls) else model_fields(cls).values()
+        factories = [each.default_factory for each in fields]
+    return any(callable(each) and each not in (list, dict, set, frozenset, tuple) for each in factories)
+
+
+@cached
 def keys_of(cls: type) -> dict[str, str | None]:
     """The keys that a plain form of ``cls`` may have, each with its attribute. None: a tag, or a computed field."""
     if issubclass(cls, msgspec.Struct):

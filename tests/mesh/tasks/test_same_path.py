@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from collections import Counter
+from itertools import count
 
+import msgspec
+import pydantic
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
@@ -16,7 +20,7 @@ from sim import World
 class OneNode:
     """A node that runs ``function`` as a task, also after a restart."""
 
-    def __init__(self, world: World, function, **options) -> None:
+    def __init__(self, world: World, function, arguments=None, **options) -> None:
         def program(name: str, **settings) -> Node:
             node, agent = Node(name, secret="the secret of a world", **settings), Agent("worker")
             agent.task("job", **options)(function)
@@ -25,7 +29,7 @@ class OneNode:
 
         self.world = world
         (self.host,) = world.spawn(1, program=program)
-        self.id = world.run(self.host.node.submit("job")).id
+        self.id = world.run(self.host.node.submit("job", arguments)).id
 
     @property
     def task(self):
@@ -232,3 +236,229 @@ def test_a_program_without_asyncio_steers_a_task() -> None:
         assert next(each.question for each in task.events() if each.question) == "How many?"
         task.answer(3)
         assert task.result(timeout=60) == 3
+
+
+# -- defaults ----------------------------------------------------------------------------------------------------------
+
+new_id = count().__next__
+
+
+class Model(pydantic.BaseModel):
+    item: str = "tea"
+    id: int = pydantic.Field(default_factory=lambda: new_id())
+
+
+@dataclasses.dataclass
+class Data:
+    item: str = "tea"
+    id: int = dataclasses.field(default_factory=new_id)
+
+
+class Struct(msgspec.Struct):
+    item: str = "tea"
+    id: int = msgspec.field(default_factory=new_id)
+
+
+@pytest.mark.parametrize("cls", [Model, Data, Struct])
+@pytest.mark.parametrize("arguments", [None, {"item": "x"}, {"order": {}}, {"order": {}, "more": [{}, {"id": -1}]}])
+def test_a_default_factory_is_called_for_one_run_only(world: World, cls: type, arguments) -> None:
+    seen = []
+
+    async def load():
+        return {"item": "x"}
+
+    async def alone(ctx: TaskContext, order) -> None:
+        await beside(ctx, order, [])
+
+    async def beside(ctx: TaskContext, order, more) -> None:
+        seen.append([order, more, await ctx.step("load", load), await ctx.ask("Which?", returns=list[cls])])
+        await ctx.sleep(20.0)
+
+    job = beside if arguments and "more" in arguments else alone
+    load.__annotations__["return"] = job.__annotations__["order"] = cls
+    beside.__annotations__["more"] = list[cls]
+    one = OneNode(world, job, arguments)
+    world.run_for(1.0)
+    world.run(one.task.answer([{}]))
+    world.run_for(1.0)
+    one.restart()
+    one.result()
+    assert len(seen) == 2 and seen[0] == seen[1]
+
+
+# -- names -------------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_two_steps_cannot_call_one_name(world: World, is_killed: bool) -> None:
+    async def job(ctx: TaskContext) -> None:
+        async def bill(who: str) -> str:
+            return await ctx.once("pay", work, who)
+
+        await ctx.step("first", bill, "a")
+        await ctx.sleep(10.0)
+        await ctx.step("second", bill, "b")
+
+    one = OneNode(world, job)
+    world.run_for(2.0)
+    if is_killed:
+        one.restart()
+    with pytest.raises(TaskFailed, match="'pay' was used already"):
+        one.result()
+
+
+def test_a_repeated_name_does_not_skip_items_of_a_loop(world: World) -> None:
+    async def job(ctx: TaskContext) -> None:
+        for number in range(ctx.restored or 0, 3):
+            await ctx.once("mail", work, number)
+            await ctx.checkpoint(number + 1)
+
+    with pytest.raises(TaskFailed, match="'mail' was used already"):
+        OneNode(world, job).result()
+
+
+# -- steps that are cut short, or tried again --------------------------------------------------------------------------
+
+
+def test_what_a_step_makes_of_a_timeout_is_not_recorded(world: World) -> None:
+    async def job(ctx: TaskContext) -> str:
+        async def fetch() -> str:
+            try:
+                return await work("full", 30.0 * (ctx.attempt == 1))
+            except BaseException:  # noqa: BLE001
+                return "fallback"
+
+        return await ctx.step("fetch", fetch)
+
+    assert OneNode(world, job, timeout=5.0).result() == "full"
+
+
+@pytest.mark.parametrize("kind", ["step", "once"])
+@pytest.mark.parametrize("how", ["gather", "group", "wait_for"])
+def test_the_next_try_of_a_step_begins_when_the_calls_of_the_last_have_ended(world: World, kind: str, how: str) -> None:
+    running, began, failures = [], [], [ConnectionError()]
+
+    async def slow() -> None:
+        assert not running
+        running.append(began.append(world.now))
+        try:
+            await asyncio.sleep(5.0 if len(began) == 1 else 0.0)
+        finally:
+            running.clear()
+
+    async def flaky() -> None:
+        await asyncio.sleep(0.5)
+        if failures:
+            raise failures.pop()
+
+    async def job(ctx: TaskContext) -> None:
+        async def outer() -> None:
+            inner = getattr(ctx, kind)("inner", slow)
+            if how == "gather":
+                await asyncio.gather(inner, flaky())
+            elif how == "wait_for":
+                await asyncio.wait_for(inner, 2.0)
+            else:
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(inner)
+                    group.create_task(flaky())
+
+        await ctx.sleep(60.0)
+        await ctx.step("outer", outer)
+
+    one = OneNode(world, job, retries=0)
+    if kind == "once" and how != "gather":  # the function has cut it short
+        with pytest.raises(TaskFailed, match="Uncertain"):
+            one.result()
+    else:
+        one.result()
+    assert len(began) == (1 if kind == "once" else 2) and world.now < 75.0
+
+
+def test_one_retry_is_enough_for_a_group_whose_steps_fail_together(world: World) -> None:
+    is_broken = [True]
+
+    async def fetch() -> None:
+        if is_broken:
+            raise ConnectionError
+
+    async def job(ctx: TaskContext) -> None:
+        async with asyncio.TaskGroup() as group:
+            for name in "abc":
+                group.create_task(ctx.step(name, fetch))
+
+    one = OneNode(world, job)
+    with pytest.raises(TaskFailed):
+        one.result()
+    is_broken.clear()
+    world.run(one.task.retry())
+    one.result()
+
+
+# -- what an error says ------------------------------------------------------------------------------------------------
+
+
+async def decline() -> None:
+    raise ConnectionError("declined")
+
+
+@pytest.mark.parametrize(
+    ("sleep_s", "refund", "text"),
+    [
+        (0.0, (work, None), "the `once` 'pay' may have had its effect"),
+        (60.0, (decline,), "its clean-up failed: ConnectionError: declined"),
+        (60.0, (work, None, 15.0), "the `once` 'refund' may have had its effect"),
+    ],
+)
+def test_a_cancel_says_what_was_left_undone(world: World, sleep_s: float, refund: tuple, text: str) -> None:
+    async def job(ctx: TaskContext) -> None:
+        try:
+            await ctx.sleep(sleep_s)
+            await ctx.once("pay", work, None, 5.0)
+        finally:
+            await ctx.once("refund", *refund)
+
+    one = OneNode(world, job)
+    world.run_for(2.0)
+    world.run(one.task.cancel())
+    with pytest.raises(TaskCanceled, match=text):
+        one.result()
+
+
+def test_the_error_of_a_failed_once_names_resolve(world: World) -> None:
+    async def job(ctx: TaskContext) -> None:
+        await ctx.once("pay", decline)
+
+    with pytest.raises(TaskFailed, match=r"task\.resolve\('pay', run_again=True\)"):
+        OneNode(world, job).result()
+
+
+def test_a_task_that_no_node_continues_does_not_seem_to_run(world: World) -> None:
+    async def job(ctx: TaskContext) -> str:
+        return await ctx.step("long", work, "done", 10.0)
+
+    one = OneNode(world, job)
+    world.run_for(2.0)
+    world.run(one.task.pause())
+    one.restart()
+    world.run_for(10.0)
+    assert world.run(one.task.refresh()).state == "recovering"
+    world.run(one.task.resume())
+    assert one.result() == "done"
+
+
+@pytest.mark.parametrize("call", [lambda ctx: ctx.checkpoint(1), lambda ctx: ctx.ask("Delete all?") and 1 / 0])
+def test_a_plain_step_of_an_async_task_cannot_forget_await(call) -> None:
+    agent = Agent("worker")
+
+    @agent.task("job")
+    async def job(ctx: TaskContext) -> None:
+        def plain() -> None:
+            call(ctx)
+
+        await ctx.step("plain", plain)
+
+    with Node("one", secret="only for this test", listen="127.0.0.1:0", discovery=False) as node:
+        node.add(agent)
+        with pytest.raises(TaskFailed, match="without `await`"):
+            node.submit("job").result(timeout=60)
