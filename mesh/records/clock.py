@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
+from mesh import Closed
 from mesh.extension import Context
 from mesh.records.client import Client
 from mesh.records.wire import Code, Time
@@ -20,33 +22,58 @@ class SharedClock:
         self._context, self._client = context, client
         self._offsets: list[int] = []  # of the others' wall clocks from this node's monotonic one, in ms
         self._agreed: int | None = None  # the offset that a majority of the clocks last showed
+        self._own_then = 0  # and that of this node's wall clock then
+        self._checked: int | None = None  # the same at the last ``check``
         self._asked_at: float | None = None
+        self._asked: object = None  # the members then
         self._asking = asyncio.Lock()
+
+    def check(self) -> None:
+        """Compare this node's clock with the others' at the start and after it has jumped, so that its error is known
+        when the node is alone."""
+        own = self._context.now_ms() - round(self._context.clock() * 1000)
+        is_known = self._checked is not None and abs(own - self._checked) <= AGREED_MS
+        if not is_known and len(self._client.members.present()) > 2:
+            self._checked = own
+            self._context.spawn(self._compare(), "clock")
+
+    async def _compare(self) -> None:
+        with suppress(Closed):
+            await self.now_ms()
+
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether another member's clock took part in the last ``now_ms``, or no other member is known."""
+        return bool(self._offsets) or not self._context.voters()
 
     async def now_ms(self, not_before: int | None = None) -> int:
         """The time. It takes a round trip, at most every ``FRESH_S``. Raises ``Closed``.
 
         Two clocks cannot outvote each other. Then the one counts that is nearer to what a majority last showed. Without
         that it is the earlier one that is not before ``not_before``, a time that is known to have passed, or else the
-        one nearer to this node's.
+        one nearer to this node's. A node that is alone corrects its clock by the error that it last had.
         """
+        context = self._context
         async with self._asking:
-            if self._asked_at is None or self._context.clock() - self._asked_at > FRESH_S:
+            if self._asked_at is None or context.clock() - self._asked_at > FRESH_S or self._asked is not context.peers:
                 await self._ask()
-        own, mono = self._context.now_ms(), round(self._context.clock() * 1000)
+        own, mono, agreed = context.now_ms(), round(context.clock() * 1000), self._agreed
         times = sorted([own, *(mono + each for each in self._offsets)])
         low, high = times[(len(times) - 1) // 2], times[len(times) // 2]
         found = min(max(own, low), high)
-        if high - low <= AGREED_MS:
-            self._agreed = found - mono if self._offsets else self._agreed
-        elif (agreed := self._agreed) is not None:
+        if not self._offsets:
+            if agreed is not None and abs(own - mono - self._own_then) <= AGREED_MS:
+                found = mono + agreed
+        elif high - low <= AGREED_MS:
+            self._agreed, self._own_then = found - mono, own - mono
+        elif agreed is not None:
             found = min(low, high, key=lambda each: abs(each - mono - agreed))
         elif not_before is not None and high >= not_before - AGREED_MS:
             found = low if low >= not_before - AGREED_MS else high
         return own if abs(own - found) <= AGREED_MS else found
 
     async def _ask(self) -> None:
-        members, began = self._client.members, self._context.clock()
+        members, began, self._asked = self._client.members, self._context.clock(), self._context.peers
         voters = sorted(each for each in members.present() if each != members.me)[: VOTERS - 1]
         answers = await self._client.poll(voters, Time(), lambda got: 2 * len(got) >= len(voters), patient=True)
         self._asked_at = self._context.clock()

@@ -127,10 +127,7 @@ class Keeper:
             case Stays():
                 return REFUSED if self._members.is_stopping(self._members.me) else DONE
             case Find():
-                found = (await self.store.find(question.id))[-FOUND_MAX:]
-                voters = self._context.voters() if self.store.heirs else ()
-                heirs = tuple(each for each in self.store.heirs if each in voters)
-                return Answer(Code.DONE, found=found, has_old=self._has_old(), heirs=heirs)
+                return await self._find(question.id)
             case _ if self.fault is not None:
                 return REFUSED
             case Create():
@@ -194,6 +191,14 @@ class Keeper:
             if not lines:
                 return Answer(Code.DAMAGED, header)
         return Answer(code, header, term, lines, keep_ms)
+
+    async def _find(self, id: str) -> Answer:
+        store = self.store
+        found = (await store.find(id))[-FOUND_MAX:]
+        is_damaged = not found and any(each.startswith(f"{id}/") for each in store.unreadable)
+        voters = self._context.voters() if store.heirs else ()
+        heirs = tuple(each for each in store.heirs if each in voters) if store.heirs or store.was_used else None
+        return Answer(Code.DAMAGED if is_damaged else Code.DONE, found=found, has_old=self._has_old(), heirs=heirs)
 
     async def _line(self, row: Row, seq: int) -> Line:
         try:

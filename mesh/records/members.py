@@ -104,7 +104,16 @@ class Members:
             and (each.has_disk or not (only_disks or each.has_ended))
             and not self.is_retired(each.id)
         ]
-        return [*map(bytes, silent + self._context.unheard())]
+        return [*dict.fromkeys([*map(bytes, silent + self._context.unheard()), *self.last_disks()])]
+
+    def last_disks(self) -> list[bytes]:
+        """The members with a disk that have left or crashed, if only members without one are present: they have kept
+        their records."""
+        on_disks = [each for each in self._context.peers.values() if each.has_disk]
+        if any(each.is_present for each in on_disks):
+            return []
+        ended = [each.id for each in on_disks if each.state == "left" or (each.state, each.cause) == CRASHED]
+        return [bytes(each) for each in ended if not self.is_retired(each)]
 
     def ended_keepers(self, id: str) -> list[bytes]:
         """The members that would keep ``id``, if the processes of all of them have crashed; else none."""

@@ -61,8 +61,8 @@ LIST_SILENT_S = 5.0  # a member that sends nothing of its list for this long cou
 @dataclass(frozen=True, slots=True)
 class Found:
     """What a search for an id came to. ``has_old``: one of the members that were asked stores records of format 2.
-    ``silent``: members that may have the record, and did not answer. ``likely``: those of them whose processes have
-    ended, and on which alone it would be."""
+    ``silent``: members that may have the record, and did not answer. ``likely``: those of them on which alone it
+    would be, and that are not just behind a cut: their processes have ended, or their copies are damaged."""
 
     header: Header | None
     has_old: bool
@@ -82,6 +82,7 @@ class Records:
         self.keeper = Keeper(context, node.store(STORE), self.members, self._watches, has_old)
         self.repair = Repair(context, self._client, self.keeper, self._watches, self.writer)
         self.clock = SharedClock(context, self._client)
+        self.repair.on_tick = self.clock.check
         self.twins = Twins(context, self._client)
         self.on_change = Callbacks[Callable[[str], object]]()  # the copy under a key changed, was verified or removed
         self.keeper.on_change, self.keeper.on_verified = self._on_change, self.on_change
@@ -155,14 +156,15 @@ class Records:
             max(best.values(), key=lambda each: (not each.is_sealed, birth_of(each.key)), default=None),
             any(each.has_old for each in answers.values()),
             [*dict.fromkeys([*silent, *members.away(), *heirs])],
-            heirs or members.ended_keepers(id),
+            heirs or members.last_disks() or members.ended_keepers(id) or _damaged(members.place(id), answers),
         )
 
     def _absent_heirs(self, answers: Answers) -> builtins.list[bytes]:
         """If all that answered have stopped before others, and handed their records over: those of the others that have
         not returned."""
         members = self.members
-        theirs = [each.heirs for member, each in answers.items() if (peer := members.peer(member)) and peer.has_disk]
+        on_disks = [each for member, each in answers.items() if (peer := members.peer(member)) and peer.has_disk]
+        theirs = [each.heirs for each in on_disks if each.heirs is not None]
         heirs = dict.fromkeys(member for each in theirs for member in each) if all(theirs) else ()
         return [each for each in heirs if not members.is_present(each)]
 
@@ -342,6 +344,12 @@ class Records:
                 await self._client.poll(keepers, Note(header.key, name, kept))
                 return kept
         raise KeepersUnreachable(header.id, [*map(NodeId, header.config.members)])
+
+
+def _damaged(keepers: Sequence[bytes], answers: Answers) -> list[bytes]:
+    """Those of ``keepers`` that cannot read a record under the id, if they are a majority."""
+    found = [each for each in keepers if each in answers and answers[each].code is Code.DAMAGED]
+    return found if 2 * len(found) > len(keepers) else []
 
 
 def _has_found(answers: Answers) -> bool:

@@ -54,6 +54,7 @@ class Repair:
         self._incarnations: dict[NodeId, int] = {}  # of the members that were present at the last look
         self._ticked = self._stirred = self._resumed = context.clock()
         self._has_other_members = asyncio.Event()
+        self.on_tick: Callable[[], object] = lambda: None
         self.close = context.on_members(self._has_other_members.set)
         keeper.on_behind = self.compare
 
@@ -116,6 +117,7 @@ class Repair:
             self._keeper.fresh.clear()
             self._due.update(dict.fromkeys(self._store.open))
         self._ticked = now
+        self.on_tick()
         for key in [key for key, until in self._learning.items() if until < now and key not in self._running]:
             del self._learning[key]
             self._due[key] = None

@@ -70,6 +70,11 @@ class RecordStore:
             self._keep_open(row)
 
     @property
+    def was_used(self) -> bool:
+        """Whether it holds a record, or has held one."""
+        return bool(self.open or self.sealed or any(self._removed))
+
+    @property
     def is_counted(self) -> bool:
         """Whether ``sealed`` is complete."""
         return self._counted is None

@@ -230,7 +230,8 @@ class Code(IntEnum):
 
 class Answer(Struct, array_like=True, frozen=True, gc=False):
     """``term``: of the line before ``lines``. ``ms``: how long a sealed record is still kept; for ``Time`` the time.
-    For ``Find``: the headers, whether this node stores records of format 2, and its ``RecordStore.heirs``."""
+    For ``Find``: the headers, whether this node stores records of format 2, and its ``RecordStore.heirs``;
+    None if it has none and has never kept a record."""
 
     code: Code
     header: Header | None = None
@@ -239,7 +240,7 @@ class Answer(Struct, array_like=True, frozen=True, gc=False):
     ms: int = 0
     found: list[Header] = []
     has_old: bool = False
-    heirs: Members = ()
+    heirs: Members | None = None
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -206,14 +206,18 @@ class RecordJournal(Journal):
         reader = self._records.reader(self._writer.header)
         reader.assume_current()
         while True:
-            reader.header = max(reader.header, self._writer.header, key=rank)
+            reader.header = before = max(reader.header, self._writer.header, key=rank)
             reader.move_to(reader.header.seq, reader.header.term)
             try:
                 await reader.wait(Watch.COMMIT)
             except KeepersUnreachable:
                 await self._members.changed(CUT_AGAIN_MAX_S)
             self._seen = header = reader.header
-            if rank(header) > rank(self._writer.header) and header.term != self._writer.own_term:
+            if (
+                header is not before
+                and rank(header) > rank(self._writer.header)
+                and header.term != self._writer.own_term
+            ):
                 if header.head != self._head or header.is_sealed:
                     self._is_stale = True
                 if self._is_stale or self._unconfirmed:

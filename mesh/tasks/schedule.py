@@ -15,8 +15,9 @@ from mesh.agents.cron import Cron, when
 from mesh.records.clock import SharedClock
 
 SPACE = "mesh.schedules"
-SETTLE_S = 5.0  # a node that starts hears from the others before it makes up for anything
+SETTLE_S = 5.0  # a node that starts, or is late, hears from the others before it makes up for anything
 LOOK_EVERY_S = 30.0  # clocks are set, and machines sleep
+LATE_MS = 10_000
 AHEAD_MS = 5000  # a stored time that is further in the future comes from a wrong clock
 
 log = logging.getLogger("gossamer.tasks")
@@ -41,17 +42,21 @@ class Schedule:
 
     async def run(self) -> None:
         """Submit it whenever its time has come, until this is cancelled."""
-        began = asyncio.get_running_loop().time()
+        began, awaited = asyncio.get_running_loop().time(), None
         await asyncio.sleep(SETTLE_S)
         while True:
             try:
                 now = await self._clock.now_ms()
                 last = self._get(self._last_key)
-                if last is None or last > now + AHEAD_MS:
+                if last is None or (last > now + AHEAD_MS and self._clock.is_confirmed):
                     since_s = asyncio.get_running_loop().time() - began if last is None else LOOK_EVERY_S
                     self._set(self._last_key, last := now - round(since_s * 1000))
                 if (due := self._cron.latest(last, now)) is not None:
-                    await self._deal_with(due)
+                    if now - due > LATE_MS and due != awaited:  # it may have stood still, while others ran it
+                        awaited = due
+                        await asyncio.sleep(SETTLE_S)
+                    else:
+                        await self._deal_with(due)
                     continue
                 wait_s = (self._cron.next(now) - now) / 1000
             except MeshError as failed:

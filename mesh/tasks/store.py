@@ -201,8 +201,12 @@ class TaskStore:
             elif found is not None and found.silent and await records.members.wait_for_remembered():
                 continue
             elif found is not None and found.likely and not is_new:
-                names = ", ".join(map(records.members.name, found.likely))
-                why = f"a task under this key would be on {names} (`gossamer retire NAME` if they are lost for good)"
+                names = [*map(records.members.name, found.likely)]
+                why = f"a task under this key would be on {', '.join(names)}"
+                if records.members.is_present(found.likely[0]):
+                    why += ", where it is damaged"
+                else:
+                    why += f" (if it is lost for good: `gossamer retire {names[0]}`)"
                 raise KeepersUnreachable(id, [*map(NodeId, found.likely)], why)
             elif (created := await records.create(id, bodies, head, is_unique=is_unique)) is not None:
                 if found is not None and found.silent:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 
 import pytest
 
-from mesh import KeepersUnreachable, NoQuorum, TaskFailed
+from mesh import Agent, KeepersUnreachable, NoQuorum, TaskContext, TaskFailed
 from sim import SimNode, World
+from tests import inside
 from tests.mesh.tasks.support import Shop, result_of, start, submit, waiting_order
 
 
@@ -128,3 +130,34 @@ def test_a_keeper_with_a_damaged_header_does_not_vote_for_an_old_copy(world: Wor
     with suppress(TaskFailed):  # it is uncertain
         result_of(world, c, task)
     assert shop.ran["pay"] == 1
+
+
+def test_a_damaged_task_is_not_taken_for_an_unknown_one(world: World) -> None:
+    (node,) = start(world, 1, Shop())
+    task = waiting_order(world, node, key="k")
+    damage(node, task)
+    restart(node)
+    with pytest.raises(KeepersUnreachable):
+        world.run(node.node.task(task.id).refresh())
+    with pytest.raises(KeepersUnreachable, match="damaged"):
+        waiting_order(world, node, key="k")
+
+
+def test_a_keeper_that_has_missed_lines_and_is_left_alone_writes_little(world: World) -> None:
+    def define(agent: Agent) -> None:
+        @agent.task("nap")
+        async def nap(ctx: TaskContext) -> None:
+            await ctx.sleep(10.0)
+            await ctx.once("pay", asyncio.sleep, 0)
+
+    a, b, c = start(world, 3, define)
+    tasks = [submit(world, c, "nap") for _ in range(6)]
+    world.run_for(2.0)
+    with c.failing_disk():
+        a.stop()
+        b.stop()
+    world.run_for(12.0)
+    assert max(header.seq for task in tasks for header in inside.open_copies(c.node, task.id)) < 50
+    a.restart()
+    b.restart()
+    assert [result_of(world, c, each) for each in tasks] == [None] * 6

@@ -104,3 +104,41 @@ def test_a_wrong_clock_alone_ends_no_wait(world: World, starts_first: bool) -> N
     world.run_for(170.0 - world.now)
     assert len(ended) == 6 and min(ended) > 150.0
     assert world.run(b.node.task(unknown.id).refresh()).state == "pending"
+
+
+@pytest.mark.parametrize("data", [{"data": None}, {}], ids=["without a disk", "with an empty disk"])
+def test_a_newcomer_does_not_take_a_key_for_new(world: World, data: dict) -> None:
+    a, b = start(world, 2, shop := Shop())
+    task = waiting_order(world, a, key="k")
+    a.stop()
+    if not data:
+        b.stop()
+        a.restart()
+    (other,) = world.spawn(1, program=lambda name, **options: Node(name, secret=SECRET, **options), **data)
+    world.run_for(3.0)
+    if data:
+        b.stop()
+    world.run_for(12.0)
+    for call in (other.node.submit("order", {"steps": 1, "asks": True}, key="k"), other.node.task(task.id).refresh()):
+        with pytest.raises(KeepersUnreachable):
+            world.run(call)
+    assert shop.ran == {"step 0": 1}
+
+
+def test_a_node_that_is_alone_knows_the_error_of_its_clock(world: World) -> None:
+    def define(agent: Agent) -> None:
+        @agent.task("wait")
+        async def wait(ctx: TaskContext) -> None:
+            await ctx.ask("well?", timeout=3600.0)
+
+    a, b, _ = start(world, 3, define)
+    a.skew(-DAY)
+    world.run_for(5.0)
+    with world.partition([a]):
+        world.run_for(8.0)
+        task = submit(world, a, "wait")
+        world.run_for(2.0)
+    world.run_for(10.0)
+    a.stop()
+    world.run_for(10.0)
+    assert world.run(b.node.task(task.id).refresh()).state == "waiting_input"

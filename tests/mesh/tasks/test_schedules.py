@@ -123,3 +123,14 @@ def test_a_node_that_starts_first_does_not_repeat_a_run_that_it_has_missed(world
     c.restart()
     world.run_for(30.0)
     assert clock.minutes == [2]
+
+
+@pytest.mark.parametrize(("frozen_at", "skew"), [(100.0, 0.0), (170.0, -DAY)])
+def test_a_node_that_was_frozen_repeats_no_run(world: World, frozen_at: float, skew: float) -> None:
+    a, *_ = start(world, 3, clock := Clock(world, cron="2 0 * * *", keep=10.0))
+    run_to(world, frozen_at - 35.0)
+    a.skew(skew)
+    run_to(world, frozen_at)
+    a.pause(80.0)
+    world.run_for(150.0)
+    assert clock.minutes == [2]
