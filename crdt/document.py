@@ -19,7 +19,6 @@ from crdt.engine.digest import Digest
 from crdt.engine.events import Conflict, Event, conflicts_under, event_at
 from crdt.engine.intake import Intake
 from crdt.engine.join_events import Marks
-from crdt.engine.last_snapshot import Kept
 from crdt.engine.release import release
 from crdt.types.objects import Objects
 from gossamer.moved import Renamed
@@ -129,10 +128,7 @@ class Document(Intake, Objects):
     def snapshot(self) -> bytes:
         """The whole state, for ``join`` or ``load``."""
         self._settled()
-        raw = snapshots.write(self._root, self.actors, self._clock, self.hlc.now)
-        if self._kept is None:
-            self._kept = Kept.of(snapshots.read(raw), self._root, is_read=False)
-        return raw
+        return snapshots.write(self._root, self.actors, self._clock, self.hlc.now)
 
     def snapshot_parts(self) -> Iterator[bytes]:
         """The bytes of ``snapshot`` in parts, for a file or a socket. Do not write to the document meanwhile."""
@@ -140,8 +136,7 @@ class Document(Intake, Objects):
         return snapshots.write_parts(self._root, self.actors, self._clock, self.hlc.now)
 
     def join(self, snapshot: bytes | memoryview, *, events: bool = True, admitted: bool = False) -> list[Event]:
-        """Become the least upper bound with a snapshot: nothing here is lost, nothing there is missed. Of long maps and
-        large sets it reads only what differs from the snapshot that was written or read here last (``last_snapshot``).
+        """Become the least upper bound with a snapshot: nothing here is lost, nothing there is missed.
 
         Events name whole top-level keys. Raises ``InvalidBytes`` or ``UnknownOperation``, or ``LogClosed`` when it has
         more of a retired actor than may be taken in (``admitted``: it was before, so it may); then nothing changed.
@@ -154,20 +149,16 @@ class Document(Intake, Objects):
             return []
         if not admitted and (beyond := theirs.beyond(mine_before, self.retired)):
             raise LogClosed(self.retired, beyond)
-        kept = self._kept
-        beside = None if kept is None else kept.beside(theirs, self.actors)
-        root, counts = theirs.thaw(self.actors, self._root, beside)
+        root, counts = theirs.thaw(self.actors, self._root)
         self._tell()
         mine = self._clock
         mine += [0] * (len(self.actors) - len(mine))
         marks = Marks(self._root, root, self.actors) if events else None
         if any(mine):
             self._root.join(root, mine, counts)
-            self._kept = None if beside is None else Kept.after_join(theirs, beside)
         else:
             self._root = root  # the join with nothing
             self._tell()
-            self._kept = Kept.of(theirs, root, is_read=True)
         advanced = []
         for index, count in enumerate(counts):
             if count > mine[index]:
@@ -257,7 +248,6 @@ class Document(Intake, Objects):
         """Let go of all objects, one after the other: a large document that is not used any more would hold up the
         whole interpreter for as long as that takes. For a thread of its own. False: an event that was not read yet
         needs some of them; call it again later."""
-        self._kept = None
         return release(self._root)
 
     def _changed_since(self, marks: Mapping[str, Any]) -> list[str]:

@@ -60,6 +60,14 @@ def runs(plain: bytes | memoryview, items_max: int) -> Iterator[tuple[int, memor
         yield count, raw[begin:end]
 
 
+def end_of(plain: bytes | memoryview, at: int, count: int) -> int:
+    """Where ``count`` items that begin at offset ``at`` end. Raises ``ValueError`` if there are fewer."""
+    try:
+        return max(_ends(memoryview(plain), at, count))
+    except msgpack.UnpackException:
+        raise ValueError("it ends too early") from None
+
+
 def _header(raw: memoryview, at: int) -> tuple[int, int]:
     """How many items the array at ``at`` has, and where they begin. Raises msgpack's errors."""
     unpacker = _unpacker(raw[at : at + 5])

@@ -121,10 +121,6 @@ class Store:
         """Whether it shows what it did when ``mark`` was made."""
         return bool(mark == self.mark(names))
 
-    def equals(self, other: Any) -> bool:
-        """Whether ``other`` of this type is equal, if that is easily seen."""
-        return False
-
     def size(self) -> int:
         """About how many elements its value has."""
         return 1

@@ -9,7 +9,6 @@ from sys import byteorder
 from typing import Any
 
 from crdt.core.actors import ActorTable
-from crdt.core.array_diff import Beside
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes
 
@@ -36,16 +35,13 @@ class Thaw:
     """Ranks of one snapshot back into numbers of this document, each checked against the snapshot's clock.
 
     ``here`` is the object of this document that is where the one is that is being read, if there is one: what it holds
-    was checked before. ``path`` is where that is, ``beside`` what is known of both.
+    was checked before.
     """
 
-    __slots__ = ("_counts", "_indices", "beside", "here", "path")
+    __slots__ = ("_counts", "_indices", "here")
 
-    def __init__(
-        self, indices: Sequence[int], counts: Sequence[int], here: Any = None, beside: Beside | None = None
-    ) -> None:
-        self._indices, self._counts, self.here, self.beside = indices, counts, here, beside
-        self.path: tuple[Any, ...] = ()
+    def __init__(self, indices: Sequence[int], counts: Sequence[int], here: Any = None) -> None:
+        self._indices, self._counts, self.here = indices, counts, here
 
     def __len__(self) -> int:
         return len(self._indices)

@@ -26,7 +26,6 @@ class Slots(msgspec.Struct, gc=False, eq=False):
 
     names: ActorTable = None  # type: ignore[assignment]  # until it is put in its place
     children: dict[Any, Slot] = msgspec.field(default_factory=dict)
-    only: set[Any] | None = None  # read to be joined: where it may differ, and nowhere else is anything in it
 
     def at(self, key: Any) -> list[Store]:
         """All objects at ``key``, by name of type."""
@@ -112,14 +111,7 @@ class Slots(msgspec.Struct, gc=False, eq=False):
                 yield from store.mentions()
 
     def join(self, other: Slots, mine: Clock, theirs: Clock) -> None:
-        """Become the least upper bound with ``other``, which is not used afterwards. Of what it has ``only`` is left
-        where both still differ."""
-        if other.only is not None:
-            for key in [*other.only]:
-                self._join_at(key, other, mine, theirs)
-                if _is_same(self.children.get(key), other.children.get(key)):
-                    other.only.discard(key)
-            return
+        """Become the least upper bound with ``other``, which is not used afterwards."""
         ours, gone = self.children, list[Any]()
         news = [key for key in other.children if key not in ours]
         for key, slot in ours.items():
@@ -153,11 +145,11 @@ class Slots(msgspec.Struct, gc=False, eq=False):
             raise UnknownOperation("", 0, kind)
         if self.child(key, store) is not None:
             raise InvalidBytes("one object twice")
-        child, above, path = self.open(key, store), names.here, names.path
+        child, above = self.open(key, store), names.here
         if above is not None:
-            names.here, names.path = above.child(key, store), (*path, key)
+            names.here = above.child(key, store)
         child.thaw(plain, names, depth - 1)
-        names.here, names.path = above, path
+        names.here = above
         if child.is_bottom():
             raise InvalidBytes("an object with nothing in it")
 
@@ -167,11 +159,6 @@ class Slots(msgspec.Struct, gc=False, eq=False):
         for key, slot in self.children.items():
             twin.children[key] = copy_slot(slot)
         return twin
-
-
-def _is_same(one: Slot | None, other: Slot | None) -> bool:
-    """Whether both are surely equal."""
-    return one is other or (one.__class__ is other.__class__ and type(one) is not dict and one.equals(other))  # type: ignore[union-attr]
 
 
 def copy_slot(slot: Slot) -> Slot:

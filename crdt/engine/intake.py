@@ -87,8 +87,6 @@ class Intake(Writer):
             self._cover((change.needs,))
         if self._digest is not None:
             self._digest = self._digest.after(batch)
-        if self._kept is not None:
-            self._kept = self._kept.after(batch)
         if self._census is not None:
             self._hear(index, batch)
         hlc = self.hlc
@@ -153,8 +151,6 @@ class Intake(Writer):
             self._cover(causes)
         if self._digest is not None:
             self._digest = self._digest.after(batch)
-        if self._kept is not None:
-            self._kept = self._kept.after(batch)
         if self._census is not None:
             self._hear(index, batch)
         if latest > self.hlc.now and self.hlc.observe(latest):  # too far ahead to be followed: perhaps not each is
@@ -277,8 +273,6 @@ class Intake(Writer):
         self._clock[index] += change.count
         if self._digest is not None:
             self._digest = self._digest.after((change,))
-        if self._kept is not None:
-            self._kept = self._kept.after((change,))
         if index == self.index:
             self._stamp = stamp  # the own log, fetched back
             if stamp > self.hlc.now:

@@ -5,28 +5,19 @@ from __future__ import annotations
 from typing import Any
 
 from crdt.core.actors import ActorTable
-from crdt.core.causal import Store
 from crdt.core.value import sorted_keys
-from crdt.types.add_wins_set import SetStore
 from crdt.types.map import MapStore
 
 
 class Marks:
     """Of the keys of ``root``, which is about to be joined with ``other``."""
 
-    __slots__ = ("_before", "_names", "_only")
+    __slots__ = ("_before", "_names")
 
     def __init__(self, root: MapStore, other: MapStore, names: ActorTable) -> None:
         self._names = names
-        keys = other.only
-        if keys is None:
-            ours, theirs = root.children, other.children
-            keys = {key for key in ours.keys() | theirs.keys() if ours.get(key) is not theirs.get(key)}
-        self._only: dict[str, frozenset[Any]] = {}  # where a part of what is under a key may change, and no more
-        for key in keys:
-            twin = other.children.get(key)
-            if isinstance(twin, MapStore | SetStore) and twin.only is not None:
-                self._only[key] = frozenset(twin.only)  # which the join changes
+        ours, theirs = root.children, other.children
+        keys = {key for key in ours.keys() | theirs.keys() if ours.get(key) is not theirs.get(key)}
         self._before = {key: self._mark(root, key) for key in keys}
 
     def changed(self, root: MapStore) -> list[str]:
@@ -39,14 +30,4 @@ class Marks:
     def _mark(self, root: MapStore, key: str) -> Any:
         """Something that is equal as long as the same shows there, which later changes do not touch."""
         store = root.shown(key)
-        if store is None:
-            return None
-        only = self._only.get(key)
-        if only is not None and isinstance(store, MapStore):
-            return store.kind, [self._whole(store.shown(each)) for each in only]
-        if only is not None and isinstance(store, SetStore):
-            return store.kind, [store.has(each) for each in only]
-        return self._whole(store)
-
-    def _whole(self, store: Store | None) -> Any:
         return None if store is None else (store.kind, store.mark(self._names))

@@ -17,8 +17,7 @@ import msgspec
 from msgspec import Meta
 
 from crdt.core.actors import ActorTable, check_actor
-from crdt.core.array_diff import Beside, Unlike, end_of
-from crdt.core.array_parts import array_header, is_large, is_long
+from crdt.core.array_parts import array_header, end_of, is_large, is_long
 from crdt.core.causal import Names, Thaw
 from crdt.core.clock import SEQ_MAX, VectorClock
 from crdt.core.errors import InvalidBytes
@@ -75,14 +74,14 @@ class Snapshot:
             if (count := counts.get(actor, 0)) > max(end, clock.get(actor, 0), self.closed.get(actor, 0))
         }
 
-    def thaw(self, table: ActorTable, here: Root | None = None, beside: Beside | None = None) -> tuple[Root, list[int]]:
-        """The tree and its clock by actor number, in the numbers of ``table``. What is ``here`` is not checked again,
-        and not read at all where that is known ``beside``. Raises ``InvalidBytes``; then ``table`` is as it was."""
+    def thaw(self, table: ActorTable, here: Root | None = None) -> tuple[Root, list[int]]:
+        """The tree and its clock by actor number, in the numbers of ``table``. What is ``here`` is not checked again.
+        Raises ``InvalidBytes``; then ``table`` is as it was."""
         known = len(table)
         root = Root(table)
         try:
             indices = [table.intern(actor) for actor in self.actors]
-            root.thaw(self.tree, Thaw(indices, self.counts, here, beside), DEPTH_MAX)
+            root.thaw(self.tree, Thaw(indices, self.counts, here), DEPTH_MAX)
         except BaseException as wrong:
             table.forget(known)
             if isinstance(wrong, msgspec.MsgspecError | RecursionError | UnicodeError | OverflowError):
@@ -99,7 +98,7 @@ class Snapshot:
 def read(raw: bytes | memoryview) -> Snapshot:
     """The outside of a snapshot. Raises ``InvalidBytes``."""
     try:
-        tree = _tree_at(raw)
+        tree = end_of(raw, 1, 6)  # after the header of the array and its six other fields
         if is_large(raw) or is_long(bytes(raw[tree : tree + 5])):  # then it is not gone through here
             parts = _decode(bytes(raw[:tree]) + _NOTHING)
             parts.tree = msgspec.Raw(memoryview(raw)[tree:])
@@ -119,14 +118,6 @@ def read(raw: bytes | memoryview) -> Snapshot:
             raise InvalidBytes("a closed log that is not there")
         closed[actors[place]] = counts[place] - flat[at + 1]
     return Snapshot(actors, counts, closed, parts.forgets, parts.hlc, parts.tree)
-
-
-def _tree_at(raw: bytes | memoryview) -> int:
-    """Where the tree begins. Raises ``ValueError``."""
-    try:
-        return end_of(raw, 1, 6)
-    except Unlike:
-        raise ValueError("it ends too early") from None
 
 
 def _read_names(flat: list[int | str]) -> list[str]:

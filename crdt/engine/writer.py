@@ -24,7 +24,6 @@ from crdt.engine.change import CHANGE_BYTES_MAX, Change, Item
 from crdt.engine.digest import Digest
 from crdt.engine.events import ALONE, Events, references
 from crdt.engine.history import History
-from crdt.engine.last_snapshot import Kept
 from crdt.engine.retirement import Mark, Retire
 from crdt.engine.transaction import Transaction
 from crdt.engine.tree import Tree
@@ -52,7 +51,6 @@ class Writer(Tree):
         self._history: History | None = History() if keep_history else None
         self._transaction: Transaction | None = None
         self._digest: Digest | None = None
-        self._kept: Kept | None = None
         self._census: Census | None = None
         self._become(actor)
         self._unread = Events(self._root, self.actors, self.actor)  # what was returned last, of one change
@@ -277,8 +275,6 @@ class Writer(Tree):
         self._stamp = stamp
         if self._digest is not None:
             self._digest = self._digest.after((change,))
-        if self._kept is not None:
-            self._kept = self._kept.after((change,))
         if self._history is not None:
             self._history.append(change)
         if self.on_change is not None:

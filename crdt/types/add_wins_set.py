@@ -29,7 +29,6 @@ from crdt.types import set_elements
 from crdt.types.map import empty
 from crdt.types.set_algebra import Algebra
 from crdt.types.set_elements import Cells, put_back
-from crdt.types.snapshot_diff import enter_unlike_cells
 
 
 class Put(Op, tag=6):
@@ -70,12 +69,11 @@ class SetStore(Store):
     Source Bieniusa et al. 2012, arXiv:1210.3368 (the optimised OR-set).
     """
 
-    __slots__ = ("added", "only")
+    __slots__ = ("added",)
     kind = "set"
 
     def __init__(self) -> None:
         self.added: Cells = {}
-        self.only: set[bytes] | None = None  # as in ``Slots``
 
     def members(self) -> Sequence[bytes]:
         """Elements that are in."""
@@ -92,11 +90,7 @@ class SetStore(Store):
         return bool(self.added)
 
     def is_bottom(self) -> bool:
-        return not self.added and self.only is None
-
-    def is_sorted(self) -> bool:
-        """Whether it was filled in canonical order."""
-        return list(self.added) == sorted(self.added)
+        return not self.added
 
     def value(self, names: ActorTable) -> Value:
         return [unpack(raw) for raw in sorted(self.members())]
@@ -120,17 +114,12 @@ class SetStore(Store):
         self.added = set_elements.without(self.added, by, seen)
 
     def join(self, other: SetStore, mine: Clock, theirs: Clock) -> None:
-        if other.only is None:
-            set_elements.join(self.added, other.added, mine, theirs)
-        else:
-            set_elements.join_only(self.added, other.added, other.only, mine, theirs)
+        set_elements.join(self.added, other.added, mine, theirs)
 
     def freeze(self, names: Names, *, live: bool) -> Any:
         return set_elements.freeze(self.added, names)
 
     def thaw(self, plain: bytes, names: Thaw, depth: int) -> None:
-        if names.beside is not None and enter_unlike_cells(self, plain, names):
-            return
         here = names.here
         self.added = set_elements.thaw(plain, names, None if here is None else here.added)
 

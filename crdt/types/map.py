@@ -20,7 +20,6 @@ from crdt.core.removal import Totals, TotalsPlain, check_totals, latest, read_to
 from crdt.core.slots import Slot, Slots
 from crdt.core.value import Value, check_every_packed, check_key, check_packed, sorted_keys
 from crdt.types.register import RegisterStore, Written
-from crdt.types.snapshot_diff import enter_unlike
 
 Entries: TypeAlias = list[tuple[str, str, msgspec.Raw]]  # key, type, encoded content
 LARGE_BYTES = 1 << 20  # of an encoded map; it is read in portions, since one call keeps all other threads waiting
@@ -98,11 +97,7 @@ class MapStore(Slots, Store):
         return any(self.shown(key) is not None for key in self.children)
 
     def is_bottom(self) -> bool:
-        return not self.children and self.only is None
-
-    def is_sorted(self) -> bool:
-        """Whether it was filled in canonical order."""
-        return list(self.children) == sorted_keys(self.children)
+        return not self.children
 
     def value(self, names: ActorTable) -> Value:
         plain = {}
@@ -158,9 +153,7 @@ class MapStore(Slots, Store):
             raise InvalidBytes("objects nested too deep")
         if isinstance(plain, list):
             for key, kind, payload in plain:
-                self.enter_checked(key, kind, payload, names, depth)
-            return
-        if names.beside is not None and enter_unlike(self, plain, names, depth):
+                self._enter_checked(key, kind, payload, names, depth)
             return
         here = {} if names.here is None else names.here.children
         if len(plain) <= LARGE_BYTES:
@@ -171,14 +164,14 @@ class MapStore(Slots, Store):
                 self._enter_part(array_header(count) + run, names, here, depth)
             else:  # one large object, which is not copied
                 key, kind, payload = fields(run, 3)
-                self.enter_checked(_text_decode(key), _text_decode(kind), payload, names, depth)
+                self._enter_checked(_text_decode(key), _text_decode(kind), payload, names, depth)
 
     def _enter_part(self, part: bytes, names: Thaw, here: dict[Any, Slot], depth: int) -> None:
         if not self._enter_registers(part, names, here):
             for key, kind, payload in _entries_decode(part):
-                self.enter_checked(key, kind, payload, names, depth)
+                self._enter_checked(key, kind, payload, names, depth)
 
-    def enter_checked(self, key: str, kind: str, payload: bytes, names: Thaw, depth: int) -> None:
+    def _enter_checked(self, key: str, kind: str, payload: bytes, names: Thaw, depth: int) -> None:
         """``enter`` for a key that nobody has looked at."""
         _require_key(key)
         self.enter(key, kind, payload, names, depth)

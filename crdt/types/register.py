@@ -100,9 +100,6 @@ class RegisterStore(Store, msgspec.Struct, gc=False, eq=False):
     def mark(self, names: ActorTable) -> Any:
         return None if self.last is None else self.ranked(names)[0]
 
-    def equals(self, other: RegisterStore) -> bool:
-        return self.last == other.last and self.more == other.more
-
     def others(self, names: ActorTable) -> list[Value]:
         return [unpack(raw) for raw in self.ranked(names)[1:]]
 

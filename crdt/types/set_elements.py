@@ -10,10 +10,9 @@ from typing import Any
 from crdt.core.array_parts import PORTION, decoder
 from crdt.core.causal import Cell, Clock, Names, Seen, Thaw, as_cell, dots_of, join_cells, survivors
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.core.common_runs import alike
 from crdt.core.dict_growth import before_growth
 from crdt.core.errors import InvalidBytes
-from crdt.core.value import check_every_packed, check_packed
+from crdt.core.value import check_every_packed
 
 Cells = dict[bytes, Cell]  # by canonical bytes
 Columns = tuple[list[bytes], list[int | list[int]]]  # as they are written
@@ -33,28 +32,11 @@ def without(cells: Cells, by: Dot, seen: Seen) -> Cells:
 
 def join(cells: Cells, others: Cells, mine: Clock, theirs: Clock) -> None:
     """Each dot is kept unless the other side saw it and has it no more."""
-    unlike: list[bytes] = []  # few, where they are nearly equal
-    ours, our_cells, their, their_cells = list(cells), list(cells.values()), list(others), list(others.values())
-    at = to = 0
-    for begin, there, size in alike(ours, their):
-        unlike += ours[at:begin] + their[to:there]
-        at, to = begin + size, there + size
-        if our_cells[begin:at] != their_cells[there:to]:
-            unlike += ours[begin:at]
-    mine_of, theirs_of = cells.get, others.get
-    for raw in dict.fromkeys(unlike + ours[at:] + their[to:]):
-        if (cell := mine_of(raw)) != (twin := theirs_of(raw)):
-            put_back(cells, raw, join_cells(cell, twin, mine, theirs))
-
-
-def join_only(cells: Cells, others: Cells, only: set[bytes], mine: Clock, theirs: Clock) -> None:
-    """The same where all but ``only`` these elements are known to be equal. Those that are equal then go from there."""
-    for raw in [*only]:
-        twin = others.get(raw)
-        cell = join_cells(cells.get(raw), twin, mine, theirs)
-        put_back(cells, raw, cell)
-        if cell == twin:
-            only.discard(raw)
+    theirs_of = others.get
+    differing = [raw for raw, cell in cells.items() if cell != theirs_of(raw)]
+    differing += [raw for raw in others if raw not in cells]
+    for raw in differing:
+        put_back(cells, raw, join_cells(cells.get(raw), theirs_of(raw), mine, theirs))
 
 
 def freeze(cells: Cells, names: Names) -> list[Any]:
@@ -82,22 +64,16 @@ def freeze(cells: Cells, names: Names) -> list[Any]:
 def thaw(plain: bytes, names: Thaw, here: Cells | None = None) -> Cells:
     """Back from ``freeze``. Raises ``InvalidBytes``. What is ``here`` already need not be checked again."""
     elements, dots = _columns_decode(plain)
+    check_every_packed([raw for raw in elements if raw not in here] if here else elements)
     cells: Cells = {}
     if len(dots) == 2 * len(elements):  # no element has several
-        if here:
-            cells = _nearly(here, elements, _single(dots, names))
-        else:
-            check_every_packed(elements)
-            for at in range(0, len(elements), PORTION):
-                before_growth(cells, PORTION)
-                single = _single(dots[2 * at : 2 * (at + PORTION)], names)
-                cells.update(zip(elements[at : at + PORTION], single, strict=True))
+        for at in range(0, len(elements), PORTION):
+            before_growth(cells, PORTION)
+            single = _single(dots[2 * at : 2 * (at + PORTION)], names)
+            cells.update(zip(elements[at : at + PORTION], single, strict=True))
         if len(cells) < len(elements):
             raise InvalidBytes("an element twice")
         return cells
-    for raw in elements:
-        if not here or raw not in here:
-            check_packed(raw)
     at = 0
     for raw in elements:
         if at >= len(dots):
@@ -125,29 +101,6 @@ def _single(dots: list[Any], names: Thaw) -> list[Dot]:
         return names.each(dots[::2], dots[1::2])
     except TypeError:  # a list is not compared with a number
         raise InvalidBytes("an element without a dot") from None
-
-
-def _nearly(here: Cells, elements: list[bytes], dots: list[Dot]) -> Cells:
-    """These elements with their dots, made of what is ``here`` where that is the same. What is new is checked."""
-    cells, known, held = here.copy(), list(here), list(here.values())
-    other: list[int] = []  # places of elements that are not here, or have another dot
-    at = to = 0
-    for begin, there, size in alike(elements, known):
-        for raw in known[to:there]:
-            del cells[raw]
-        other += range(at, begin)
-        at, to = begin + size, there + size
-        if dots[begin:at] != held[there:to]:
-            other += [each for each in range(begin, at) if dots[each] != held[each - begin + there]]
-    for raw in known[to:]:
-        del cells[raw]
-    other += range(at, len(elements))
-    for each in other:
-        raw = elements[each]
-        if raw not in here:
-            check_packed(raw)
-        cells[raw] = dots[each]
-    return cells
 
 
 def put_back(cells: Cells, raw: bytes, cell: Cell | None) -> None:

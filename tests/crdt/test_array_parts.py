@@ -5,7 +5,6 @@ import sys
 import tracemalloc
 from contextlib import contextmanager
 from typing import Any
-from unittest import mock
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -132,7 +131,7 @@ def test_no_call_copies_or_decodes_much_of_a_large_object(write):
     for number in range(module.WHOLE_BYTES_MAX // 10_000 + 1):
         write(doc, f"{number:010000}")
     raw = doc.snapshot()
-    with largest_growth() as grown, mock.patch("crdt.engine.last_snapshot.BYTES_MAX", 0):
+    with largest_growth() as grown:
         other = Document.load(raw, "b")
     assert other.digest() == doc.digest()
     assert 0 < max(grown) < 3 * module.BUFFER_BYTES_MAX < len(raw)
