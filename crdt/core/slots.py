@@ -10,7 +10,6 @@ import msgspec
 from crdt.core.actors import ActorTable
 from crdt.core.causal import STORES, Clock, Store, Thaw
 from crdt.core.clock import Dot
-from crdt.core.dict_growth import STEP_KEYS, before_growth
 from crdt.core.errors import InvalidBytes, UnknownOperation
 
 Slot: TypeAlias = "Store | dict[str, Store]"  # mostly one object; by kind after a clash of types
@@ -49,8 +48,6 @@ class Slots(msgspec.Struct, gc=False, eq=False):
         if slot.__class__ is store:
             return slot
         if slot is None:
-            if len(self.children) % STEP_KEYS == STEP_KEYS - 1:
-                before_growth(self.children)
             made = self.children[key] = self.made(store)
             return made
         if type(slot) is not dict:

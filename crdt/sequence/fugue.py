@@ -11,7 +11,6 @@ from typing import Any, TypeAlias
 
 from crdt.core.actors import ActorTable
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
-from crdt.core.dict_growth import STEP_KEYS, before_growth
 from crdt.sequence.author import Author, Element
 from crdt.sequence.spans import SPAN_MAX, Span, Spans
 
@@ -138,8 +137,6 @@ class Fugue:
                 host = self.split(host, offset)
         if siblings is None:
             hooked[hook] = new
-            if not len(hooked) % STEP_KEYS:
-                before_growth(hooked)
             if hook == ROOT:
                 spans.insert_first(new)
             elif hook & 1:
@@ -193,8 +190,6 @@ class Fugue:
         live = span.live
         right = Span(first, span.size - size, content[size:] if live else None, hook, live)
         self.hooked[hook] = right
-        if not len(self.hooked) % STEP_KEYS:
-            before_growth(self.hooked)
         self.spans.split(span, right, content[:size] if live else None)
         author = self.authors[first & INDEX_MASK]
         author.enter(right)

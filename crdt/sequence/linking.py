@@ -11,7 +11,6 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE
-from crdt.core.dict_growth import STEP_KEYS, before_growth
 from crdt.core.errors import InvalidBytes
 from crdt.sequence.fugue import ROOT
 from crdt.sequence.numbered import first_of
@@ -78,16 +77,14 @@ def _hang(store: SequenceStore, spans: list[Span]) -> None:
     """Hang the spans up, and see that the tree is read in the order they came in."""
     hooked: dict[int, Any] = {}
     hold, clash = hooked.setdefault, list[int]()
-    for at in range(0, len(spans), STEP_KEYS):
-        before_growth(hooked)
-        for span in spans[at : at + STEP_KEYS]:
-            held = hold(span.parent, span)
-            if held is not span:
-                if type(held) is list:
-                    held.append(span)
-                else:
-                    hooked[span.parent] = [held, span]
-                    clash.append(span.parent)
+    for span in spans:
+        held = hold(span.parent, span)
+        if held is not span:
+            if type(held) is list:
+                held.append(span)
+            else:
+                hooked[span.parent] = [held, span]
+                clash.append(span.parent)
     for hook in clash:
         _require_ranked(store, hooked[hook])
     store.hooked = hooked

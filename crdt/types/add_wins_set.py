@@ -22,7 +22,6 @@ from crdt.core.causal import (
     with_dot,
 )
 from crdt.core.clock import Dot
-from crdt.core.dict_growth import STEP_KEYS, before_growth
 from crdt.core.path import SHORT_KEY, check_path
 from crdt.core.value import Value, check_packed, pack, unpack
 from crdt.types import set_elements
@@ -45,8 +44,6 @@ class Put(Op, tag=6):
         if cell is None:
             if self.present:
                 added[raw] = dot
-                if not len(added) % STEP_KEYS:
-                    before_growth(added)
             return not added
         left = survivors(cell, dot, resolve(self.seen, refs))
         put_back(added, raw, with_dot(left, dot) if self.present else left)

@@ -11,7 +11,6 @@ from crdt.core.actors import ActorTable
 from crdt.core.array_parts import PORTION, array_header, fields, runs
 from crdt.core.causal import Names, Needs, Op, Seen, Store, Thaw, enter_operation, register, resolve
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.core.dict_growth import before_growth
 from crdt.core.errors import InvalidBytes, InvalidValue
 from crdt.core.hlc import HLC_MAX
 from crdt.core.owner import Owner
@@ -200,7 +199,6 @@ class MapStore(Slots, Store):
                     _require_key(key)
             check_every_packed([each[2] for each in found.values()])
         made = dict(zip(found, map(RegisterStore, found.values()), strict=True))
-        before_growth(self.children, len(written))
         self.children.update(made if found is written else {key: made.get(key) or here[key] for key in written})
         return True
 

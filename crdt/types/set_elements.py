@@ -10,7 +10,6 @@ from typing import Any
 from crdt.core.array_parts import PORTION, decoder
 from crdt.core.causal import Cell, Clock, Names, Seen, Thaw, as_cell, dots_of, join_cells, survivors
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.core.dict_growth import before_growth
 from crdt.core.errors import InvalidBytes
 from crdt.core.value import check_every_packed
 
@@ -68,7 +67,6 @@ def thaw(plain: bytes, names: Thaw, here: Cells | None = None) -> Cells:
     cells: Cells = {}
     if len(dots) == 2 * len(elements):  # no element has several
         for at in range(0, len(elements), PORTION):
-            before_growth(cells, PORTION)
             single = _single(dots[2 * at : 2 * (at + PORTION)], names)
             cells.update(zip(elements[at : at + PORTION], single, strict=True))
         if len(cells) < len(elements):
