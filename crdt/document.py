@@ -19,7 +19,6 @@ from crdt.engine.digest import Digest
 from crdt.engine.events import Conflict, Event, conflicts_under, event_at
 from crdt.engine.intake import Intake
 from crdt.engine.join_events import Marks
-from crdt.engine.release import release
 from crdt.types.objects import Objects
 from gossamer.moved import Renamed
 
@@ -158,7 +157,6 @@ class Document(Intake, Objects):
             self._root.join(root, mine, counts)
         else:
             self._root = root  # the join with nothing
-            self._tell()
         advanced = []
         for index, count in enumerate(counts):
             if count > mine[index]:
@@ -245,10 +243,12 @@ class Document(Intake, Objects):
         return differences(old._root, lambda: self._root, keys)
 
     def release(self) -> bool:
-        """Let go of all objects, one after the other: a large document that is not used any more would hold up the
-        whole interpreter for as long as that takes. For a thread of its own. False: an event that was not read yet
-        needs some of them; call it again later."""
-        return release(self._root)
+        """Empty a document that is no longer used, one top-level key at a time, so that other threads can run in
+        between. Events that were not read yet keep their values. Returns ``True``."""
+        self._tell()
+        while self._root.children:
+            self._root.children.popitem()
+        return True
 
     def _changed_since(self, marks: Mapping[str, Any]) -> list[str]:
         now = {key: self._root.shown(key) for key in self.live_keys()}

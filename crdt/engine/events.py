@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial, wraps
@@ -97,25 +96,24 @@ class Events(list[Event]):
     anybody still holds it then.
     """
 
-    __slots__ = ("__weakref__", "_names", "_own", "_root", "changes")
+    __slots__ = ("__weakref__", "pending")
 
-    def __init__(self, root: MapStore, names: ActorTable, own: str, changes: Change | tuple[Change, ...] = ()) -> None:
-        self._root, self._names, self._own = root, names, own
-        self.changes: Change | tuple[Change, ...] | None = changes  # one, or several; ``None`` once the list is made
+    # The document's root, actors and own actor, and the changes; ``None`` once the list is made. It is set after the
+    # list is created, since an ``__init__`` would add a tenth to the time of a received change.
+    pending: tuple[MapStore, ActorTable, str, Sequence[Change]] | None
 
     def fill(self) -> None:
         """Make them, of what the document shows now."""
-        changes, self.changes = self.changes, None
-        if changes is None:
+        if self.pending is None:
             return
-        every: Sequence[Change] = changes if type(changes) is tuple else (changes,)  # type: ignore[assignment]
-        places = [*touched(self._root, every)]
+        (root, names, own, changes), self.pending = self.pending, None
+        places = [*touched(root, changes)]
         if len(places) == 1:  # mostly
             ((path, origin),) = places
             steps: Any = (path,) if type(path) is str else path
-            list.append(self, event_at(self._root, steps, self._names, origin, origin == self._own))
+            list.append(self, event_at(root, steps, names, origin, origin == own))
         else:
-            list.extend(self, events_at(self._root, places, self._names, self._own))
+            list.extend(self, events_at(root, places, names, own))
 
     def copy(self) -> list[Event]:
         return [*self]
@@ -131,7 +129,7 @@ def _looking(method: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(method)
     def look(self: Events, *args: Any, **named: Any) -> Any:
         for each in (self, *args):
-            if type(each) is Events and each.changes is not None:
+            if type(each) is Events and each.pending is not None:
                 each.fill()
         return method(self, *args, **named)
 
@@ -142,19 +140,6 @@ AS_THEY_ARE = ("__new__", "__init__", "__hash__", "__getattribute__", "__sizeof_
 for _name, _method in vars(list).items():
     if callable(_method) and _name not in AS_THEY_ARE:
         setattr(Events, _name, _looking(_method))
-
-
-class _Holder:
-    __slots__ = ("events",)
-
-    def __init__(self) -> None:
-        self.events = Events(MapStore(), ActorTable(), "")
-
-
-# How often an object is referred to; where Python does not count that, as if somebody always held it.
-references: Callable[[object], int] = getattr(sys, "getrefcount", lambda held: 1 << 30)
-_holder = _Holder()
-ALONE = references(_holder.events)  # of one that nothing but an attribute holds
 
 
 def conflicts_under(node: Store, names: ActorTable, above: tuple[str | int, ...] = ()) -> list[Conflict]:

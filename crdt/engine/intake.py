@@ -11,7 +11,7 @@ from crdt.core.errors import ActorReused, LogClosed
 from crdt.core.path import Path, as_keys, is_deep
 from crdt.engine.buffer import CausalBuffer
 from crdt.engine.change import NOBODY, Change
-from crdt.engine.events import ALONE, Event, Events, events_at, references, touched
+from crdt.engine.events import Event, Events, events_at, touched
 from crdt.engine.writer import Writer
 from crdt.types.map import MapStore
 
@@ -44,7 +44,7 @@ class Intake(Writer):
         asked.
         """
         batch = changes if type(changes) is list else list(changes)
-        if references(self._unread) > ALONE or self._unread_batch is not None:
+        if self._unread is not None and self._unread() is not None:
             self._tell()
         if self._transaction is not None or self._buffer.held or not batch:
             return self._apply_each(batch, events, admitted)
@@ -100,10 +100,9 @@ class Intake(Writer):
             self._history.fresh.append(source if type(source) is bytes else change)
         if not events:
             return []
-        unread = self._unread
-        if unread.changes is None:  # somebody has looked at it
-            unread = self._unread = Events(self._root, self.actors, self.actor)
-        unread.changes = change
+        unread = Events()  # as ``_later`` does
+        unread.pending = root, self.actors, self.actor, (change,)
+        self._unread = weakref(unread)
         return unread
 
     def _apply_run(self, batch: list[Change], index: int, events: bool, admitted: bool) -> list[Event]:
@@ -175,8 +174,9 @@ class Intake(Writer):
 
     def _later(self, changes: Sequence[Change]) -> list[Event]:
         """Events of what was just taken in, made when somebody looks at them."""
-        events = Events(self._root, self.actors, self.actor, (*changes,))
-        self._unread_batch = weakref(events)
+        events = Events()
+        events.pending = self._root, self.actors, self.actor, (*changes,)
+        self._unread = weakref(events)
         return events
 
     def _take(self, batch: list[Change], out: list[Change] | None, admitted: bool) -> None:

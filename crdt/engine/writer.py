@@ -22,7 +22,7 @@ from crdt.core.hlc import Hlc
 from crdt.core.path import Name, Route, Step, WireStep, as_keys, is_deep, resolved, whose
 from crdt.engine.change import CHANGE_BYTES_MAX, Change, Item
 from crdt.engine.digest import Digest
-from crdt.engine.events import ALONE, Events, references
+from crdt.engine.events import Events
 from crdt.engine.history import History
 from crdt.engine.retirement import Mark, Retire
 from crdt.engine.transaction import Transaction
@@ -53,8 +53,7 @@ class Writer(Tree):
         self._digest: Digest | None = None
         self._census: Census | None = None
         self._become(actor)
-        self._unread = Events(self._root, self.actors, self.actor)  # what was returned last, of one change
-        self._unread_batch: weakref[Events] | None = None  # and of several
+        self._unread: weakref[Events] | None = None  # the events that were returned last
 
     def _become(self, actor: str) -> None:
         try:
@@ -71,13 +70,10 @@ class Writer(Tree):
 
     def _tell(self) -> None:
         """Before anything changes: let events that somebody holds, and has not looked at, be of what shows now."""
-        if references(self._unread) > ALONE:
-            self._unread.fill()
-        self._unread = Events(self._root, self.actors, self.actor)
-        if self._unread_batch is not None:
-            batch, self._unread_batch = self._unread_batch(), None
-            if batch is not None:
-                batch.fill()
+        if self._unread is not None:
+            events, self._unread = self._unread(), None
+            if events is not None:
+                events.fill()
 
     def _note_news(self, indices: Iterable[int]) -> None:
         """The next change comes after all that was seen of these actors. Of closed logs it need not say so: who closed
@@ -105,7 +101,7 @@ class Writer(Tree):
         if transaction is not None:
             transaction.write(op)
             return
-        if references(self._unread) > ALONE or self._unread_batch is not None:
+        if self._unread is not None:
             self._tell()
         index = self.index
         seq = self._clock[index] + 1
@@ -243,7 +239,6 @@ class Writer(Tree):
         if known is not None and (self._clock[known] or known == self.index):
             raise ActorReused(actor, self._clock[known])
         self._become(actor)
-        self._tell()  # from now on other events are those of its own changes
 
     def _perform(self, op: Op, dot: Dot, refs: Sequence[int], stamp: int) -> None:
         path, store = op.path, op.store

@@ -222,15 +222,6 @@ class SequenceStore(Fugue, Store):
         level(self, other, mine, theirs)
         self.unite(other)
 
-    def release(self) -> None:
-        """Let go of all elements, a few at a time, so that other threads get their turns. It is not used afterwards."""
-        while self.hooked:
-            self.hooked.popitem()
-        for author in self.authors.values():
-            while author.blocks:
-                author.blocks.pop()
-        self.spans.release()
-
     # -- forgetting --------------------------------------------------------------------------------------------------
 
     def garbage(self) -> Iterator[Any]:

@@ -243,11 +243,6 @@ class Spans:
         if not node.below and not node.number:
             self._root = self._leaf([])
 
-    def release(self) -> None:
-        """Let go of the spans, leaf by leaf. The tree is not used afterwards."""
-        for leaf in self._leaves.values():
-            leaf.below.clear()
-
     def _count(self, span: Span, by: int) -> None:
         """``by`` more elements of ``span`` show. Where it begins is the same as before."""
         if self._hot is not span or not span.live:

@@ -14,7 +14,6 @@ from msgspec.msgpack import encode
 from crdt import CrdtError, Document, InvalidBytes, Map
 from crdt.core import array_parts as module
 from crdt.core.array_parts import decoder, runs, text_parts
-from tests import inside
 from tests.laws import state
 from tests.strategies import histories
 
@@ -190,16 +189,3 @@ def test_maps_of_registers_are_no_work_for_the_garbage_collector():
         doc.list("rows").append(Map).update({"number": number})
     dicts = 2000 * gc.is_tracked({})  # from Python 3.14 on it looks at each
     assert tracked() - before < 200 + dicts
-
-
-def test_a_document_is_let_go_of_element_by_element():
-    doc = Document("a")
-    doc.map("a").set("b").add(1)
-    doc.list("rows").append(Map).update({"number": 1})
-    top = inside.root(doc).children
-    tables = [top, top["a"].children, top["a"].children["b"].added, top["rows"].objects.children]
-    tables += [top["rows"].hooked, top["rows"].authors[0].blocks]
-    spans = top["rows"].spans
-    assert all(tables)
-    doc.release()
-    assert not any(tables) and not list(spans)

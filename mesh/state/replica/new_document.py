@@ -14,19 +14,18 @@ from crdt import Document
 from mesh.state.base import records
 from mesh.state.config import FRAME_OPERATIONS
 from mesh.state.disk import pieces
-from mesh.state.replica.actions import Actions, Deciding, GiveWay, Notify, Pause, Seal, TransactionEnd, Work
+from mesh.state.replica.actions import Actions, Deciding, GiveWay, Notify, Seal, TransactionEnd, Work
 from mesh.state.replica.log import read_frames
 from mesh.state.replica.replay import Replay
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.state.replica.state import SpaceState
-from mesh.transport.base import SECOND, Records
+from mesh.transport.base import Records
 from mesh.transport.frame import SignedFrame, parse
 from mesh.transport.identity import Origin
 
 TAIL_OPERATIONS = 1024  # applied meanwhile: so many are added on the loop, which takes 10 ms, more away from it
 SHOWN_KEYS = 256  # steps of comparing in one turn of the loop, when a document was replaced: 2 ms
-RELEASE_TRIES = 30  # a second apart, while events hold objects of the old document; then the last event frees them
 
 
 class NewDocument:
@@ -131,7 +130,5 @@ def show(state: SpaceState, old: Document) -> Actions:
         if len(turn) < SHOWN_KEYS:
             break
         yield GiveWay()
-    for _ in range(RELEASE_TRIES if state.base.size > state.config.join_inline_bytes else 0):
-        if (yield Work(old.release)):
-            break
-        yield Pause(SECOND)
+    if state.base.size > state.config.join_inline_bytes:
+        yield Work(old.release)

@@ -211,27 +211,21 @@ def test_an_event_that_is_read_after_its_document_was_released_has_its_value(kin
             "text": lambda each: writer.map("top").text("k").append(str(each)),
             "map": lambda each: writer.map("top").update({str(each): each}),
         }[kind](number)
-    events = list(doc.join(writer.snapshot()) if kind == "map" else doc.apply(writer.changes_since({})))
-    assert not doc.release()
-    assert fold({}, events) == writer.value
+    events = doc.join(writer.snapshot()) if kind == "map" else doc.apply(writer.changes_since({}))
     assert doc.release() and not inside.root(doc).children
+    assert fold({}, events) == writer.value
 
 
-def test_an_old_document_is_released_once_the_events_that_hold_it_are_read(monkeypatch):
+def test_events_that_hold_objects_of_a_replaced_document_keep_their_values():
     table, _, new = folded()
     table.repair()
     table.repair()
-    release, answers = Document.release, []
-    monkeypatch.setattr(Document, "release", lambda doc: answers.append(release(doc)) or answers[-1])
     watch = new.space().watch()
     new.space().text("long").append("x" * 1000)
     replica = inside.replicas(new.spaces)["main"]
     replica.perform(rebuild(replica.state))
     table.env.run_for(2.5)
-    assert answers and not any(answers)
     assert fold({}, watch.take_all()) == {"long": "x" * 1000}
-    table.env.run_for(5.0)
-    assert answers[-1] and not any(answers[:-1])
 
 
 def test_differences_are_what_another_document_shows_anew():
