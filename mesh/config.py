@@ -30,6 +30,9 @@ class NodeConfig:
     )
     grace_s: float = 10.0  # how long running steps of tasks may take to finish when the node stops
     events_max: int = 1024  # events that may wait for one reader of node.events(); then the oldest are dropped
+    # While a large space is loaded, shorten Python's switch interval and postpone full garbage collections. Both are
+    # settings of the whole process, so this is for programs that run little else than the node.
+    tune_interpreter: bool = False
 
     def __post_init__(self) -> None:
         if (

@@ -58,8 +58,8 @@ class Runtime:
 
     __slots__ = (  # and a dict, where injected faults take the place of methods
         "__dict__", "_busy", "_closed", "_drain_ns", "_drop", "_handlers", "_heard", "_heard_ns", "_members_version",
-        "_queue", "_quiet_ns", "_recount", "_tell_node", "_timers", "compared", "copies", "delivery", "dialer", "env",
-        "groups", "identity", "mesh", "on_members", "refusing", "serving", "spaces", "stack", "topics",
+        "_queue", "_quiet_ns", "_recount", "_tell_node", "_timers", "_tunes", "compared", "copies", "delivery",
+        "dialer", "env", "groups", "identity", "mesh", "on_members", "refusing", "serving", "spaces", "stack", "topics",
     )  # fmt: skip
 
     def __init__(
@@ -79,6 +79,7 @@ class Runtime:
     ) -> None:
         self.env, self.identity, self.mesh = env, identity, mesh
         self._tell_node = tell
+        self._tunes = config.tune_interpreter
         self._drop = drop = Drops(env, dropped, self.tell)
         self._timers = Timers(env, on_due=self._on_due, on_late=self._on_late)
         self._heard: dict[NodeId, int] = {}  # linked peers: when to tell the stack again that something came
@@ -184,7 +185,7 @@ class Runtime:
             return
         if event.__class__ is do.Held and event.source is not None:
             self.delivery.relay.heard(event.slot.origin.node, event.source)
-            if event.size >= BULK_BYTES and event.slot in self.stack.logs.asked:
+            if self._tunes and event.size >= BULK_BYTES and event.slot in self.stack.logs.asked:
                 SHARING.go_on()
         if self._busy:
             self._queue.append(event)

@@ -1,4 +1,7 @@
-"""Lets the event loop and the disk's thread go on while long work in another thread holds the interpreter."""
+"""Lets the event loop and the disk's thread go on while long work in another thread holds the interpreter.
+
+It changes settings of the whole process, so a node uses it only with ``NodeConfig.tune_interpreter``.
+"""
 
 from __future__ import annotations
 

@@ -131,7 +131,8 @@ class SystemEnv:
     """``transport.base.Env`` of a real process. Make it on the running loop, ``close`` it on the same one.
 
     ``open_storage`` is given, since storage lives above this package. ``seed`` makes ``rng`` repeatable (never
-    ``entropy``). ``interfaces`` stands in for the system's list of addresses.
+    ``entropy``). ``interfaces`` stands in for the system's list of addresses. With ``tune_interpreter``, work on
+    ``Thread.LONG`` changes settings of the whole process while it runs (``switch_interval``).
     """
 
     def __init__(
@@ -140,6 +141,7 @@ class SystemEnv:
         *,
         seed: bytes | None = None,
         interfaces: Interfaces | None = None,
+        tune_interpreter: bool = False,
     ) -> None:
         from .websocket import WebSocketTransport  # 150 ms of aiohttp, which ``--help`` must not pay
 
@@ -149,6 +151,7 @@ class SystemEnv:
         self._websockets = WebSocketTransport(interfaces=self.interfaces)
         self.transport: Transport = self._websockets
         self._open_storage = open_storage
+        self._tunes = tune_interpreter
         self._seed = os.urandom(32) if seed is None else seed
         self._streams: dict[str, Random] = {}  # their names are constants of the code, so it stays small
         self._workers = {thread: Worker(f"gossamer-{thread.value}") for thread in Thread}
@@ -235,7 +238,7 @@ class SystemEnv:
         if self._closed or self._offloads >= OFFLOADS_MAX:
             raise Misuse("offload after close" if self._closed else f"more than {OFFLOADS_MAX} offloads under way")
         self._offloads += 1
-        if thread is Thread.LONG:
+        if thread is Thread.LONG and self._tunes:
             work = partial(SHARING.run, work)
         if thread is Thread.DISK and not self._has_disk:  # memory takes less time than a thread does to begin
             self._loop.call_soon(self._done, done, _outcome(work))
