@@ -158,7 +158,7 @@ class Node(Hosting, Outside, SharedState, Messenger, Membership):
             await self._under_way.wait()
         if self._env is not None:
             raise RuntimeError("this node is already running")
-        self._env = env = self._given_env or _system_env()
+        self._env = env = self._given_env or _system_env(self._config)
         self._under_way, self._starting = asyncio.Event(), asyncio.timeout(None)
         try:
             async with self._starting as called_off, contextlib.AsyncExitStack() as opened:
@@ -391,8 +391,8 @@ class Node(Hosting, Outside, SharedState, Messenger, Membership):
         return self._listener.addresses
 
 
-def _system_env() -> Env:
+def _system_env(config: NodeConfig) -> Env:
     """The real world, imported when first used: it brings aiohttp."""
     from mesh.transport.system import SystemEnv
 
-    return SystemEnv(open_storage)
+    return SystemEnv(open_storage, tune_interpreter=config.tune_interpreter)

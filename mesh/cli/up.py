@@ -28,7 +28,7 @@ from mesh.cli.server import ControlServer
 from mesh.cli.stopping import handle_signals
 from mesh.cli.values import escape, show
 from mesh.cli.version import own_version
-from mesh.config import DEFAULT
+from mesh.config import DEFAULT, NodeConfig
 from mesh.errors import DataOfAnotherMesh, MeshError, UnknownDataFormat
 from mesh.hosting import HAND_OVER_S
 from mesh.transport.base import StorageFault, StorageInUse
@@ -133,6 +133,7 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
             node = Node(
                 name, mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
                 bootstrap=options.join, discovery=options.discovery, data=str(data),
+                config=NodeConfig(tune_interpreter=True),
             )  # fmt: skip
             for agent in options.agents:
                 node.add(agent)
