@@ -29,6 +29,7 @@ BENCHES = {
     "letters": "durable messages, and a flood to a slow reader",
     "folding": "how long a write takes to be on disk while 20 MB are folded",
     "large": "how long the event loop stands still while 100 MB load",
+    "embedded": "the same for 300,000 keys, at a join and a restart",
     "relay": "what one hop more costs, and thirty nodes in one process",
     "crdt": "values without a network, beside Yjs (pycrdt) and Loro",
     "sim": "the simulator's speed, beside a heap and the stock loop",

@@ -45,6 +45,7 @@ class Life(NamedTuple):
     waiting_ms: float  # the same, with all waiting for a core
     flush_ms: float | None = None  # p99
     took_s: float | None = None  # until it had all
+    own_ms: float | None = None  # the longest step in processor time of the loop's thread
 
 
 class Run(NamedTuple):
@@ -105,7 +106,7 @@ async def live(data: str, address: str, clock: Mapping[str, int]) -> Life:
                 await asyncio.sleep(0.02)
             took = time.perf_counter() - began
             await asyncio.sleep(3.0)  # long enough to be suspected, if it was silent
-    return Life(steps.longest, steps.whole, flushes.p99, took)
+    return Life(steps.longest, steps.whole, flushes.p99, took, steps.own)
 
 
 async def serve(data: str, other: str, clock: Mapping[str, int]) -> tuple[Life, int]:

@@ -16,10 +16,11 @@ PAUSE_S = 0.01  # between two small writes
 
 class Steps:
     """The longest steps of the event loop while the block runs, in milliseconds: as the clock says, and of these what
-    this process computed, on the loop or in a thread that holds the interpreter."""
+    this process computed, on the loop or in a thread that holds the interpreter. ``own``: the processor time of
+    the loop's thread alone."""
 
     def __init__(self) -> None:
-        self.whole = self.longest = 0.0
+        self.whole = self.longest = self.own = 0.0
 
     async def __aenter__(self) -> Steps:
         self._watch = asyncio.create_task(self._run())
@@ -30,11 +31,12 @@ class Steps:
 
     async def _run(self) -> None:
         while True:  # nothing here may read a file: each time another thread would go first, for 5 ms
-            began, busy = time.perf_counter(), time.process_time()
+            began, busy, own = time.perf_counter(), time.process_time(), time.thread_time()
             await asyncio.sleep(LOOK_S)
             took, busy = time.perf_counter() - began - LOOK_S, time.process_time() - busy
             self.whole = max(self.whole, 1e3 * took)
             self.longest = max(self.longest, 1e3 * min(took, busy))
+            self.own = max(self.own, 1e3 * (time.thread_time() - own))
 
 
 class Flushes:
