@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar, TypeAlias
 
+import msgspec
+
 from crdt.core.causal import Clock, Needs, Op, Rows, Seen, Store, check_limits, covers, read_limits, write_limits
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes
@@ -15,17 +17,15 @@ Sums: TypeAlias = tuple[int, int, Mapping[int, int]]  # as of which operation; t
 NOTHING: Sums = (0, 0, {})
 
 
-class Row:
-    """What one actor did to a counter. Only the actor's own operations change it."""
+class Row(msgspec.Struct, gc=False, eq=False):
+    """What one actor did to a counter. Only the actor's own operations change it. It holds only numbers, so the
+    garbage collector need not track it."""
 
-    __slots__ = ("base", "first", "last", "sent", "total")
-
-    def __init__(self, first: int, last: int, total: int, sent: Mapping[int, int], base: Sums) -> None:
-        self.first = first  # seq of its first operation: which row it is
-        self.last = last  # seq of its latest
-        self.total = total  # added less taken away
-        self.sent = sent  # handed over, by receiver: of a bounded counter only
-        self.base = base  # what the latest removal saw of it
+    first: int  # seq of its first operation: which row it is
+    last: int  # seq of its latest
+    total: int  # added less taken away
+    sent: Mapping[int, int]  # handed over, by receiver: of a bounded counter only
+    base: Sums  # what the latest removal saw of it
 
     @property
     def is_spent(self) -> bool:

@@ -14,6 +14,7 @@ from msgspec.msgpack import encode
 from crdt import CrdtError, Document, InvalidBytes, Map
 from crdt.core import array_parts as module
 from crdt.core.array_parts import decoder, runs, text_parts
+from tests import inside
 from tests.laws import state
 from tests.strategies import histories
 
@@ -189,3 +190,10 @@ def test_maps_of_registers_are_no_work_for_the_garbage_collector():
         doc.list("rows").append(Map).update({"number": number})
     dicts = 2000 * gc.is_tracked({})  # from Python 3.14 on it looks at each
     assert tracked() - before < 200 + dicts
+
+
+def test_the_garbage_collector_does_not_track_the_rows_of_a_counter():
+    doc = Document("a")
+    doc.counter("n").increment()
+    (row,) = inside.root(doc).children["n"].table.values()
+    assert not gc.is_tracked(row)
