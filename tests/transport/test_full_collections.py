@@ -4,7 +4,7 @@ import gc
 
 import pytest
 
-from mesh import Node
+from mesh import Node, NodeConfig
 from mesh.transport import full_collections
 from mesh.transport.switch_interval import SHARING
 
@@ -67,6 +67,7 @@ def test_a_threshold_that_the_program_sets_meanwhile_stays(full):
 
 async def test_a_node_that_catches_up_with_much_starts_none(full):
     options = {"secret": "a secret of these two", "listen": "127.0.0.1:0", "discovery": False}
+    options["config"] = NodeConfig(tune_interpreter=True)
     async with Node("one", **options) as one:
         space = one.space("main")
         for begin in range(0, 4000, 100):

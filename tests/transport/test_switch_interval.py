@@ -4,11 +4,11 @@ import sys
 
 import pytest
 
+from mesh.state.disk.memory import open_storage
 from mesh.transport.base import Thread
 from mesh.transport.offload import offloaded
 from mesh.transport.switch_interval import SHARING, SWITCH_S
 from mesh.transport.system import SystemEnv
-from tests.transport.scouting import no_storage
 
 
 @pytest.fixture(autouse=True)
@@ -21,7 +21,7 @@ def as_before():
 @pytest.mark.parametrize("own", [0.005, 0.0071, 0.0001])
 async def test_it_is_short_for_long_work_alone(own):
     sys.setswitchinterval(own)
-    own, world = sys.getswitchinterval(), SystemEnv(no_storage, interfaces=list, tune_interpreter=True)
+    own, world = sys.getswitchinterval(), SystemEnv(open_storage, tune_interpreter=True)
     assert await offloaded(world, sys.getswitchinterval, Thread.LONG) == pytest.approx(min(own, SWITCH_S))
     with pytest.raises(ZeroDivisionError):
         await offloaded(world, lambda: 1 / 0, Thread.LONG)
