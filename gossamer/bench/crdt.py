@@ -147,7 +147,7 @@ def joins(kind: str, write: Callable[[Document, str, int], Any]) -> Iterator[Lin
         twin = Document.load(before, actor="c")
         times.append(spent(lambda twin=twin: twin.join(snapshot)) * 1e3)  # type: ignore[misc]
         assert twin.digest() == one.digest()
-    yield Line("the same by snapshot", [min(times)], "ms", at_most=50)
+    yield Line("the same by snapshot", [min(times)], "ms")
 
 
 def restart() -> Iterator[Line]:

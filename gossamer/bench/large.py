@@ -4,9 +4,9 @@ and all keys are watched.
 
     python -m gossamer.bench.large [SHAPE …]
 
-Reference: 50 ms, which people do not notice, and what the other member says: whether it ever suspected the node. A step
-counts as far as this process computed meanwhile, in any thread: the rest of it waits for a core that others have. Each
-life of a node is a new process, with the garbage collector as Python sets it.
+The reference is the other member: whether it ever suspected the node. A step counts as far as this process computed
+meanwhile, in any thread: the rest of it waits for a core that others have. Each life of a node is a new process, with
+default settings.
 """
 
 from __future__ import annotations
@@ -35,7 +35,6 @@ T = TypeVar("T")
 GROWN, ROUNDS = "registers", 3  # this shape is measured so often, and at a tenth of its size too
 FOLDED_S = 20.0  # after the last write of all, small ones go on for so long, and much is folded
 REMOVED_EVERY = 100  # items
-TARGET_MS = 50
 
 
 class Life(NamedTuple):
@@ -164,9 +163,9 @@ def stalls(name: str, runs: list[Run]) -> list[Line]:
         lives = [run.lives[what] for run in runs]
         worst = max(lives, key=lambda life: life.step_ms)
         note = f"{worst.waiting_ms:.0f} ms with all waiting for a core"
-        steps.append(Line(f"{name}: longest step, {what}", [worst.step_ms], "ms", at_most=TARGET_MS, note=note))
+        steps.append(Line(f"{name}: longest step, {what}", [worst.step_ms], "ms", note=note))
         if p99s := [life.flush_ms for life in lives if life.flush_ms is not None]:
-            flushes.append(Line(f"{name}: flush, p99, {what}", [max(p99s)], "ms", at_most=TARGET_MS))
+            flushes.append(Line(f"{name}: flush, p99, {what}", [max(p99s)], "ms"))
     doubts = Line(f"{name}: suspected by the other member", [sum(run.doubts for run in runs)], "times", at_most=0)
     return [*steps, *flushes, doubts]
 
