@@ -11,7 +11,7 @@ from crdt.core.errors import ActorReused, LogClosed
 from crdt.core.path import Path, as_keys, is_deep
 from crdt.engine.buffer import CausalBuffer
 from crdt.engine.change import NOBODY, Change
-from crdt.engine.events import ALONE, Event, Events, events_at, references, touched
+from crdt.engine.events import Event, Events, events_at, touched
 from crdt.engine.writer import Writer
 from crdt.types.map import MapStore
 
@@ -44,7 +44,7 @@ class Intake(Writer):
         asked.
         """
         batch = changes if type(changes) is list else list(changes)
-        if references(self._unread) > ALONE or self._unread_batch is not None:
+        if self._unread is not None and self._unread() is not None:
             self._tell()
         if self._transaction is not None or self._buffer.held or not batch:
             return self._apply_each(batch, events, admitted)
@@ -87,8 +87,6 @@ class Intake(Writer):
             self._cover((change.needs,))
         if self._digest is not None:
             self._digest = self._digest.after(batch)
-        if self._kept is not None:
-            self._kept = self._kept.after(batch)
         if self._census is not None:
             self._hear(index, batch)
         hlc = self.hlc
@@ -102,10 +100,9 @@ class Intake(Writer):
             self._history.fresh.append(source if type(source) is bytes else change)
         if not events:
             return []
-        unread = self._unread
-        if unread.changes is None:  # somebody has looked at it
-            unread = self._unread = Events(self._root, self.actors, self.actor)
-        unread.changes = change
+        unread = Events()  # as ``_later`` does
+        unread.pending = root, self.actors, self.actor, (change,)
+        self._unread = weakref(unread)
         return unread
 
     def _apply_run(self, batch: list[Change], index: int, events: bool, admitted: bool) -> list[Event]:
@@ -153,8 +150,6 @@ class Intake(Writer):
             self._cover(causes)
         if self._digest is not None:
             self._digest = self._digest.after(batch)
-        if self._kept is not None:
-            self._kept = self._kept.after(batch)
         if self._census is not None:
             self._hear(index, batch)
         if latest > self.hlc.now and self.hlc.observe(latest):  # too far ahead to be followed: perhaps not each is
@@ -179,8 +174,9 @@ class Intake(Writer):
 
     def _later(self, changes: Sequence[Change]) -> list[Event]:
         """Events of what was just taken in, made when somebody looks at them."""
-        events = Events(self._root, self.actors, self.actor, (*changes,))
-        self._unread_batch = weakref(events)
+        events = Events()
+        events.pending = self._root, self.actors, self.actor, (*changes,)
+        self._unread = weakref(events)
         return events
 
     def _take(self, batch: list[Change], out: list[Change] | None, admitted: bool) -> None:
@@ -277,8 +273,6 @@ class Intake(Writer):
         self._clock[index] += change.count
         if self._digest is not None:
             self._digest = self._digest.after((change,))
-        if self._kept is not None:
-            self._kept = self._kept.after((change,))
         if index == self.index:
             self._stamp = stamp  # the own log, fetched back
             if stamp > self.hlc.now:

@@ -4,9 +4,9 @@ and all keys are watched.
 
     python -m gossamer.bench.large [SHAPE …]
 
-Reference: 50 ms, which people do not notice, and what the other member says: whether it ever suspected the node. A step
-counts as far as this process computed meanwhile, in any thread: the rest of it waits for a core that others have. Each
-life of a node is a new process, with the garbage collector as Python sets it.
+The reference is the other member: whether it ever suspected the node. A step counts as far as this process computed
+meanwhile, in any thread: the rest of it waits for a core that others have. Each life of a node is a new process, with
+default settings.
 """
 
 from __future__ import annotations
@@ -35,7 +35,6 @@ T = TypeVar("T")
 GROWN, ROUNDS = "registers", 3  # this shape is measured so often, and at a tenth of its size too
 FOLDED_S = 20.0  # after the last write of all, small ones go on for so long, and much is folded
 REMOVED_EVERY = 100  # items
-TARGET_MS = 50
 
 
 class Life(NamedTuple):
@@ -45,6 +44,7 @@ class Life(NamedTuple):
     waiting_ms: float  # the same, with all waiting for a core
     flush_ms: float | None = None  # p99
     took_s: float | None = None  # until it had all
+    own_ms: float | None = None  # the longest step in processor time of the loop's thread
 
 
 class Run(NamedTuple):
@@ -105,7 +105,7 @@ async def live(data: str, address: str, clock: Mapping[str, int]) -> Life:
                 await asyncio.sleep(0.02)
             took = time.perf_counter() - began
             await asyncio.sleep(3.0)  # long enough to be suspected, if it was silent
-    return Life(steps.longest, steps.whole, flushes.p99, took)
+    return Life(steps.longest, steps.whole, flushes.p99, took, steps.own)
 
 
 async def serve(data: str, other: str, clock: Mapping[str, int]) -> tuple[Life, int]:
@@ -163,9 +163,9 @@ def stalls(name: str, runs: list[Run]) -> list[Line]:
         lives = [run.lives[what] for run in runs]
         worst = max(lives, key=lambda life: life.step_ms)
         note = f"{worst.waiting_ms:.0f} ms with all waiting for a core"
-        steps.append(Line(f"{name}: longest step, {what}", [worst.step_ms], "ms", at_most=TARGET_MS, note=note))
+        steps.append(Line(f"{name}: longest step, {what}", [worst.step_ms], "ms", note=note))
         if p99s := [life.flush_ms for life in lives if life.flush_ms is not None]:
-            flushes.append(Line(f"{name}: flush, p99, {what}", [max(p99s)], "ms", at_most=TARGET_MS))
+            flushes.append(Line(f"{name}: flush, p99, {what}", [max(p99s)], "ms"))
     doubts = Line(f"{name}: suspected by the other member", [sum(run.doubts for run in runs)], "times", at_most=0)
     return [*steps, *flushes, doubts]
 

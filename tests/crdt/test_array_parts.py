@@ -5,7 +5,6 @@ import sys
 import tracemalloc
 from contextlib import contextmanager
 from typing import Any
-from unittest import mock
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -132,7 +131,7 @@ def test_no_call_copies_or_decodes_much_of_a_large_object(write):
     for number in range(module.WHOLE_BYTES_MAX // 10_000 + 1):
         write(doc, f"{number:010000}")
     raw = doc.snapshot()
-    with largest_growth() as grown, mock.patch("crdt.engine.last_snapshot.BYTES_MAX", 0):
+    with largest_growth() as grown:
         other = Document.load(raw, "b")
     assert other.digest() == doc.digest()
     assert 0 < max(grown) < 3 * module.BUFFER_BYTES_MAX < len(raw)
@@ -193,14 +192,8 @@ def test_maps_of_registers_are_no_work_for_the_garbage_collector():
     assert tracked() - before < 200 + dicts
 
 
-def test_a_document_is_let_go_of_element_by_element():
+def test_the_garbage_collector_does_not_track_the_rows_of_a_counter():
     doc = Document("a")
-    doc.map("a").set("b").add(1)
-    doc.list("rows").append(Map).update({"number": 1})
-    top = inside.root(doc).children
-    tables = [top, top["a"].children, top["a"].children["b"].added, top["rows"].objects.children]
-    tables += [top["rows"].hooked, top["rows"].authors[0].blocks]
-    spans = top["rows"].spans
-    assert all(tables)
-    doc.release()
-    assert not any(tables) and not list(spans)
+    doc.counter("n").increment()
+    (row,) = inside.root(doc).children["n"].table.values()
+    assert not gc.is_tracked(row)
