@@ -60,6 +60,12 @@ PURE = ("tests/crdt/", "tests/fuzz/", "tests/mesh/protocol/", *(f"tests/sim/test
 AS_PYTHON = ("tests/crdt/test_as_python.py", "tests/crdt/test_golden.py")  # what another Python may do otherwise
 
 
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_auto_num_workers() -> int:
+    """One more than there are cores: many tests wait for processes and sockets."""
+    return (len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1) + 1
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Mark what meets no real loop, socket or disk: values, cores, and nodes in a world."""

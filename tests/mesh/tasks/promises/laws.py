@@ -34,6 +34,7 @@ def violations(history: History) -> list[Violation]:
     """All that is wrong with a history; likely causes come before their consequences."""
     found = [Violation(each.law, each.text) for each in history.all("broken")]
     tasks = [Task(history, number) for number in range(len(history.jobs))]
+    twins = {f"task {each.number}" for each in tasks if each.may_be_duplicated()}  # a resume may reach the other one
     tasks = [each for each in tasks if not each.may_be_duplicated()]
     before_retry = [each.before_retry() for each in tasks]
     for name, law in LAWS.items():
@@ -41,7 +42,8 @@ def violations(history: History) -> list[Violation]:
         found += [Violation(name, f"task {task.number}: {text}") for task in judged for text in law(task)]
     found += [Violation("max_concurrency", text) for text in concurrency_is_limited(history)]
     if not found:
-        found += [Violation("calls return", f"still waiting: {each.text}") for each in history.all("stalled")]
+        stalled = [each.text for each in history.all("stalled") if {*each.text.split(", ")} - twins]
+        found += [Violation("calls return", f"still waiting: {text}") for text in stalled]
     return list(dict.fromkeys(found))
 
 
