@@ -21,7 +21,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 help:
 	echo "make demo    three real nodes on this machine: discover, share, cut, heal, kill, recover"
-	echo "make test    all tests (those that need network namespaces are skipped where there are none)"
+	echo "make test    all tests but the slowest, TESTS='-m slow' (those that need network namespaces are skipped where there are none)"
 	echo "make soak    the product held to its figures: overload, cuts, 100 kills; minutes, and root for namespaces"
 	echo "make fuzz    hostile bytes at every door, guided by coverage, for FUZZ_SECONDS=600 (Linux on x86-64: atheris)"
 	echo "make lint    ruff and mypy"

@@ -43,6 +43,7 @@ SIMULATOR = Path(__file__).parent / "sim" / "test_contract_of_worlds.py"  # the 
 LOCAL: dict[str, Any] = {"listen": "127.0.0.1:0", "discovery": False}
 
 
+@pytest.mark.slow
 def test_an_editor_knows_the_types_on_this_page() -> None:
     pytest.importorskip("mypy", reason="mypy is not installed (extra `dev`)")
     done = subprocess.run(

@@ -60,6 +60,7 @@ def gossamer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Capt
     return command
 
 
+@pytest.mark.slow
 def test_commands(tmp_path: Path, gossamer: Command) -> None:
     assert "gossamer up" in gossamer("members", code=3)
     assert "--help" in gossamer("get", code=2)

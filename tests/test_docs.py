@@ -149,6 +149,7 @@ def workshop(tmp_path: Path) -> Path:
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.slow
 def test_the_course(workshop: Path) -> None:
     found = blocks("docs/simulator.md")
     assert len(found) >= 9
@@ -240,7 +241,7 @@ def test_the_readme_runs_as_typed_and_in_order(tmp_path: Path) -> None:
     assert "chaos" in (tmp_path / "chaos.html").read_text(encoding="utf-8")
 
 
-@pytest.mark.soak  # three nodes and eight commands; CI runs it in a step of its own
+@pytest.mark.slow
 def test_the_tutorial_on_tasks_runs_as_typed_and_in_order(tmp_path: Path) -> None:
     with contextlib.ExitStack() as cleanup:
         Reader(tmp_path, cleanup).follow(blocks("docs/first-task.md"))

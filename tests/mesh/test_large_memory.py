@@ -31,6 +31,7 @@ def peak():
     tracemalloc.stop()
 
 
+@pytest.mark.slow
 async def test_to_start_fold_and_join_takes_little_more_than_the_document(tmp_path, peak):
     def node(name, bootstrap=()):
         config = NodeConfig(state=StateConfig(fold_bytes=2 * SIZE))

@@ -52,6 +52,7 @@ async def fickle(ctx: TaskContext) -> None:
     await ctx.sleep(5.0)
 
 
+@pytest.mark.slow
 def test_a_good_task_survives() -> None:
     survived = survives(report, {"topic": "tea"}, answers={"Publish?": True})
     assert survived.result == "tea leaves" and survived.kills == survived.cuts == survived.freezes >= 8

@@ -256,6 +256,7 @@ def test_a_key_that_others_can_read_is_not_used(home: dict[str, str], tmp_path: 
     assert gossamer(home, "id", "ann").returncode == 1
 
 
+@pytest.mark.slow
 def test_the_demo_holds(home: dict[str, str]) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "mesh.cli", "demo", "--json"], env=home, capture_output=True, text=True, timeout=100,

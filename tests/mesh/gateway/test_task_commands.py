@@ -151,6 +151,7 @@ async def test_mcp_asks_one_question_after_the_other(nodes: Nodes, transport: st
         assert json.loads((await client.call_tool("grid")).content[0].text) == GRID
 
 
+@pytest.mark.slow
 async def test_without_a_majority_clients_learn_which_members_are_missing(nodes: Nodes) -> None:
     nodes.start("ann", *GATEWAYS)
     others = [nodes.start(name, program=None) for name in ("bob", "cal")]

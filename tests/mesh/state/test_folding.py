@@ -327,6 +327,7 @@ def test_folding_never_changes_what_is_read(acts: list[tuple[str, int]]) -> None
     assert not peers["a"].faults + peers["b"].faults
 
 
+@pytest.mark.slow
 def test_memory_stays_flat_without_a_disk_too() -> None:
     """The issue's figure, a hundredth of its size: the second and the tenth part of many operations on fixed keys."""
     table = Table()

@@ -31,6 +31,7 @@ def echoes() -> Agent:
     return agent
 
 
+@pytest.mark.slow
 async def test_finished_tasks_leave_no_memory_and_no_task_behind(tmp_path: Path, monkeypatch) -> None:
     for limit in ("keepers.placement.REMEMBERED_MAX", "records.store.RECENT_MAX"):  # caches: full at once
         monkeypatch.setattr(f"mesh.{limit}", AT_ONCE)

@@ -82,6 +82,7 @@ async def submitted_and_killed(node: Node, workers: list[Worker], first: int, af
     return task.id, waited
 
 
+@pytest.mark.slow
 async def test_kill_9_of_the_owner_at_any_moment(tmp_path: Path) -> None:
     rng, waits, kills = random.Random(os.environ.get("GOSSAMER_SEED", 5)), list[float](), 0
     async with AsyncExitStack() as ends:

@@ -13,6 +13,7 @@ pytestmark = pytest.mark.pure
 
 
 @pytest.mark.parametrize("name", TASK_MUTANTS)
+@pytest.mark.slow
 def test_a_mutant_is_caught(name: str) -> None:
     mutant = TASK_MUTANTS[name]
     seed = next(filter(mutant.is_caught_by, mutant.seeds), None)

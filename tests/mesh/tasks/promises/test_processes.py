@@ -22,6 +22,7 @@ FAULTS = (
 )
 
 
+@pytest.mark.slow
 def test_a_kill_a_freeze_and_a_scale_down(tmp_path: Path) -> None:
     with Loopback(4, tmp_path) as group, Driver(group) as driver:
         driver.submit(6)
