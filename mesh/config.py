@@ -17,19 +17,27 @@ PORTS_TRIED = 64
 @with_old_settings(compare_s="startup_peer_wait_s")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
-    """All settings of one node. ``port``: the first port to try."""
+    """All settings of one node."""
 
+    # The protocols for membership and gossip.
     stack: StackConfig = field(default_factory=StackConfig)
+    # Opening and accepting connections.
     dialer: DialerConfig = field(default_factory=DialerConfig)
+    # Spaces, the disk and blobs.
     state: StateConfig = field(default_factory=StateConfig)
+    # Messages, topics and durable messages.
     messaging: MessagingConfig = field(default_factory=MessagingConfig)
+    # The first TCP port on which the node tries to listen.
     port: int = DEFAULT_PORT
-    addresses_interval_s: float = 2.0  # how often to check whether the addresses of this machine have changed
-    startup_peer_wait_s: float = (
-        0.15  # a start waits so long for a peer's word on our own log: this disk may be an old backup
-    )
-    grace_s: float = 10.0  # how long running steps of tasks may take to finish when the node stops
-    events_max: int = 1024  # events that may wait for one reader of node.events(); then the oldest are dropped
+    # Seconds between checks whether the addresses of this machine have changed.
+    addresses_interval_s: float = 2.0
+    # Seconds that a starting node waits to compare its own log with a peer's copy. This detects that its disk was
+    # restored from an old backup.
+    startup_peer_wait_s: float = 0.15
+    # Seconds that running steps of tasks may take to finish when the node stops.
+    grace_s: float = 10.0
+    # Events that may wait for one reader of `node.events()`. Beyond that, the oldest are dropped.
+    events_max: int = 1024
     # While a large space is loaded, shorten Python's switch interval and postpone full garbage collections. Both are
     # settings of the whole process, so this is for programs that run little else than the node.
     tune_interpreter: bool = False

@@ -9,31 +9,63 @@ from .lanes import DEFAULT, LanesConfig
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DialerConfig:
-    """Bounds and waits of dialling and accepting."""
+    """Limits and timeouts for opening (dialing) and accepting connections.
 
-    candidates_max: int = 1024  # remembered; about 1 KB each
-    dials_max: int = 16  # at once, in all (Hyperswarm has 3, but no peers with several dead addresses)
-    hinted_dials_max: int = 12  # of those for mere hints, so that wishes always find room
-    crowd_dials: int = 3  # of those, as a large mesh starts: enough for a random graph to be connected
-    stagger_s: float = 0.05  # between two addresses of one peer (RFC 8305 says 0.25 for the open internet)
-    dial_timeout_s: float = 4.0  # a lost SYN is sent again after 1 and 3 s
-    handshake_timeout_s: float = 5.0  # two round trips and four Ed25519 operations
+    A hint is an address from discovery or from a peer, for a node that the overlay has not asked to connect to.
+    """
+
+    # Nodes and addresses that are remembered for dialing. Each takes about 1 KB.
+    candidates_max: int = 1024
+    # Connection attempts at the same time. Hyperswarm allows 3, but its peers do not have several dead addresses.
+    dials_max: int = 16
+    # How many of these attempts may be for hints. The rest is reserved for links that the overlay asks for.
+    hinted_dials_max: int = 12
+    # Hints that are still dialed when there are too many, as at the start of a large mesh. The default is enough for a
+    # random graph to be connected.
+    crowd_dials: int = 3
+    # Seconds between attempts on two addresses of one peer. RFC 8305 recommends 0.25 for the internet.
+    stagger_s: float = 0.05
+    # Seconds that opening a connection may take. TCP repeats a lost SYN after 1 and 3 s.
+    dial_timeout_s: float = 4.0
+    # Seconds that the handshake may take. It needs two round trips and four Ed25519 operations.
+    handshake_timeout_s: float = 5.0
+    # The longest wait after the first failed attempt, in seconds. It doubles with each further failure.
     backoff_min_s: float = 0.2
-    backoff_max_s: float = 30.0  # full jitter (Brooker 2015): half of it on average
-    second_look_s: float = 0.03  # after a link was lost and the re-dial hung up: closing a process's sockets takes less
+    # The limit of that doubling, in seconds. The actual wait is random, and half as long on average (full jitter,
+    # Brooker 2015).
+    backoff_max_s: float = 30.0
+    # Seconds until another attempt, if a link was lost and the peer closed the new connection too. Its process may be
+    # exiting; closing its sockets takes less than the default.
+    second_look_s: float = 0.03
+    # Such quick attempts before the failure is reported.
     second_looks_max: int = 3
-    barred_s: float = 60.0  # an address that answered as another mesh, or as ourselves
-    rest_s: float = 60.0  # no hint wakes a peer that was evicted or banned before; guess
-    hint_gap_s: float = 0.5  # between two rounds that live hints start for one peer
-    hint_tries_max: int = 8  # rounds for a hint that nobody repeats or wishes for: about half a minute
-    crossed_wait_s: float = 0.5  # how long the winning link of crossed dials may take to appear
-    lived_s: float = 5.0  # a link that ended sooner counts as a failed round: no loop of links that do not last
-    short_lives_max: int = 3  # such links in a row after which even a wish waits
-    short_lives_pause_s: float = 2.0  # that long at most: a path that flapped and is well again shall not wait; guess
-    half_open_max: int = 64  # inbound handshakes at once (a guess)
+    # Seconds for which an address is not dialed after it turned out to be another mesh, or this node itself.
+    barred_s: float = 60.0
+    # Seconds for which hints of a peer are ignored after it was evicted or banned. The default is an estimate.
+    rest_s: float = 60.0
+    # The least time, in seconds, between attempts that repeated hints cause for one peer.
+    hint_gap_s: float = 0.5
+    # Failed attempts after which a hint is forgotten, unless it is repeated or a link is asked for. The default takes
+    # about half a minute.
+    hint_tries_max: int = 8
+    # Seconds to wait for the peer's connection when two nodes dial each other at once and the peer's attempt wins.
+    crossed_wait_s: float = 0.5
+    # A link that closes within this many seconds counts as a failed attempt. This prevents a tight loop of reconnects.
+    lived_s: float = 5.0
+    # Such short-lived links in a row, after which even a link that the overlay asks for is delayed.
+    short_lives_max: int = 3
+    # The longest such delay, in seconds. It is short, so that a flapping path is used soon after it recovers. The
+    # default is an estimate.
+    short_lives_pause_s: float = 2.0
+    # Incoming handshakes at the same time. The default is an estimate.
+    half_open_max: int = 64
+    # Incoming handshakes at the same time from one host.
     half_open_per_host_max: int = 16
-    reports_max: int = 512  # refusals remembered so as to be reported once
+    # Failed handshakes that are remembered, so that a repeated failure is reported only once.
+    reports_max: int = 512
+    # Seconds after which the same failure is reported again.
     report_again_s: float = 600.0
+    # The limits of each link.
     lanes: LanesConfig = DEFAULT
 
     def __post_init__(self) -> None:

@@ -32,14 +32,23 @@ _VARINT_BYTES_MAX = 9
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LanesConfig:
-    """The bounds of one link. Both ends may differ: each only promises what it takes itself."""
+    """Limits of one link, which has a queue (a lane) for each kind of traffic. Its two ends may differ in them."""
 
-    window_bytes: int = 4 << 20  # unread bytes taken per lane: four largest frames, 40 ms at 100 MB/s
-    outbound_bytes_max: int = 4 << 20  # queued per lane; beyond it ``offer`` refuses: another 40 ms of patience
-    control_bytes_max: int = 1 << 20  # thousands of control frames unsent: a peer that takes none is dead
-    message_bytes: int = 32 << 10  # coalesced up to this: above 64 KiB aiohttp gets slower, as measured
-    passed_over_bytes_max: int = 128 << 10  # higher lanes' bytes before a waiting lane gets one frame in; guess
-    compress: bool | None = None  # frames of 1 KiB and more. None: on links that leave the local network
+    # Unread bytes that this node accepts in each lane. The default is four frames of the largest size, or 40 ms at 100
+    # MB/s.
+    window_bytes: int = 4 << 20
+    # Bytes that may wait to be sent in each lane. A full lane accepts no further frames. The default is 40 ms at 100
+    # MB/s.
+    outbound_bytes_max: int = 4 << 20
+    # The same limit for the control lane. The default is thousands of frames: a peer that reads none of them has
+    # failed.
+    control_bytes_max: int = 1 << 20
+    # Small frames are combined into WebSocket messages of up to this many bytes. Above 64 KiB, aiohttp gets slower.
+    message_bytes: int = 32 << 10
+    # Bytes that lanes of higher priority may send before a waiting lane sends one frame. The default is an estimate.
+    passed_over_bytes_max: int = 128 << 10
+    # Whether to compress frames of 1 KiB and more. None: only on links that leave the local network.
+    compress: bool | None = None
 
     def __post_init__(self) -> None:
         if min(self.window_bytes, self.outbound_bytes_max) < FRAME_BYTES_MAX:

@@ -12,24 +12,45 @@ from gossamer.moved import with_old_settings
 class MessagingConfig:
     """Limits and intervals of messages. They may differ between nodes."""
 
-    seal_items: int = 1024  # messages under one signature: more buys little, as measured
-    seal_bytes: int = 64 << 10  # or so many bytes: above 64 KiB a WebSocket message gets slower
-    linger_ms: float = 1.0  # how long a published message waits for company; an urgent one not at all
-    pending_bytes_max: int = 256 << 10  # published, not yet signed; past it publish waits, fails, drops
-    lane_bytes: int = 256 << 10  # queued for one neighbour before this node's own topics wait for it: 8 ms at 30 MB/s …
-    lane_patience_ms: float = 250.0  # … for so long; then it is a laggard, and pulls from the window (guess)
-    window_bytes: int = 8 << 20  # recent messages of all topics, kept for members that missed them
-    pending_frames_bytes_max: int = 4 << 20  # received frames that wait for earlier ones
-    subscription_bytes_max: int = 8 << 20  # messages that may wait for one subscription; then the oldest are dropped
-    logs_max: int = 4096  # topic logs remembered, the most recently used: so long repeats are recognised
-    outbox_bytes_max: int = 64 << 20  # durable messages that wait for one receiver, in memory and on disk; less while
-    # others have much waiting, but always a 64th
-    handler_s: float = 300.0  # a message's handler may take so long, unless it is registered with another time (guess)
-    tries_max: int = 5  # times a handler may fail on a durable message before it is a dead letter
-    retry_min_s: float = 0.2  # full jitter between tries: up to this, doubled each time (guess),
-    retry_max_s: float = 30.0  # up to this
-    dead_max: int = 4096  # dead letters kept, ``outbox_bytes_max`` of them at most; past it the oldest goes, counted
-    drain_s: float = 2.0  # how long a node that stops waits for its lanes to empty
+    # Published messages that are signed together in one frame. More than the default gains little, as measured.
+    seal_items: int = 1024
+    # A frame is also closed at this many bytes. Above 64 KiB, a WebSocket message gets slower.
+    seal_bytes: int = 64 << 10
+    # Milliseconds that a published message waits for further ones to share its frame. An urgent message does not wait.
+    linger_ms: float = 1.0
+    # Bytes of published messages that may wait to be signed. Beyond that, `publish` waits, raises or drops, as
+    # `on_full` says.
+    pending_bytes_max: int = 256 << 10
+    # Bytes that may be queued for one peer before this node's publishing waits for it. The default is 8 ms at 30 MB/s.
+    lane_bytes: int = 256 << 10
+    # Milliseconds that publishing waits for such a peer. After that, the peer has to fetch what it missed. The default
+    # is an estimate.
+    lane_patience_ms: float = 250.0
+    # Bytes of recent messages, of all topics, that are kept for members that missed them.
+    window_bytes: int = 8 << 20
+    # Bytes of received frames that may wait for earlier frames.
+    pending_frames_bytes_max: int = 4 << 20
+    # Bytes of messages that may wait for one subscription. Beyond that, the oldest are dropped.
+    subscription_bytes_max: int = 8 << 20
+    # Logs of topics that are remembered in order to recognize duplicates. The least recently used is forgotten first.
+    logs_max: int = 4096
+    # Bytes of durable messages that may wait for one receiver, in memory and on disk. The limit is lower while much
+    # waits for other receivers, but never below 1/64 of this.
+    outbox_bytes_max: int = 64 << 20
+    # Seconds that a message's handler may take, unless it has a timeout of its own. The default is an estimate.
+    handler_s: float = 300.0
+    # How often a handler may fail on a durable message before the message becomes a dead letter.
+    tries_max: int = 5
+    # The longest wait before the first retry of a durable message, in seconds. It doubles with each retry, and the
+    # actual wait is random (full jitter). The default is an estimate.
+    retry_min_s: float = 0.2
+    # The limit of that doubling, in seconds.
+    retry_max_s: float = 30.0
+    # Dead letters that are kept, with at most `outbox_bytes_max` in all. Beyond that, the oldest is deleted and counted
+    # as dropped.
+    dead_max: int = 4096
+    # Seconds that a stopping node waits for its queued messages to be sent.
+    drain_s: float = 2.0
 
     def __post_init__(self) -> None:
         if not 1 <= self.seal_items <= 4096 or not 0 < self.linger_ms <= 1000 or self.logs_max < 2:

@@ -51,15 +51,26 @@ SCAN_MAX = 1024  # queued logs looked at in one go: bounds the work a hostile ve
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AntiEntropyConfig:
-    round_s: float = 5.0  # a guess between 5 and 10 s; it costs 16 bytes when nothing changed
-    entries_max: int = 1024  # of one vector message: about 100 KiB, so that probes are not long behind it
-    asks_max: int = 256  # logs asked of one neighbour at a time; the others wait in our queue, not in its
-    patience_rtts: int = 10  # guess: a neighbour that sends nothing at all for so long is passed over …
-    patience_floor_ms: int = 500  # … but a busy one reads its disk first
-    patience_doublings_max: int = 4  # nobody else has it: asked again after 0.5, 1, … 8 s
-    sweep_ms: int = 250  # how often what was asked for is looked after
-    claims_max: int = 8192  # lacking logs each neighbour may name (``Logs``): more are told as dropped, learnt later
-    forks_max: int = 1024  # fork questions remembered, so that each is asked once
+    """Settings of anti-entropy: peers compare their logs, and fetch the frames that they lack."""
+
+    # Seconds between comparisons. One costs 16 bytes if nothing changed. The default is an estimate.
+    round_s: float = 5.0
+    # Logs that are listed in one message. The default makes about 100 KiB, which does not delay probes for long.
+    entries_max: int = 1024
+    # Logs that are requested from one peer at a time. Further requests wait on this node.
+    asks_max: int = 256
+    # Round-trip times without any data from a peer, after which another peer is asked. The default is an estimate.
+    patience_rtts: int = 10
+    # The shortest such timeout, in milliseconds. A busy peer has to read its disk first.
+    patience_floor_ms: int = 500
+    # How often the timeout doubles if no other peer has the frames. With the defaults it is 0.5, 1, 2, 4, then 8 s.
+    patience_doublings_max: int = 4
+    # Milliseconds between checks for requests that have timed out.
+    sweep_ms: int = 250
+    # Logs that one peer may report as missing on this node. Further ones are reported as `Dropped`, and learned later.
+    claims_max: int = 8192
+    # Suspected forks of logs that are remembered, so that each is investigated once.
+    forks_max: int = 1024
 
     def __post_init__(self) -> None:
         if self.round_s <= 0 or self.sweep_ms <= 0 or min(self.entries_max, self.asks_max, self.claims_max) < 1:

@@ -23,9 +23,16 @@ LISTEN = ("tree", "listen")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TellersConfig:
-    apart: int = 3  # above a full mesh, where the others may be further down the same tree
-    turn_s: float = 10.0  # above a full mesh the next ones are listened to after so long, so that each gets its say
-    settle_ms: int = 300  # how long links must have been missing, so that a start is not all talk
+    """Settings of which peers announce new frames to this node."""
+
+    # Peers that send announcements, in a mesh too large for a full mesh. Several are needed, since some may be further
+    # down the same tree.
+    apart: int = 3
+    # Seconds after which the next peers take their turn, in such a mesh.
+    turn_s: float = 10.0
+    # Milliseconds from a change of links or members until the peers are chosen again. This saves messages while a mesh
+    # starts.
+    settle_ms: int = 300
 
     def __post_init__(self) -> None:
         if self.apart < 1 or self.turn_s <= 0:

@@ -55,20 +55,39 @@ FIRST_DUTY_S = (0.05, 0.3)  # after the mesh outgrew full links: soon, since eac
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HyParViewConfig:
-    full_members_max: int = 12  # up to this everybody is linked to everybody: one hop, no view to go wrong
-    active_min: int = 6  # above that: the least; gossipsub's D, a random 6-regular graph is connected almost surely
+    """Settings of the overlay, which chooses the members that a node has links to (HyParView)."""
+
+    # Up to this many members, every node has a link to every other: a full mesh.
+    full_members_max: int = 12
+    # The fewest links that a node aims for in a larger mesh. The default is gossipsub's D: a random 6-regular graph is
+    # almost surely connected.
+    active_min: int = 6
+    # The most links that a node aims for in a larger mesh. Between the two limits, the target is ln(members) + 2.
     active_max: int = 12
-    links_max: int = 16  # evict only above, down to ``active_max``
-    passive_factor: int = 6  # the paper's ratio of passive to active
-    larger_key_waits_ms: int = 300  # the smaller key dials first, which saves most crossed dials
-    retry_s: tuple[float, float] = (1.0, 2.0)  # in the first minutes of an absence …
-    retry_late_s: tuple[float, float] = (10.0, 30.0)  # … and for ever after
+    # With more links than this, a node in a larger mesh closes some, down to `active_max`.
+    links_max: int = 16
+    # The size of the passive view (known members without a link), as a multiple of the target number of links. The
+    # default is the paper's.
+    passive_factor: int = 6
+    # Milliseconds that the node with the larger key waits before it connects. This avoids most simultaneous attempts.
+    larger_key_waits_ms: int = 300
+    # The range of seconds between attempts to connect to a member, during the first `retry_first_s` without a link.
+    retry_s: tuple[float, float] = (1.0, 2.0)
+    # The range of seconds between attempts after that.
+    retry_late_s: tuple[float, float] = (10.0, 30.0)
+    # Seconds without a link after which `retry_late_s` replaces `retry_s`.
     retry_first_s: float = 120.0
-    give_up_s: float = 10.0  # guess: above the full mesh a wish that long in vain goes to another member
-    retry_members_max: int = 16  # dialled at one turn; the others wait for the next
-    shuffle_s: float = 10.0  # Partisan's setting; the paper leaves it open
-    shuffle_active: int = 3  # the paper's ka
-    shuffle_passive: int = 4  # the paper's kp
+    # Seconds after which a node in a larger mesh stops connecting to a member that is up but unreachable, and chooses
+    # another. The default is an estimate.
+    give_up_s: float = 10.0
+    # Members that are retried in one round. The others wait for the next round.
+    retry_members_max: int = 16
+    # Seconds between shuffles, in which two nodes exchange addresses of members. The default is Partisan's.
+    shuffle_s: float = 10.0
+    # Linked members that are named in one shuffle. This is the paper's ka.
+    shuffle_active: int = 3
+    # Members of the passive view that are named in one shuffle. This is the paper's kp.
+    shuffle_passive: int = 4
 
     def __post_init__(self) -> None:
         if not 1 <= self.active_min <= self.active_max <= self.links_max:

@@ -18,8 +18,13 @@ HEALED = ("partition", "healed")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionConfig:
-    together_ms: int = 500  # guess: on one side of a cut silence is noticed within a probe interval of each other
-    healed_ms: int = 300  # guess: members of the other side come back within this of each other
+    """Settings of the events ``PartitionSuspected`` and ``PartitionHealed``."""
+
+    # Members that go down within this many milliseconds are reported as one partition. The default is an estimate:
+    # about one probe interval.
+    together_ms: int = 500
+    # Members that return within this many milliseconds are reported in one event. The default is an estimate.
+    healed_ms: int = 300
 
 
 class PartitionWatch:

@@ -73,16 +73,38 @@ RELAY = ("tree", "relay")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PlumtreeConfig:
-    relay_ms: int = 1  # as long as a publisher gathers; a write that comes alone never waits
-    relay_frames_max: int = 256  # gathered at most; then they leave at once
-    ihave_ms: int = 5  # iroh-gossip's dispatch interval: gathers a burst into one entry a log
-    ihave_every_ms: int = 50  # … and under steady writing a node hears one that rarely, whichever teller's it is
-    ihave_crowd_ms: int = 200  # … and where many write to spaces, since their changes imply each other
-    swap_ms: int = 10  # guess: an ihave so much before the payload shows a faster way; it had waited itself, too
-    first_links: int = 5  # who gets an unknown origin's first frame: one node in 150 is passed over, and grafts
-    graft_rtts: int = 3  # guess: the eager copy gets that long to arrive by itself
-    graft_floor_ms: int = 20  # on a LAN three round trips are less than a busy interpreter's pause
-    origins_max: int = 4096  # trees remembered; beyond, the oldest falls back to the default
+    """Settings of the broadcast (Plumtree).
+
+    Frames are pushed along a tree. Other links carry announcements (*ihave*), so that a node can request a frame that
+    it missed (*graft*).
+    """
+
+    # Milliseconds for which frames are batched before they are relayed. A single frame after a pause is relayed at
+    # once.
+    relay_ms: int = 1
+    # Frames in one such batch. A full batch is relayed at once.
+    relay_frames_max: int = 256
+    # Milliseconds for which an announcement is delayed, so that it covers a burst of frames. The default is
+    # iroh-gossip's.
+    ihave_ms: int = 5
+    # Milliseconds between the announcements that a node receives, from all peers together, under steady writing.
+    ihave_every_ms: int = 50
+    # Replaces `ihave_every_ms` while many nodes write to spaces, since their changes refer to each other.
+    ihave_crowd_ms: int = 200
+    # A peer becomes the parent in the tree if twice in a row it announces a frame this many milliseconds before the
+    # frame arrives. The default is an estimate.
+    swap_ms: int = 10
+    # Links to which the first frame of an unknown log is pushed. With the default, one node in 150 misses it and
+    # requests it.
+    first_links: int = 5
+    # Round-trip times to wait for an announced frame before requesting it. The default is an estimate.
+    graft_rtts: int = 3
+    # The shortest such wait, in milliseconds. On a LAN, three round trips are shorter than a pause of a busy
+    # interpreter.
+    graft_floor_ms: int = 20
+    # Logs whose broadcast tree is remembered. Beyond that, the oldest returns to the default tree.
+    origins_max: int = 4096
+    # The choice of the peers that send announcements to this node.
     tellers: TellersConfig = field(default_factory=TellersConfig)
 
     def __post_init__(self) -> None:

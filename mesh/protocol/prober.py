@@ -21,18 +21,36 @@ from mesh.transport.identity import NodeId
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProberConfig:
-    quiet_ms: int = 400  # nothing heard for so long: probe; so a frozen node is noticed in 2 to 2.5 s
-    quiet_many_ms: int = 1200  # the same above ``many_members``, where a dozen others watch each: a third of the
-    many_members: int = 32  # probes, and a frozen node is still noticed within 3 s
-    second_ms: int = 100  # so much longer waits who asked last: else both ends of an idle link ask at the same time
-    probe_floor_ms: int = 100  # least wait for an answer: a busy interpreter answers late, not never
-    probe_cap_ms: int = 1000  # most, before the health multiplier: a bad estimate must not blind the detector
-    indirect_peers: int = 3  # SWIM's k; memberlist's setting
-    indirect_factor: int = 2  # an indirect answer takes two round trips
-    link_silent_ms: int = 2000  # others reach it, we do not: this link is broken, dial a new one
-    health_max: int = 8  # Lifeguard's awareness limit
-    late_ms: int = 100  # own loop behind by more than this: one step of distrust each
-    askers_max: int = 64  # of one target; more are told "silent"
+    """Settings of the probes that check whether a silent peer is alive."""
+
+    # Milliseconds of silence after which a peer is probed. With the default, a frozen node is detected in 2 to 2.5 s.
+    quiet_ms: int = 400
+    # Replaces `quiet_ms` above `many_members`, where about a dozen peers watch each node. The default sends a third of
+    # the probes, and still detects a frozen node within 3 s.
+    quiet_many_ms: int = 1200
+    # The number of members above which `quiet_many_ms` applies.
+    many_members: int = 32
+    # Extra milliseconds that the node which probed last waits, so that the two ends of an idle link take turns.
+    second_ms: int = 100
+    # The shortest timeout of a probe, in milliseconds. It allows for a busy interpreter that answers late.
+    probe_floor_ms: int = 100
+    # The longest timeout of a probe, in milliseconds, before the health multiplier (see `health_max`). It limits the
+    # effect of a bad estimate of the round-trip time.
+    probe_cap_ms: int = 1000
+    # Peers that are asked to probe a member that did not answer. This is SWIM's k; the default is memberlist's.
+    indirect_peers: int = 3
+    # The timeout of an indirect probe, as a multiple of that of a direct one. It takes two round trips.
+    indirect_factor: int = 2
+    # Milliseconds of silence after which a link is replaced, if other members still reach the peer.
+    link_silent_ms: int = 2000
+    # The limit of Lifeguard's local health score, which rises while this node is slow. Timeouts of probes are
+    # multiplied by 1 + the score.
+    health_max: int = 8
+    # Milliseconds by which this node's event loop may be late. Beyond that, its health score rises and it probes again
+    # before it suspects a peer.
+    late_ms: int = 100
+    # Peers that may wait for an indirect probe of one member. Further ones get the answer that it is silent.
+    askers_max: int = 64
 
     def __post_init__(self) -> None:
         if not 0 < self.probe_floor_ms <= self.probe_cap_ms:

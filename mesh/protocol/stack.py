@@ -51,9 +51,15 @@ from mesh.transport.identity import Identity, Mesh, NodeId
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StackConfig:
+    """Settings of the protocols for membership and gossip."""
+
+    # Membership and failure detection.
     swim: SwimConfig = field(default_factory=SwimConfig)
+    # The overlay: which members this node has links to.
     hyparview: HyParViewConfig = field(default_factory=HyParViewConfig)
+    # The broadcast of new changes and messages.
     plumtree: PlumtreeConfig = field(default_factory=PlumtreeConfig)
+    # The repair of changes that the broadcast missed.
     antientropy: AntiEntropyConfig = field(default_factory=AntiEntropyConfig)
 
 

@@ -17,11 +17,22 @@ from mesh.transport.identity import NodeId
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SuspicionConfig:
-    min_ms: int = 1400  # confirmed, or nobody could: a process starved at four times the CPU answers within 1 s
-    max_ms: int = 2000  # nobody confirmed: from silence to down in 2.7 s, under the promised 3 s
-    confirmations: int = 3  # memberlist's setting; at most the members that could confirm
-    hearsay_factor: int = 2  # who has no evidence of its own waits longer: the accuser decides, unless it is lost too
-    grace_ms: int = 400  # after we slept: at least this for what waits in our own queue
+    """Settings of how long a suspected member has to prove that it is alive (Lifeguard)."""
+
+    # Milliseconds until a suspect is declared down, if the suspicion is fully confirmed or no member could confirm it.
+    # A process on a CPU with fourfold overload still answers within 1 s.
+    min_ms: int = 1400
+    # Milliseconds until a suspect is declared down, if no member confirms the suspicion. With the default, a silent
+    # member is down after 2.7 s, within the guaranteed 3 s.
+    max_ms: int = 2000
+    # Confirmations by other members that shorten the timeout to `min_ms`; fewer if the mesh has fewer members. The
+    # default is memberlist's.
+    confirmations: int = 3
+    # Multiplies the timeout on a node that only heard of the suspicion. So the accuser decides, unless it fails too.
+    hearsay_factor: int = 2
+    # The least time, in milliseconds, that a suspect has left after this node was paused. Its answer may already be in
+    # this node's queue.
+    grace_ms: int = 400
 
     def __post_init__(self) -> None:
         if not 0 < self.min_ms <= self.max_ms or self.confirmations < 0 or self.hearsay_factor < 1:

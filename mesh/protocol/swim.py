@@ -57,16 +57,30 @@ DOUBTED = (SUSPECT, DOWN)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SwimConfig:
-    inquiry_ms: int = 400  # a closed link is judged within that, whatever the dial does: kill -9 seen in 0.5 s
-    unlinked_ms: int = 3000  # a member nobody here is linked to is asked about after this
-    unlinked_members_max: int = 12  # in larger meshes not being linked is normal (hyparview)
-    closed_memory_ms: int = 5000  # how long "my link to it closed" is an answer
-    fresh_ms: int = 1000  # heard within: a rumour that says down is doubted
-    forget_s: int = 7 * 24 * 3600  # the lease after which a member no longer counts
-    members_max: int = 4096  # the bound of the table; oldest down goes first
+    """Settings of membership and failure detection (SWIM)."""
+
+    # Milliseconds to find out whether a member is still reachable after its link closed, however long the new
+    # connection attempt takes. With the default, a killed process is detected in 0.5 s.
+    inquiry_ms: int = 400
+    # Milliseconds without a link to a member, after which this node asks its peers whether they reach it.
+    unlinked_ms: int = 3000
+    # `unlinked_ms` applies only up to this many other members. In a larger mesh it is normal to have no link.
+    unlinked_members_max: int = 12
+    # Milliseconds for which this node tells peers that ask about a member that its link to that member closed.
+    closed_memory_ms: int = 5000
+    # A report that a member is down is not believed if this node heard from it within this many milliseconds.
+    fresh_ms: int = 1000
+    # Seconds after which an absent member is removed from the member table.
+    forget_s: int = 7 * 24 * 3600
+    # Members in the table. When it is full, the member that has been down longest is removed first.
+    members_max: int = 4096
+    # Milliseconds between periodic checks of the member table.
     tick_ms: int = 1000
+    # Probes of silent peers.
     prober: ProberConfig = field(default_factory=ProberConfig)
+    # The time from a suspicion until a member is declared down.
     suspicion: SuspicionConfig = field(default_factory=SuspicionConfig)
+    # The detection of network partitions.
     partition: PartitionConfig = field(default_factory=PartitionConfig)
 
     def __post_init__(self) -> None:

@@ -16,31 +16,63 @@ TURN_NS_MAX = 8_000_000  # no further frame is applied in that turn of the loop:
 class StateConfig:
     """Limits and intervals of spaces. They may differ between nodes."""
 
-    seal_items: int = 256  # items under one signature: 7.4 B an operation, as measured
-    seal_after_ms: float = 1.0  # how long an item waits for company
-    seal_after_behind_ms: float = 20.0  # the same while the disk is behind: fewer, larger frames
-    backlog_bytes_max: int = 64 << 20  # writes that may wait for the disk; beyond that, a write raises BacklogFull
-    commit_bytes_max: int = 8 << 20  # in one commit, so that a flush behind a flood is not late (guess)
-    pending_frames_bytes_max: int = 16 << 20  # received frames of all spaces that wait for earlier ones
-    apply_ops_per_turn: int = 256  # received operations applied in one turn of the loop: 3 ms; see above
-    verify_inline_max: int = 2  # frames checked on the loop; a larger group goes off it (40 us each)
+    # Changes that are signed together in one frame. With the default, an operation takes 7.4 bytes, as measured.
+    seal_items: int = 256
+    # Milliseconds that a change waits for further changes to share its frame.
+    seal_after_ms: float = 1.0
+    # The same wait while the disk is behind. It is longer, to make fewer and larger frames.
+    seal_after_behind_ms: float = 20.0
+    # Bytes of writes that may wait for the disk. Beyond that, a write raises `BacklogFull`.
+    backlog_bytes_max: int = 64 << 20
+    # Bytes in one commit to disk, so that a flush is not delayed long by a burst of writes. The default is an estimate.
+    commit_bytes_max: int = 8 << 20
+    # Bytes of received frames, of all spaces, that may wait for earlier frames.
+    pending_frames_bytes_max: int = 16 << 20
+    # Received operations that are applied in one iteration of the event loop. The default takes about 3 ms. Each frame,
+    # and each 4 KiB of it, counts as further operations.
+    apply_ops_per_turn: int = 256
+    # Up to this many frames have their signatures verified on the event loop (40 µs each). A larger batch goes to a
+    # thread.
+    verify_inline_max: int = 2
+    # Frames whose signatures are verified in one batch.
     verify_group_max: int = 256
-    gather_ms: float = 4.0  # above 32 members: frames that come so soon after others are taken in and relayed together
-    fold_frames: int = 1024  # a space's log is folded once its stable part has so many frames,
-    fold_bytes: int = 1 << 20  # or so many bytes, and at least as many as the last snapshot has
-    join_inline_bytes: int = 128 << 10  # a snapshot and its base; what is larger is joined away from the loop
-    snapshot_bytes_max: int = 1 << 30  # the largest that is taken from a peer; the format allows 4 GiB
-    durable_every_s: float = 2.0  # how often a member is asked what is on its disk, when folding waits for that …
-    durable_slow_s: float = 60.0  # … and how seldom at last, while the answers allow no folding
-    lease_s: float = 7 * 86400.0  # a member that is offline for longer no longer delays compaction or confirm()
-    diskless_lease_s: float = 60.0  # the same for a member without a disk, which returns empty
-    gc_interval_s: float = 300.0  # how often garbage is collected that removals leave behind (guess)
-    clock_ahead_max_s: float = 3600.0  # stamps further ahead of our wall clock are reported, never refused
+    # With more than 32 members, frames that arrive within this many milliseconds are applied and relayed together.
+    gather_ms: float = 4.0
+    # A space's log is compacted into a snapshot once this many frames are on the disks of all members, except those
+    # that have been offline for longer than `lease_s`.
+    fold_frames: int = 1024
+    # It is also compacted once those frames have this many bytes. In both cases they must be at least as large as the
+    # last snapshot.
+    fold_bytes: int = 1 << 20
+    # A received snapshot is merged on the event loop if it and the local snapshot have at most this many bytes. Larger
+    # ones are merged off the loop.
+    join_inline_bytes: int = 128 << 10
+    # The largest snapshot that is accepted from a peer, in bytes. The format allows 4 GiB.
+    snapshot_bytes_max: int = 1 << 30
+    # Seconds between requests to a member for what is on its disk, while compaction waits for that.
+    durable_every_s: float = 2.0
+    # That interval doubles up to this many seconds while the answers allow no compaction.
+    durable_slow_s: float = 60.0
+    # Seconds after which an offline member no longer delays compaction or `confirm()`.
+    lease_s: float = 7 * 86400.0
+    # The same for a member without a disk, which has no data when it returns.
+    diskless_lease_s: float = 60.0
+    # Seconds between collections of the tombstones that removals leave. The default is an estimate.
+    gc_interval_s: float = 300.0
+    # A timestamp more than this many seconds ahead of this node's clock is reported as `ClockAhead`. The change is
+    # still accepted.
+    clock_ahead_max_s: float = 3600.0
+    # Spaces on this node. Opening another one raises `TooManySpaces`.
     spaces_max: int = 1024
-    origins_max: int = 65_536  # logs of one space
-    watch_events_max: int = 1024  # of one watcher; past it the older of one key's events go, the latest stays
-    blob_bytes_max: int = 4 << 30  # of blobs that this node keeps for all (guess: a tenth of a small disk)
-    retry_min_s: float = 0.5  # first new attempt after the disk refused, doubled up to
+    # Logs (writers) in one space. Frames of further logs are dropped.
+    origins_max: int = 65_536
+    # Events that may wait for one `space.watch()`. Beyond that, only the latest event of each place is kept.
+    watch_events_max: int = 1024
+    # Bytes of blobs that this node stores for the mesh. The default is an estimate: a tenth of a small disk.
+    blob_bytes_max: int = 4 << 30
+    # Seconds until the first retry after writing to disk failed. The wait doubles with each failure.
+    retry_min_s: float = 0.5
+    # The longest wait between such retries, in seconds.
     retry_max_s: float = 15.0
 
     def __post_init__(self) -> None:
