@@ -47,7 +47,7 @@ plugins:
           paths: [.]
           options:
             preload_modules: [crdt, mesh, sim]
-            extensions: [docs/hooks/attributes.py]
+            extensions: ["docs/hooks/attributes.py:TupleAttributes", "docs/hooks/attributes.py:InternalMembers"]
             docstring_style: null
             filters: ["!^_", "^__(await|aiter|aenter|enter)__$"]
             inherited_members: true

@@ -35,7 +35,10 @@ class NotReached(SimError, AssertionError):
 
 
 class Course:
-    """The part of a ``World`` that lets time pass. Between two calls everything stands still."""
+    """The part of a ``World`` that lets time pass. Between two calls everything stands still.
+
+    Internal: ``waits``, ``stretched``, ``demands``.
+    """
 
     loop: SimLoop
     plan: Plan

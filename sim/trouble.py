@@ -31,7 +31,10 @@ class NeverFired(SimError, AssertionError):
 
 
 class Trouble:
-    """The part of a ``World`` that breaks its network. Each fault is a context manager and has ``remove``."""
+    """The part of a ``World`` that breaks its network. Each fault is a context manager and has ``remove``.
+
+    Internal: ``planned``.
+    """
 
     loop: SimLoop
     network: Network

@@ -71,6 +71,10 @@ class World(Course, Trouble, Generic[P]):
 
     The end of the block raises ``NodeFailed`` for an unhandled exception in a node, and ``NeverFired`` for a fault that
     had no effect.
+
+    Internal: ``suite``, ``forgetful``, ``lost_lives``, ``rotted``, ``scarred_lives``, ``is_resealed``, ``dead``,
+    ``bridged``, ``operations``, ``marks``, ``on_boot``, ``on_start``, ``on_operation``, ``on_end``, ``on_disk_lost``,
+    ``launch``, ``lost_disk``.
     """
 
     def __init__(

@@ -171,8 +171,10 @@ def _described(name: Public, **options: object) -> str:
 
 
 def _can_be_made(cls: Any) -> bool:
-    """Whether a program can call this class: no required argument has an internal type."""
-    if not inspect.isclass(cls) or not inspect.isfunction(cls.__init__) or dataclasses.is_dataclass(cls):
+    """Whether a program can call this class: it has no internal field, and no required argument of an internal type."""
+    if dataclasses.is_dataclass(cls):
+        return "Internal: " not in (cls.__doc__ or "")
+    if not inspect.isclass(cls) or not inspect.isfunction(cls.__init__):
         return True
     required = [each for each in inspect.signature(cls.__init__).parameters.values() if each.default is each.empty]
     types = {word for each in required for word in re.findall(r"\b[A-Z]\w+", str(each.annotation))}

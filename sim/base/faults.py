@@ -33,6 +33,8 @@ class Fault:
     """An injected fault. It lasts until ``remove``, or until the end of its ``with`` block.
 
     A fault that a replay leaves out is ``muted``: it is still listed, but has no effect.
+
+    Internal: ``key``, ``asked``, ``gauge``, ``on_end``.
     """
 
     kind = "fault"

@@ -47,7 +47,10 @@ COMPACT_MIN = 256  # cancelled timers are swept once they are this many, and as 
 
 
 class SimLoop(Border):
-    """The event loop of a world, in virtual time. ``picks`` chooses among ready tasks; ``None`` runs them in order."""
+    """The event loop of a world, in virtual time. ``picks`` chooses among ready tasks; ``None`` runs them in order.
+
+    Internal: ``calendar``, ``tasks``, ``machines``, ``graveyard``.
+    """
 
     __slots__ = ("_instant_began", "_upkeep_at", "calendar", "now", "steps")  # faster than a dict of over 30 entries
 

@@ -83,7 +83,10 @@ class Waiting(list[Any]):
 
 
 class Process:
-    """One run of a program on a machine. After it ends, none of its code runs again, not even finalizers."""
+    """One run of a program on a machine. After it ends, none of its code runs again, not even finalizers.
+
+    Internal: ``held``, ``missed``, ``stops``, ``source``, ``ambient``, ``context``, ``conduits``, ``offloaded``.
+    """
 
     __slots__ = (
         "_takes", "_turn", "_turns", "alive", "ambient", "conduits", "context", "held", "loop", "machine", "missed",

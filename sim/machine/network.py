@@ -120,7 +120,11 @@ class Path:
 
 
 class Network:
-    """The simulated network between all machines. ``frames`` and ``datagrams`` count packets by their outcome."""
+    """The simulated network between all machines. ``frames`` and ``datagrams`` count packets by their outcome.
+
+    Internal: ``delays``, ``machines``, ``rules``, ``version``, ``holding``, ``segment``, ``responders``, ``blocked``,
+    ``overhear``, ``path``, ``add``, ``drop``, ``datagram``, ``multicast``, ``process_ended``.
+    """
 
     def __init__(self, loop: SimLoop, seed: Seed, trace: Trace, least_ns: int, mean_ns: int) -> None:
         if min(least_ns, mean_ns) < 0:

@@ -77,6 +77,8 @@ class Subscription:
 
     ``dropped`` counts the messages that this reader is known to have missed: the oldest ones if it read too slowly,
     invalid ones, and those lost on the network, whatever their topic. Each matching message is read, queued or counted.
+
+    Internal: ``put``, ``lose``, ``end``.
     """
 
     def __init__(
