@@ -24,14 +24,18 @@ from gossamer.moved import Renamed
 
 
 class Document(Intake, Objects):
-    """A named set of typed objects that are replicated together: one clock, one causal context.
+    """A set of named, typed values that are replicated together, with one vector clock and one causal context.
 
-    Each local transaction becomes one ``Change``; equal clocks mean equal states, whatever the order of arrival.
-    ``actor`` names who writes here: no two histories may ever be written under one name. Not for several threads.
+    Each local transaction becomes one ``Change``. Documents with equal clocks have equal states, in whatever order the
+    changes arrived. ``actor`` is the name of the writer; never write two histories under one name. A document is not
+    thread-safe.
 
-    Attributes others may set: ``on_change(change)``, called after each local commit; ``guard()``, called before each
-    local write or transaction, refuses it by raising; ``actor_of(name)``, which actor a transfer's ``to`` means, or
-    ``ValueError``; ``hlc.ahead_ms_max``.
+    You may set these attributes. ``on_change(change)`` is called after each local commit. ``guard()`` is called before
+    each local write or transaction, and rejects it by raising. ``actor_of(name)`` returns the actor that ``to`` means
+    in a transfer, or raises ``ValueError``. ``hlc.ahead_ms_max`` is how many milliseconds a timestamp may be ahead of
+    the wall clock and still advance this document's clock.
+
+    Internal: ``conflicts_below``, ``collect``.
     """
 
     def __init__(
@@ -49,16 +53,16 @@ class Document(Intake, Objects):
 
     @property
     def value(self) -> dict[str, Value]:
-        """All of it as plain Python, by key."""
+        """All values by key, as plain Python objects."""
         return self._root.value(self.actors)  # type: ignore[no-any-return]
 
     def get(self, key: str, default: Any = None) -> Any:
-        """What ``value`` shows under ``key``, or ``default``; without looking at the other keys."""
+        """Return the plain value of ``key``, or ``default`` if there is none. The other keys are not read."""
         store = self._root.shown(key)
         return default if store is None else store.value(self.actors)
 
     def live_keys(self) -> list[str]:
-        """Keys that ``value`` shows."""
+        """Return the keys that have a value."""
         return self._root.live_keys()
 
     @property
@@ -68,15 +72,17 @@ class Document(Intake, Objects):
         return VectorClock({names[index]: count for index, count in enumerate(self._clock) if count})
 
     def digest(self) -> str:
-        """Of clock and live state: the same changes seen, the same digest. After changes it costs O(state of the
-        top-level keys they touched)."""
+        """Return a hash of the clock and the live state. Documents that have the same changes have the same digest.
+
+        After changes, it takes time in proportion to the size of the top-level keys that they touched.
+        """
         self._settled()
         if self._digest is None:
             self._digest = Digest()
         return self._digest.of(self._root, self.actors, self._clock)
 
     def conflicts(self) -> list[Conflict]:
-        """Where concurrent writes left more than what is shown."""
+        """Return the places where concurrent writes left other values beside the visible one."""
         return conflicts_under(self._root, self.actors)
 
     def conflicts_below(self, path: tuple[Step, ...]) -> list[Conflict]:
@@ -87,15 +93,17 @@ class Document(Intake, Objects):
     # -- whole states ------------------------------------------------------------------------------------------------
 
     def changes_since(self, clock: Mapping[str, int]) -> list[Change]:
-        """The changes ``clock`` has not seen, in an order that can be applied. Raises ``HistoryCut`` below what
-        ``compact`` or a snapshot folded."""
+        """Return the changes that ``clock`` does not include, in an order in which they can be applied.
+
+        Raises ``HistoryCut`` if some were compacted or arrived in a snapshot, or if the document keeps no history.
+        """
         self._settled()
         if self._history is None:
             raise HistoryCut("this document keeps no history: send a snapshot")
         return self._history.since(clock)
 
     def compact(self, stable_clock: Mapping[str, int]) -> None:
-        """Fold the changes that everybody has seen: they stay in the state, and are no longer kept one by one."""
+        """Drop the history up to ``stable_clock``, which all replicas must have seen. The state does not change."""
         self._settled()
         if self._history is not None:
             mine = self.clock
@@ -104,41 +112,45 @@ class Document(Intake, Objects):
     def collect_garbage(
         self, *, lead: bool = True, is_enough: Callable[[Collection[str]], bool] = lambda answered: True
     ) -> int:
-        """Take part in forgetting what removals left behind; call it now and then at each replica, after exchanging
-        changes. Returns how many removed things everybody forgets by what was written here.
+        """Take part in discarding the tombstones of removals. Returns how many this call discards on all replicas.
 
-        Writes changes like any other, if there is a reason: an answer when somebody asks for it; when this replica
-        leads, the question whether all have seen what is removed here, and once every actor that is not retired has
-        answered, that it goes. One replica should lead; several do
-        no harm, but delay each other. ``is_enough`` may ask for more answers than
-        that: it gets the actors that have answered. See ``garbage`` for why nothing is lost.
+        Call it periodically on each replica, after exchanging changes. It writes ordinary changes when needed. A
+        replica with ``lead`` asks whether all have seen its removals, and the others answer. Once every actor that is
+        not retired has answered, the leader discards the tombstones. One replica should lead; several do no harm, but
+        delay each other.
+
+        ``is_enough`` receives the actors that have answered, and may return False to wait for more. The module
+        ``garbage`` in the source explains why no data is lost.
         """
         return sum(self.collect_garbage_in_steps(lead=lead, is_enough=is_enough))
 
     def collect_garbage_in_steps(
         self, *, lead: bool = True, is_enough: Callable[[Collection[str]], bool] = lambda answered: True
     ) -> Iterator[int]:
-        """``collect_garbage`` in steps of a few milliseconds; each yields its share of the count. The document may
-        change between two steps, but no transaction may be open at one."""
+        """Run ``collect_garbage`` in steps of a few milliseconds. Each step yields the number that it discarded.
+
+        The document may change between steps, but no transaction may be open during one.
+        """
         return garbage.collect(self, lead=lead, is_enough=is_enough)
 
     collect = Renamed("collect_garbage")
 
     def snapshot(self) -> bytes:
-        """The whole state, for ``join`` or ``load``."""
+        """Return the whole state as bytes, for ``join`` or ``load``."""
         self._settled()
         return snapshots.write(self._root, self.actors, self._clock, self.hlc.now)
 
     def snapshot_parts(self) -> Iterator[bytes]:
-        """The bytes of ``snapshot`` in parts, for a file or a socket. Do not write to the document meanwhile."""
+        """Yield the bytes of ``snapshot`` in parts, for a file or a socket. Do not write to the document meanwhile."""
         self._settled()
         return snapshots.write_parts(self._root, self.actors, self._clock, self.hlc.now)
 
     def join(self, snapshot: bytes | memoryview, *, events: bool = True, admitted: bool = False) -> list[Event]:
-        """Become the least upper bound with a snapshot: nothing here is lost, nothing there is missed.
+        """Merge ``snapshot`` into this document, which then has all changes of both (the least upper bound).
 
-        Events name whole top-level keys. Raises ``InvalidBytes`` or ``UnknownOperation``, or ``LogClosed`` when it has
-        more of a retired actor than may be taken in (``admitted``: it was before, so it may); then nothing changed.
+        Returns events for whole top-level keys. Raises ``InvalidBytes`` or ``UnknownOperation``, or ``LogClosed`` if
+        the snapshot has operations beyond the end of a retired actor's log; the document is then unchanged.
+        ``admitted=True`` skips that last check, for a snapshot that was accepted before.
         """
         self._settled()
         theirs = snapshots.read(snapshot)
@@ -184,8 +196,11 @@ class Document(Intake, Objects):
         cls, raw: bytes | memoryview, actor: str, *, clock_ms: Callable[[], int] | None = None,
         on_change: Callable[[Change], None] | None = None, keep_history: bool = True,
     ) -> Document:  # fmt: skip
-        """The document of a snapshot. ``actor`` goes on with its own log if the snapshot knows it; then it must be the
-        latest of what that actor wrote, or else a new name is needed."""
+        """Create a document from the snapshot ``raw``.
+
+        If the snapshot contains ``actor``, the document continues that actor's log. The snapshot must then include
+        everything that the actor has written; otherwise use a new name.
+        """
         doc = cls(actor, clock_ms, on_change, keep_history=keep_history)
         doc.join(raw, events=False)
         return doc
@@ -195,27 +210,35 @@ class Document(Intake, Objects):
         cls, value: dict[str, Value], *, actor: str, clock_ms: Callable[[], int] | None = None,
         on_change: Callable[[Change], None] | None = None,
     ) -> Document:  # fmt: skip
-        """A document that begins with ``value``, which may be that of another: dicts become maps, lists lists, all else
-        registers, but for a text or sum that is too large for one. Replicas that begin with the same value have it
-        once, not once each. Raises ``InvalidValue``."""
+        """Create a document with the initial ``value``, which may be the value of another document.
+
+        Dicts become maps and lists become lists. Everything else becomes a register, except a text or sum that is too
+        large for one. If several replicas start with the same value, merging them does not duplicate it. Raises
+        ``InvalidValue``.
+        """
         doc = cls(actor, clock_ms, on_change)
         doc.apply(genesis.changes(value), events=False)
         return doc
 
     def to_json(self) -> str:
-        """``value`` as JSON text; see ``plain``."""
+        """Return ``value`` as JSON text. A value that JSON lacks becomes an object whose only key starts with ``$``."""
         return json_values.to_json(self.value)
 
     @classmethod
     def from_json(cls, text: str, *, actor: str, clock_ms: Callable[[], int] | None = None) -> Document:
-        """``from_value`` of what ``to_json`` wrote, or any other JSON object. Raises ``InvalidValue``."""
+        """Like ``from_value``, for the result of ``to_json`` or any other JSON object. Raises ``InvalidValue``."""
         return cls.from_value(json_values.from_json(text), actor=actor, clock_ms=clock_ms)
 
     def stats(self) -> dict[str, Any]:
-        """What takes room: ``actors`` and ``operations`` in the clock, how many actors are ``retired``, ``changes``
-        kept one by one and their bytes as they travel, ``waiting`` for what they depend on, and ``keys``: for each its
-        ``type``, how many ``elements`` show, how many ``removed`` ones are kept for late returners (until ``collect``),
-        and its ``bytes`` in a snapshot; ``bytes`` of that in all: what no key takes is names and counts. O(state)."""
+        """Return figures on the size of the document. Takes time in proportion to that size.
+
+        ``actors`` and ``operations`` count what is in the clock, and ``retired`` the retired actors. ``changes`` has
+        the number and encoded size of the changes in the history. ``waiting`` counts the changes that wait for their
+        dependencies. ``bytes`` is the size of a snapshot: that of the keys, plus actor names and counts.
+
+        ``keys`` has, for each key, its ``type``, its visible ``elements``, the ``removed`` elements that are kept until
+        ``collect_garbage``, and its ``bytes`` in a snapshot.
+        """
         self._settled()
         kept = (0, 0) if self._history is None else self._history.weight()
         return {
@@ -229,17 +252,20 @@ class Document(Intake, Objects):
         }
 
     def marks(self) -> dict[str, Any]:
-        """By key something that is equal as long as ``value`` shows the same there: for ``events_since``."""
+        """Return a fingerprint of each key's visible value, for ``events_since``."""
         shown = [(key, self._root.shown(key)) for key in self.live_keys()]
         return {key: (store.kind, store.mark(self.actors)) for key, store in shown if store is not None}
 
     def events_since(self, marks: Mapping[str, Any]) -> list[Event]:
-        """An event for each key that shows something else than when ``marks`` were made, whatever happened since."""
+        """Return an event for each key whose value differs from when ``marks`` was taken, whatever happened since."""
         return self._events_at(self._changed_since(marks))
 
     def differences(self, old: Document, keys: Iterable[str] | None = None) -> Iterator[Event | None]:
-        """An event for each key, or each of ``keys``, that shows something else than in ``old``, with ``None`` between
-        the steps of the work. What happens to this document meanwhile may be seen or not; ``old`` must not change."""
+        """Yield an event for each key, or each of ``keys``, whose value differs from that in ``old``.
+
+        It yields None between steps of the work, so that the caller can pause. Changes to this document in the meantime
+        may or may not be seen. ``old`` must not change.
+        """
         return differences(old._root, lambda: self._root, keys)
 
     def release(self) -> bool:

@@ -42,12 +42,12 @@ class Reader(AsyncIterator[T]):
         return found
 
     def end(self) -> None:
-        """Nothing more comes; what waits can still be read."""
+        """Stop receiving. Items that are already queued can still be read."""
         self._is_ended = True
         self._filled.set()
 
     async def aclose(self) -> None:
-        """End it; a pending ``__anext__`` ends too, after what still waits."""
+        """Close the iterator. A pending ``__anext__`` also ends, after the items that are already queued."""
         self.end()
         self._readers.remove(self)
 

@@ -216,11 +216,14 @@ class Storage(Records, Protocol):
 
 
 class StorageFault(MeshError):
-    """The disk did not take it (full, read-only, broken). Nothing of the batch is there; later ones may work."""
+    """Reading from or writing to disk failed: the disk is full, read-only or damaged.
+
+    A failed write stored nothing of its batch. Later writes may succeed.
+    """
 
 
 class StorageInUse(StorageFault):
-    """Another node holds this data directory. Nothing was opened."""
+    """Another node is using this data directory. Nothing was opened."""
 
 
 class Thread(enum.Enum):
@@ -235,70 +238,82 @@ Elsewhere = Literal["", "thread", "loop", "closed loop", "process"]  # where a c
 
 
 class Env(Protocol):
-    """The one door to the world."""
+    """A node's interface to the outside: clocks, random numbers, the network, the disk and threads.
+
+    There is one implementation for real machines, and one in the simulator.
+    """
 
     @property
     def transport(self) -> Transport:
-        """How this node reaches others."""
+        """The transport that connects this node to others."""
 
     @property
     def suite(self) -> Suite:
-        """How it signs and verifies."""
+        """The functions that sign and verify."""
 
     @property
     def elsewhere(self) -> Callable[[], Elsewhere]:
-        """Why the caller may not touch what lives here; "": it may. A node lives on one loop, in one thread."""
+        """A function that returns why the caller may not use the node, or "" if it may.
+
+        A node belongs to one event loop in one thread.
+        """
 
     @property
     def spool(self) -> Spools:
-        """Where large values are collected: beside the storage, once that is open. ``compute`` can pass it on."""
+        """Temporary space for large values, beside the storage once that is open. It can be passed to ``compute``."""
 
     def now(self) -> int:
-        """Wall time: ns since 1970, may jump. For stamps and people only; it decides nothing."""
+        """Return the wall-clock time in nanoseconds since 1970. It may jump: use it only for timestamps."""
 
     def mono(self) -> int:
-        """Monotonic time in ns. Every wait and timeout is measured by it."""
+        """Return the monotonic time in nanoseconds. All waits and timeouts use this clock."""
 
     def busy(self) -> int:
-        """Processor time in ns that the thread of the node has used. It stands still while the process is stopped."""
+        """Return the CPU time of the node's thread in nanoseconds. It stops while the process is suspended."""
 
     def call_at(self, when_ns: int, callback: Callable[[], None]) -> Timer:
-        """Call once at ``mono() >= when_ns``."""
+        """Call ``callback`` once, when ``mono() >= when_ns``."""
 
     def rng(self, stream: str) -> Random:
-        """A generator of its own for ``stream``: draws on one stream never shift another's."""
+        """Return a separate random generator for ``stream``. Drawing from one stream never affects another."""
 
     def entropy(self, count: int) -> bytes:
-        """Bytes nobody can guess: for keys, nonces and log ids."""
+        """Return ``count`` unpredictable bytes, for keys, nonces and log ids."""
 
     def discoveries(self) -> Sequence[Discovery]:
-        """Fresh sources for the network this node is on. The caller starts and stops them."""
+        """Return new discovery sources for this node's network. The caller starts and stops them."""
 
     def load_seed(self, data: str | None) -> bytes:
-        """The 32-byte seed of the node key kept in directory ``data``, made at first use; ``None``: a fresh one.
+        """Return the 32-byte seed of the node's key from the directory ``data``, creating it on first use.
 
-        Raises ``StorageFault`` when others can read the key file, or it is damaged."""
+        With None, return a new seed. Raises ``StorageFault`` if the key file is damaged or other users can read it.
+        """
 
     def open_storage(self, data: str | None) -> Storage:
-        """The records under directory ``data``, alone; ``None``: in memory. Raises ``StorageFault``."""
+        """Open the records in the directory ``data`` exclusively, or in memory with None. Raises ``StorageFault``."""
 
     def offload(
         self, work: Callable[[], T], done: Callable[[T | BaseException], None], thread: Thread = Thread.SHORT
     ) -> None:
-        """Run ``work`` off the loop, on ``thread``, then ``done`` on the loop with the result or what was raised."""
+        """Run ``work`` on ``thread``, then call ``done`` on the event loop with its result or exception."""
 
     def compute(self, size: int, function: Callable[..., T], *arguments: Any) -> T:
-        """``function(*arguments)``, which is pure and reads about ``size`` bytes, for offloaded work: where that is
-        much, in a way that leaves the loop and the disk's thread their turns. Blocks."""
+        """Return ``function(*arguments)``, blocking until it is done. Call this from offloaded work.
+
+        The function must be pure, and reads about ``size`` bytes. If that is large, it runs in a way that does not
+        starve the event loop or the disk's thread.
+        """
 
     def spawn(self, task: Coroutine[Any, Any, None], name: str) -> Timer:
-        """Run a coroutine beside the others; ``cancel`` ends it. What it raises is reported, never swallowed."""
+        """Run the coroutine ``task`` in the background. ``cancel`` on the result stops it. Exceptions are reported."""
 
     def release(self, task: Any) -> None:
-        """This asyncio task waits for the end of what lives here: if it was spawned here, nobody cancels it any more,
-        or waits for it."""
+        """Detach an asyncio task that waits for the node to stop.
+
+        If ``spawn`` started it, it is no longer cancelled or awaited.
+        """
 
     async def sleep(self, seconds: float) -> None: ...
 
     async def close(self) -> None:
-        """Release what it holds: sockets, threads. Whoever made it closes it, after the node has stopped."""
+        """Release sockets and threads. The code that created the environment calls this after the node has stopped."""

@@ -10,7 +10,7 @@ from .identity import NodeId
 
 
 class TransportError(root.MeshError):
-    """Root of this package. State is unchanged unless a subclass says otherwise."""
+    """Base class of the errors of links between nodes. State is unchanged unless a subclass says otherwise."""
 
 
 class PeerFault(TransportError):
@@ -26,7 +26,7 @@ class LinkDown(TransportError):
 
 
 class Misuse(TransportError):
-    """This package was called wrongly: a bug in the caller, which should not be caught."""
+    """The API was called incorrectly. This is a bug in the caller, and should not be caught."""
 
 
 class Forked(Misuse):

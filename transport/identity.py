@@ -40,7 +40,9 @@ class _Id(bytes):
     __slots__ = ()
 
     def decode(self, encoding: str = "", errors: str = "strict") -> str:
-        """The text form, unless an encoding is named: so it is what a web framework shows, which decodes all bytes."""
+        """Return the text form, unless an encoding is given. Web frameworks, which decode all bytes, thus show that
+        form.
+        """
         return super().decode(encoding, errors) if encoding else str(self)
 
 
@@ -56,7 +58,7 @@ class NodeId(_Id):
 
     @classmethod
     def parse(cls, text: str) -> NodeId:
-        """The id whose text form this is. Raises ``ValueError`` when it is none."""
+        """Return the id that has the text form ``text``. Raises ``ValueError`` if the text is not valid."""
         if len(text) != NODE_TEXT_CHARS:
             raise ValueError(f"a node id has {NODE_TEXT_CHARS} characters, got {len(text)}")
         node = cls(base64.b32decode(text.upper() + "===="))
@@ -66,7 +68,7 @@ class NodeId(_Id):
 
     @property
     def short(self) -> str:
-        """The first 8 characters of the text form: what logs show."""
+        """The first 8 characters of the text form, as shown in logs."""
         return _base32(self[:5])
 
     def __str__(self) -> str:
@@ -77,8 +79,11 @@ class NodeId(_Id):
 
 
 class Origin(_Id):
-    """One log of one node: its key and 64 random bits, 40 bytes. ``str()`` is the CRDTs' actor: the node's text form,
-    and 13 characters more, so that who reads an actor sees whose it is."""
+    """The id of one log of one node: the node's key and a 64-bit log id, 40 bytes in all.
+
+    ``str()`` returns the actor name that the CRDTs use: the node's text form followed by 13 characters. An actor name
+    thus shows which node it belongs to.
+    """
 
     __slots__ = ()
 
@@ -89,17 +94,17 @@ class Origin(_Id):
 
     @classmethod
     def of(cls, node: bytes, log: bytes) -> Origin:
-        """The origin of ``node``'s log ``log``."""
+        """Return the origin of the log ``log`` of ``node``."""
         return cls(node + log)
 
     @classmethod
     def new(cls, node: bytes, entropy: Callable[[int], bytes]) -> Origin:
-        """A log that ``node`` begins now."""
+        """Return the origin of a new log of ``node``. ``entropy`` supplies the random bytes."""
         return cls(node + LOG_BEGINS + entropy(LOG_BYTES - len(LOG_BEGINS)))
 
     @classmethod
     def parse(cls, text: str) -> Origin:
-        """The origin whose text form this is. Raises ``ValueError`` when it is none."""
+        """Return the origin that has the text form ``text``. Raises ``ValueError`` if the text is not valid."""
         if len(text) != NODE_TEXT_CHARS + LOG_TEXT_CHARS:
             raise ValueError(f"an origin has {NODE_TEXT_CHARS + LOG_TEXT_CHARS} characters, got {len(text)}")
         node, log = text[:NODE_TEXT_CHARS], text[NODE_TEXT_CHARS:]
@@ -110,7 +115,7 @@ class Origin(_Id):
 
     @property
     def node(self) -> NodeId:
-        """Whose log it is."""
+        """The node that writes this log."""
         return _node_of(self)
 
     @property

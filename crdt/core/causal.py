@@ -91,135 +91,158 @@ Rows: TypeAlias = dict[int, tuple[Any, ...]]  # by actor number: what a removal 
 
 
 class Store:
-    """State of one object. Each type is a subclass; ``register`` makes it known.
+    """The state of one object. Each CRDT type is a subclass, and is registered with ``register``.
 
-    All its methods are total: what could be refused was refused before (locally), or when the bytes were read.
+    You need this class only to write a new type. Its methods do not fail on valid input: local operations are validated
+    before they are performed, and remote ones when they are decoded.
+
+    A dot is the id of an operation: an actor and a sequence number.
     """
 
     __slots__ = ()
     kind: ClassVar[str]
-    outlasts: ClassVar[bool] = False  # whether its removals count against writes of somebody who has seen nothing here
-    is_ordered: ClassVar[bool] = False  # whether it has a slot ``names``, filled when it is made: the order of actors
+    """The name of the type."""
+    outlasts: ClassVar[bool] = False
+    """Whether its removals also win against writes of an actor that has seen nothing of this object."""
+    is_ordered: ClassVar[bool] = False
+    """Whether it has a slot ``names``, which receives the order of the actors when the object is created."""
 
     def is_live(self) -> bool:
-        """Whether something of it shows: presence."""
+        """Whether the object has a visible value."""
         raise NotImplementedError
 
     def is_bottom(self) -> bool:
-        """Whether nothing is left, not even what a late removal or join needs: it may be forgotten."""
+        """Whether the object can be discarded: it has no value, and nothing that a late removal or join needs."""
         return not self.is_live()
 
     def value(self, names: ActorTable) -> Value:
-        """What it shows, as fresh plain Python. ``names`` settle ties."""
+        """Return the visible value as a new plain Python object. The actor ``names`` break ties."""
         raise NotImplementedError
 
     def mark(self, names: ActorTable) -> Any:
-        """Something that is equal if and only if what it shows is, and that later changes do not touch."""
+        """Return a fingerprint that is equal if and only if the visible value is. Later changes do not alter it."""
         return repr(self.value(names))  # tells 1, 1.0 and True apart
 
     def shows(self, mark: Any, names: ActorTable) -> bool:
-        """Whether it shows what it did when ``mark`` was made."""
+        """Whether the visible value is the same as when ``mark`` was taken."""
         return bool(mark == self.mark(names))
 
     def size(self) -> int:
-        """About how many elements its value has."""
+        """Return the approximate number of elements in the value."""
         return 1
 
     def removed_count(self) -> int:
-        """How many removed things it still knows, for those who return late."""
+        """Return the number of tombstones that are kept for replicas that return late."""
         return 0
 
     def garbage(self) -> Iterable[Any]:
-        """What could go once everybody has seen it as it is now (``garbage``): parts of any form, true as long as they
-        are here. False ones only let the caller pause, and the object may change between two."""
+        """Yield the parts that can be discarded once all replicas have seen the current state.
+
+        A part may have any form, and is truthy as long as it exists. Falsy items only let the caller pause. The object
+        may change between two items.
+        """
         return ()
 
     def forgetting(self, found: Any, clock: Clock, path: Path, doc: Owner) -> Iterator[tuple[Op, int]]:
-        """Operations that make everybody forget a part that ``garbage`` found by ``clock`` and is still so, and of how
-        much. Each is written before the next is asked for."""
+        """Yield the operations that discard a part on all replicas, each with the number of items that it discards.
+
+        ``found`` is a part that ``garbage`` yielded at ``clock``; only what is still garbage is discarded. Each
+        operation is written before the next one is requested.
+        """
         raise NotImplementedError
 
     def others(self, names: ActorTable) -> list[Value]:
-        """Values in conflict with the one shown."""
+        """Return the values that conflict with the visible one."""
         return []
 
     def inside(self) -> Iterator[tuple[Step, Store]]:
-        """The objects directly under it, in an order that is the same everywhere."""
+        """Yield the direct children, in the same order on all replicas."""
         return iter(())
 
     def dots(self) -> Iterator[Dot]:
-        """All its dots."""
+        """Yield all dots of the object."""
         raise NotImplementedError
 
     def rows(self) -> Rows:
-        """What a removal must record beyond dots, by actor number: (seq, …). Only counters have some."""
+        """Return what a removal records besides dots: a row ``(seq, …)`` by actor number. Only counters have rows."""
         return {}
 
     def write_row(self, row: tuple[Any, ...], ref: Callable[[int], int]) -> list[Any]:
-        """One of ``rows`` as it travels, after its actor's reference; ``ref`` makes references."""
+        """Return the wire form of a row, which follows its actor's reference. ``ref`` makes references to actors."""
         raise NotImplementedError
 
     def read_row(self, plain: Sequence[Any], refs: Sequence[int]) -> tuple[Any, ...]:
-        """Back from ``write_row``, for bytes that ``check_row`` let pass."""
+        """Decode the result of ``write_row``. The input has passed ``check_row``."""
         raise NotImplementedError
 
     @staticmethod
     def check_row(plain: Sequence[Any], needs: Needs) -> None:
-        """Raise ``InvalidBytes`` unless ``write_row`` makes such rows."""
+        """Raise ``InvalidBytes`` unless ``write_row`` could have produced this row."""
         raise InvalidBytes("a row of a type that has none")
 
     def remove(self, by: Dot, seen: Seen, rows: Rows) -> None:
-        """Reset: take out what ``by`` saw."""
+        """Remove everything that the operation ``by`` had seen."""
         raise NotImplementedError
 
     def reset(self, by: Dot, seen: Seen, totals: Any, below: tuple[Step, ...]) -> None:
-        """``remove`` as part of a subtree's; ``totals``: rows by path below the removed key, and kind."""
+        """Call ``remove`` as part of the removal of a subtree.
+
+        ``totals`` has the rows, by path below the removed key and by kind.
+        """
         self.remove(by, seen, totals.get((below, self.kind), {}))
 
     def join(self, other: Any, mine: Clock, theirs: Clock) -> None:
-        """Become the least upper bound with ``other`` (of this type; it is not used afterwards)."""
+        """Merge ``other`` into this object (least upper bound). It has the same type, and is not used afterwards."""
         raise NotImplementedError
 
     def freeze(self, names: Names, *, live: bool) -> Any:
-        """Plain canonical form; ``live``: only what shows or may show, for the digest."""
+        """Return the canonical plain form. With ``live``, only what is or may become visible, for the digest."""
         raise NotImplementedError
 
     def thaw(self, plain: bytes, names: Thaw, depth: int) -> None:
-        """Fill this new object from the encoded ``freeze``. Raises ``InvalidBytes``."""
+        """Fill this new object from the encoded result of ``freeze``. Raises ``InvalidBytes``."""
         raise NotImplementedError
 
     def copy(self) -> Any:
-        """An equal object that shares nothing which may change."""
+        """Return an equal object that shares no mutable state with this one."""
         raise NotImplementedError
 
     def mentions(self) -> Iterator[int]:
-        """Actors it names beyond those of its dots."""
+        """Yield the actors that the object refers to, besides those of its dots."""
         return iter(())
 
     def memento(self, op: Any, dot: Dot, refs: Sequence[int]) -> Any:
-        """Enough to undo ``op``, which is about to be performed as ``dot``."""
+        """Return what ``restore`` needs to undo ``op``, which is about to be performed as ``dot``."""
         raise NotImplementedError
 
     def restore(self, memento: Any) -> None:
-        """Undo, latest first."""
+        """Undo one operation with its ``memento``. Operations are undone in reverse order."""
         raise NotImplementedError
 
 
 class Op(msgspec.Struct, array_like=True, gc=False):
-    """One operation on the object at ``path``, as it travels. Consumes one dot. Subclasses are tagged by a number."""
+    """One operation on the object at ``path``, in its wire form. It uses one sequence number.
 
-    store: ClassVar[type[Store] | None] = None  # the type it is for; None: any (delete)
-    shows: ClassVar[bool] = True  # whether it may change what an observer sees
-    adds: ClassVar[bool] = False  # whether it is undone by undoing such a one on the same object right before it
+    Each subclass has a number as its tag.
+    """
+
+    store: ClassVar[type[Store] | None] = None
+    """The type that it applies to, or None for any type, as in a deletion."""
+    shows: ClassVar[bool] = True
+    """Whether it can change a visible value."""
+    adds: ClassVar[bool] = False
+    """Whether undoing a directly preceding operation of this kind on the same object also undoes this one."""
     path: Path
 
     def perform(self, store: Any, dot: Dot, refs: Sequence[int], stamp: int) -> bool | None:
-        """Change ``store``. ``refs``: actor numbers behind the change's references; ``stamp``: the change's HLC.
-        True if there may be nothing left of it."""
+        """Apply the operation to ``store``. Returns True if the object may now be empty.
+
+        ``refs`` has the actor numbers for the change's references. ``stamp`` is the change's hybrid logical clock time.
+        """
         raise NotImplementedError
 
     def check(self, needs: Needs) -> None:
-        """Raise ``InvalidBytes`` if no correct replica writes this; note what must have been seen before it."""
+        """Raise ``InvalidBytes`` if the operation is malformed, and add its dependencies to ``needs``."""
         check_path(self.path, needs)
 
 

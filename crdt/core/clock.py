@@ -19,10 +19,9 @@ ACTORS_MAX = 1 << INDEX_BITS
 
 
 class VectorClock(Mapping[str, int]):
-    """How many operations of each actor were seen. Immutable; an actor not named counts 0.
+    """An immutable mapping from each actor to the number of its operations that were seen. A missing actor counts as 0.
 
-    Join   per actor the larger count. Order: ``<=`` is *dominated by*, a partial one.
-    Source Mattern 1989; Fidge 1988.
+    Clocks are partially ordered: ``a <= b`` means that ``b`` dominates ``a``. See Mattern 1989 and Fidge 1988.
     """
 
     __slots__ = ("_counts", "_hash")
@@ -41,11 +40,11 @@ class VectorClock(Mapping[str, int]):
         return self._counts[actor]
 
     def get(self, actor: str, default: Any = 0) -> Any:  # absent is 0 here, so that is the default
-        """Operations of ``actor`` seen; ``default`` (0) when none were."""
+        """Return the count of ``actor``, or ``default`` if none of its operations were seen."""
         return self._counts.get(actor, default)
 
     def items(self) -> ItemsView[str, int]:
-        """Actors and their counts."""
+        """Return the pairs of actor and count."""
         return self._counts.items()
 
     def __iter__(self) -> Iterator[str]:
@@ -67,7 +66,7 @@ class VectorClock(Mapping[str, int]):
         return self._hash
 
     def dominates(self, other: Mapping[str, int]) -> bool:
-        """Whether everything ``other`` saw was seen here too."""
+        """Whether this clock includes every operation that ``other`` includes."""
         mine = self._counts
         return all(mine.get(actor, 0) >= count for actor, count in other.items())
 
@@ -84,11 +83,11 @@ class VectorClock(Mapping[str, int]):
         return self <= other and self != other
 
     def is_concurrent(self, other: Mapping[str, int]) -> bool:
-        """Whether each saw something the other did not."""
+        """Whether each of the two clocks includes an operation that the other lacks."""
         return not self.dominates(other) and not self <= other
 
     def join(self, other: Mapping[str, int]) -> VectorClock:
-        """The least clock that dominates both."""
+        """Return the smallest clock that dominates both: it has the larger count for each actor."""
         counts = dict(self._counts)
         for actor, count in other.items():
             if count > counts.get(actor, 0):

@@ -14,13 +14,16 @@ PLACES_SHOWN = 8  # steps of a path in a message; ``path`` has all
 
 
 class CrdtError(MeshError):
-    """Root of this package. The document is unchanged unless a subclass says otherwise."""
+    """Base class of the errors of documents and values. The document is unchanged unless a subclass says otherwise."""
 
 
 class InvalidValue(CrdtError, ValueRefused):
-    """A local value, key or amount that no document may hold: wrong type, too long, too deep, NaN, over 64 bits.
+    """A value, key or amount cannot be stored: it has the wrong type, is too long or too deep, is NaN, or exceeds 64
+    bits.
 
-    ``rule`` says which; ``path`` where in what was given: keys and indices from the outside in.
+    ``rule`` names the violated rule. ``path`` is the place in the given value, as keys and indices, outermost first.
+
+    Internal: ``below``.
     """
 
     def __init__(self, rule: str) -> None:
@@ -39,7 +42,7 @@ class InvalidValue(CrdtError, ValueRefused):
 
 
 class TypeClash(CrdtError, TypeError):
-    """``path`` holds something of another type. Delete it first, or use another key."""
+    """``path`` holds a value of the types ``found``, not ``wanted``. Delete it first, or use another key."""
 
     def __init__(self, path: tuple[str | int, ...], wanted: str, found: Sequence[str]) -> None:
         super().__init__(
@@ -49,7 +52,7 @@ class TypeClash(CrdtError, TypeError):
 
 
 class ObjectRemoved(CrdtError, LookupError):
-    """The object in a list was removed, at ``path``. Nothing can be written in it any more: put in a new one."""
+    """The object at ``path`` was removed from its list, and can no longer be written to. Insert a new one."""
 
     def __init__(self, path: tuple[str | int, ...]) -> None:
         super().__init__(f"the object at {'/'.join(map(str, path))} was removed: put in a new one")
@@ -57,9 +60,9 @@ class ObjectRemoved(CrdtError, LookupError):
 
 
 class BoundExceeded(CrdtError):
-    """A bounded counter would have to spend rights its actor does not hold. ``holders``: who holds how many.
+    """This actor holds only ``rights`` units of a bounded counter, and tried to spend ``wanted``.
 
-    Ask a holder to ``transfer`` some, or spend less.
+    ``holders`` has the units of the other actors. Ask one of them to ``transfer`` some, or spend less.
     """
 
     def __init__(self, path: tuple[str | int, ...], wanted: int, rights: int, holders: Mapping[str, int]) -> None:
@@ -69,7 +72,7 @@ class BoundExceeded(CrdtError):
 
 
 class ChangeTooLarge(CrdtError):
-    """The change would not fit one frame. Split the transaction; nothing of it was kept."""
+    """A change of ``size`` bytes exceeds ``size_max``, the limit of a frame. It was undone. Split the transaction."""
 
     def __init__(self, size: int, size_max: int) -> None:
         super().__init__(f"a change of {size} bytes, {size_max} fit: split it")
@@ -77,17 +80,20 @@ class ChangeTooLarge(CrdtError):
 
 
 class TransactionOpen(CrdtError):
-    """Not possible while a transaction is open: transactions do not nest, and nothing is read out of or into one."""
+    """The call is not possible inside a transaction.
+
+    Transactions do not nest, and changes and snapshots cannot be exported or applied while one is open.
+    """
 
 
 class InvalidBytes(CrdtError):
-    """Bytes that no correct replica wrote. Nothing of them was kept; never retry."""
+    """The bytes are malformed: no correct replica writes them. Nothing was applied. Do not retry."""
 
 
 class UnknownOperation(CrdtError):
-    """``actor`` wrote an operation or type newer than this version knows. Its log cannot be followed until upgraded.
+    """``actor`` used an operation or type that this version does not know. Upgrade to apply the rest of its log.
 
-    Never skipped: what comes after it may rest on it.
+    The operation is never skipped, because later ones may depend on it.
     """
 
     def __init__(self, actor: str, seq: int, kind: int | str) -> None:
@@ -96,9 +102,10 @@ class UnknownOperation(CrdtError):
 
 
 class CausalBufferFull(CrdtError):
-    """Too many changes lack what they depend on. Nothing of the batch was kept: fetch ``missing``, then repeat.
+    """Too many changes are waiting for changes that they depend on. Nothing of the batch was kept.
 
-    ``missing``: by actor, the first count that is waited for and was not offered.
+    Fetch the missing changes, then apply the batch again. ``missing`` has, by actor, the first sequence number that is
+    needed and was not in the batch.
     """
 
     def __init__(self, held: int, offered: int, missing: Mapping[str, int]) -> None:
@@ -107,15 +114,17 @@ class CausalBufferFull(CrdtError):
 
 
 class HistoryCut(CrdtError):
-    """The changes asked for were folded into state, or never kept. Send a snapshot instead."""
+    """The requested changes were compacted, or the document keeps no history. Send a snapshot instead."""
 
 
 class LogClosed(CrdtError):
-    """Logs of retired actors end where they were closed. What lies beyond was not taken in; all else was.
+    """Operations of a retired actor lie beyond the end of its log. They were rejected, and all others were applied.
 
-    ``closed``: where each ends; ``refused``: of each the first and the last operation that was not taken in. Their
-    owner goes on under a new actor, in a document loaded from a snapshot of somebody else's, and writes there what it
-    still wants. ``events``: what the rest of the batch changed.
+    ``closed`` has the end of each such log. ``refused`` has the first and last rejected operation of each. ``events``
+    describes what the rest of the batch changed.
+
+    To continue, the retired writer loads another replica's snapshot under a new actor, and repeats the writes that it
+    still needs.
     """
 
     def __init__(self, closed: Mapping[str, int], refused: Mapping[str, tuple[int, int]], do: str = "") -> None:
@@ -126,9 +135,9 @@ class LogClosed(CrdtError):
 
 
 class ActorReused(CrdtError):
-    """``actor`` names two different histories. One of the writers must go on under a new actor (``renew``).
+    """Two different histories were written under the name ``actor``. One writer must ``renew`` with a new actor.
 
-    ``events``: what the changes before the wrong one changed.
+    ``events`` describes what the changes before the conflicting one changed.
     """
 
     def __init__(self, actor: str, seq: int) -> None:

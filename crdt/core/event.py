@@ -10,12 +10,14 @@ EAGER_ELEMENTS_MAX = 256  # a list of so many costs about 20 us; much more would
 
 
 class Event:
-    """The value at ``key`` and ``path`` below it is ``value`` now; with ``present`` false, nothing is there any more.
-    The path has keys, and for what is in a list its index now.
+    """A change of a value: the place ``path`` under ``key`` now has ``value``, or was removed if ``present`` is false.
 
-    ``type`` is the name of the type shown there, "delete" when nothing is. ``origin`` is the actor whose change did it,
-    "" after the join of a snapshot; ``local`` says whether that is this document's. The value of a collection of more
-    than ``EAGER_ELEMENTS_MAX`` is taken when it is first looked at, so it may be newer than the event, never older.
+    ``path`` consists of keys and current list indices. ``type`` is the name of the value's type, or "delete" for a
+    removal. ``origin`` is the actor that made the change, or "" if it came from a snapshot. ``local`` is true if that
+    actor is this document's own.
+
+    The value of a collection with more than 256 elements is computed when you first read it. It may therefore be newer
+    than the event, but never older.
     """
 
     __slots__ = ("_later", "_value", "key", "local", "origin", "path", "present", "type")
@@ -30,7 +32,7 @@ class Event:
 
     @property
     def value(self) -> Value:
-        """The new value at the path; ``None`` when nothing is there."""
+        """The new value, or None if it was removed."""
         if self._later is not None:
             self._value, self._later = self._later(), None
         return self._value

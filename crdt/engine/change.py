@@ -36,7 +36,11 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Item(msgspec.Struct, array_like=True, gc=False):
-    """What a change says, as an entry of a frame's body. ``names`` are the actors that ``deps`` and operations name."""
+    """The content of a change, as an entry in the body of a frame.
+
+    ``ops`` are the operations. ``names`` lists the actors that ``deps`` and the operations refer to. ``step`` is the
+    difference between its timestamp and that of the actor's previous change.
+    """
 
     deps: int | list[int]
     step: Annotated[int, Meta(ge=0, le=HLC_MAX)]  # the HLC's difference from the actor's previous change
@@ -45,58 +49,58 @@ class Item(msgspec.Struct, array_like=True, gc=False):
 
 
 class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
-    """What one actor did at once: operations that consume the dots ``seq`` to ``last``, in order, all or nothing.
+    """The operations of one transaction of ``actor``. They are applied in order and atomically.
 
-    ``deps`` are the clock entries that changed since the actor's previous change, without those that others of them
-    rest on; with ``seq`` they say what must be applied before. ``needs`` is that and what the operations name.
-    Its bytes are fixed when it is made.
+    The operations have the sequence numbers ``seq`` to ``last``. ``hlc`` is the timestamp of a hybrid logical clock.
+    ``seq`` and ``deps`` determine which changes must be applied first. The encoding of a change is fixed when it is
+    created.
 
-    Its fields are its standalone form as far as ``what``, so that it is read and checked by msgspec in one go.
+    Internal: ``what``, ``needs``, ``source``, ``at``, ``raw``.
     """
 
     actor: Annotated[str, Meta(min_length=1, max_length=ACTOR_BYTES_MAX)]
     seq: Annotated[int, Meta(ge=1, le=SEQ_MAX)]
     hlc: Annotated[int, Meta(ge=0, le=HLC_MAX)]
-    what: Item
-    needs: Any = NOBODY  # a mapping
+    what: Item  # the fields up to here are the standalone form, so that msgspec reads and checks it in one pass
+    needs: Any = NOBODY  # a mapping: the dependencies, and what the operations refer to
     source: Any = None  # what it was read from: its standalone form, or the ``Items`` of a frame
     at: Any = 0  # its place in those
     raw: Any = None  # its item, once somebody asked for it
 
     @property
     def ops(self) -> Sequence[Op]:
-        """What it does, one operation a dot."""
+        """The operations, one for each sequence number."""
         return self.what.ops
 
     @property
     def names(self) -> Sequence[str]:
-        """The actors it refers to."""
+        """The actors that the change refers to."""
         return self.what.names
 
     @property
     def deps(self) -> Mapping[str, int]:
-        """Counts by actor."""
+        """The clock entries that changed since the actor's previous change, except those that other entries imply."""
         deps, names = self.what.deps, self.what.names
         return {names[deps[at]]: deps[at + 1] for at in range(0, len(deps), 2)} if type(deps) is list else NOBODY
 
     @property
     def count(self) -> int:
-        """How many operations it has."""
+        """The number of operations."""
         return len(self.what.ops)
 
     @property
     def last(self) -> int:
-        """Sequence of its last operation."""
+        """The sequence number of the last operation."""
         return self.seq + len(self.what.ops) - 1
 
     @property
     def size(self) -> int:
-        """Bytes of its item; of its standalone form, where it was read from that."""
+        """The size in bytes of ``item()``, or of the standalone form if the change was decoded from that."""
         source = self.source
         return len(source) if type(source) is bytes else len(self.item())
 
     def item(self) -> bytes:
-        """One MessagePack value for the body of a frame of this actor's log."""
+        """Return the change as one MessagePack value, for the body of a frame in this actor's log."""
         raw = self.raw
         if raw is None:
             source = self.source
@@ -116,14 +120,16 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         return (what.deps, what.step, ops, what.names) if what.names else (0, what.step, ops)
 
     def encode(self) -> bytes:
-        """The standalone form."""
+        """Return the standalone form of the change, which ``decode`` reads."""
         item = self._wire() if self.raw is None and self.source is None else msgspec.Raw(self.item())
         return _encode((VERSION, self.actor, self.seq, self.hlc, item))
 
     @staticmethod
     def decode(raw: bytes) -> Change:
-        """Back from ``encode``. Raises ``InvalidBytes`` or ``UnknownOperation``, in time and memory bounded by the
-        protocol's constants."""
+        """Decode the result of ``encode``. Raises ``InvalidBytes`` or ``UnknownOperation``.
+
+        The protocol's limits bound the time and memory that this takes, whatever the input.
+        """
         if type(raw) is not bytes:
             raw = bytes(memoryview(raw))  # it is kept, and a buffer may be used again
         if len(raw) > FRAME_BYTES_MAX:
@@ -149,9 +155,10 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
 
     @staticmethod
     def from_items(actor: str, first: int, hlc: int, body: bytes, items: int) -> list[Change]:
-        """The changes of a frame's body: ``first`` is the sequence of the first, ``hlc`` its stamp.
+        """Decode the ``items`` changes in a frame's ``body``. The first has the number ``first`` and the timestamp
+        ``hlc``.
 
-        Raises ``InvalidBytes`` or ``UnknownOperation``; then none of them counts.
+        Raises ``InvalidBytes`` or ``UnknownOperation`` if any of them cannot be decoded.
         """
         if len(body) > FRAME_BYTES_MAX or not 0 < items <= ITEMS_MAX:
             raise InvalidBytes(f"a body of {len(body)} bytes and {items} items")

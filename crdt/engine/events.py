@@ -24,9 +24,11 @@ __all__ = ["Conflict", "Event", "Events", "conflicts_under", "event_at", "events
 
 @dataclass(frozen=True, slots=True)
 class Conflict:
-    """Concurrent writes at ``path``: ``shown`` won, ``others`` are kept beside it until a write that saw them.
+    """Concurrent writes at ``path``. ``shown`` is the visible value; ``others`` are kept until a write that has seen
+    them.
 
-    ``types`` names the types kept there, the shown one first: more than one after a concurrent creation.
+    ``types`` names the types at that place, the visible one first. There are several if replicas concurrently created
+    values of different types.
     """
 
     path: tuple[str | int, ...]
@@ -165,7 +167,10 @@ def conflicts_under(node: Store, names: ActorTable, above: tuple[str | int, ...]
 
 
 def fold(value: dict[str, Value], events: Iterable[Event]) -> dict[str, Value]:
-    """``value`` after ``events``. Changes and returns it. A map that became empty vanishes, as it does from values."""
+    """Apply ``events`` to the plain dict ``value`` in place, and return it.
+
+    A map that becomes empty is removed, as it is from a document's value.
+    """
     for event in events:
         path = (event.key, *event.path)
         node: Any = value

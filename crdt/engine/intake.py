@@ -28,20 +28,23 @@ class Intake(Writer):
         self._sure = NOBODY  # the needs that were last found to be applied: that stays so
 
     def is_ready(self, change: Change) -> bool:
-        """Whether all it depends on was applied, and it was not."""
+        """Whether ``change`` has not been applied yet, and all changes that it depends on have."""
         index = self.actors.indices.get(change.actor)
         have = 0 if index is None else self._clock[index]
         return change.seq == have + 1 and (change.needs is NOBODY or self._missing(change) is None)
 
     def apply(self, changes: Iterable[Change], *, events: bool = True, admitted: bool = False) -> list[Event]:
-        """Take in changes in any order; those that are not ready wait, repeats do nothing. Each is all or nothing.
+        """Apply ``changes`` in any order, each atomically. Duplicates are ignored, and a change waits for its
+        dependencies.
 
-        Returns what changed for an observer: one event for each place and origin, with the value after all of
-        them. They are made when the list is first looked at, or else before the document changes again if it is still
-        held then. None when ``events`` is false. Raises ``CausalBufferFull`` before anything
-        changed, ``ActorReused`` after the changes before the wrong one, or ``LogClosed`` after all that is not beyond
-        the end of a closed log. ``admitted``: these were taken in before (a log that is read again), so that is not
-        asked.
+        Returns one event for each changed place and origin, with the value after all the changes. The list is empty if
+        ``events`` is false. The events are computed when you first read the list, or before the document changes again
+        if you still hold the list.
+
+        Raises ``CausalBufferFull`` before anything is applied. Raises ``ActorReused`` after the changes before the
+        conflicting one are applied. Raises ``LogClosed`` after applying everything that is not beyond the end of a
+        closed log. ``admitted=True`` skips that last check, for changes that were accepted before, as when a log is
+        read again.
         """
         batch = changes if type(changes) is list else list(changes)
         if self._unread is not None and self._unread() is not None:
@@ -229,7 +232,7 @@ class Intake(Writer):
         return error
 
     def events_of(self, change: Change) -> list[Event]:
-        """What ``change``, just applied or committed, means to an observer."""
+        """Return the events for ``change``, which has just been applied or committed."""
         return self._events_of([change])
 
     def _events_of(self, changes: list[Change]) -> list[Event]:

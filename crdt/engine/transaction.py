@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 
 
 class Transaction:
-    """Writes that become one change, or none. Made by ``Document.transaction``."""
+    """The context manager that ``Document.transaction`` returns. Its writes become one change, or are all undone.
+
+    Internal: ``upcoming``, ``write``, ``part``.
+    """
 
     __slots__ = ("_doc", "_grown", "_ops", "_places", "_seq", "_stamp", "_undo")
 

@@ -15,7 +15,10 @@ from crdt.types.map import MapStore
 
 
 class Tree:
-    """Typed objects in maps and lists, which are made on the way to what is written. See ``Document``."""
+    """Typed objects in maps and lists, which are made on the way to what is written. See ``Document``.
+
+    Internal: ``actors``, ``shown_path``, ``find``, ``target``, ``holders``, ``settle``.
+    """
 
     def __init__(self) -> None:
         self.actors: Final = ActorTable()

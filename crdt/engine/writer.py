@@ -36,7 +36,11 @@ NAMES_UNCHECKED = 512  # a change that names fewer actors than this surely fits,
 
 
 class Writer(Tree):
-    """Typed objects under one clock, and the way of a local write into them. See ``Document``."""
+    """Typed objects under one clock, and the way of a local write into them. See ``Document``.
+
+    Internal: ``bundle_causes``, ``write``, ``seen``, ``refer``, ``upcoming``, ``together``, ``spelled``,
+    ``require_open``, ``forgets``.
+    """
 
     def __init__(
         self, actor: str, clock_ms: Callable[[], int] | None, on_change: Callable[[Change], None] | None,
@@ -90,8 +94,11 @@ class Writer(Tree):
             self.write(Mark("", False))
 
     def transaction(self) -> Transaction:
-        """``with doc.transaction():`` makes one change of all writes inside, at its end. Writes are visible at once; an
-        exception takes all of them back. May not span an await, nor hold another one."""
+        """Return a context manager whose writes become one change at the end of the block.
+
+        The writes are visible at once. An exception undoes all of them. The block must not contain an ``await`` or
+        another transaction.
+        """
         return Transaction(self)
 
     def write(self, op: Op, checked: bool = False, found: Any = None) -> None:
@@ -182,30 +189,33 @@ class Writer(Tree):
 
     @property
     def retired(self) -> dict[str, int]:
-        """Where the logs of retired actors end."""
+        """The sequence number of the last operation of each retired actor."""
         return {self.actors.names[index]: seq for index, seq in self._root.closed.items()}
 
     def end_of(self, actor: str) -> int | None:
-        """Where the log of ``actor`` was closed; ``None`` while it is open."""
+        """Return the sequence number at which the log of ``actor`` was closed, or None if it is open."""
         closed = self._root.closed
         return closed.get(self.actors.indices.get(actor, -1)) if closed else None
 
     @property
     def overtaken(self) -> list[str]:
-        """Retired actors of whom more was taken in here than where their log was closed: ``retire`` them again, or the
-        others never take that in."""
+        """The retired actors of which this document has operations beyond the end of their log.
+
+        Call ``retire`` for them again. Otherwise other replicas never accept those operations.
+        """
         closed = self._root.closed
         if not closed or self.index in closed:
             return []
         return [self.actors.names[index] for index, seq in closed.items() if self._clock[index] > seq]
 
     def retire(self, *actors: str) -> None:
-        """Close the logs of these actors, for everybody, at what was taken in of them here: a change like any other.
+        """Close the logs of ``actors`` on all replicas, after the last operation that this document has applied.
 
-        What they wrote beyond that is refused from then on (``LogClosed``), but for what somebody else has taken in
-        already. What was kept only for their late return can then go: see ``collect``. Their owners write under new
-        actors. Nothing is written for those that are closed there already. Raises ``InvalidValue`` for the own actor,
-        and for one of whom nothing was seen.
+        This writes an ordinary change. Later operations of these actors are rejected with ``LogClosed``, unless another
+        replica has already applied them. ``collect_garbage`` can then discard what was kept only in case they return.
+        Their writers must continue under new actors. Nothing is written for a log that is already closed at that point.
+
+        Raises ``InvalidValue`` for this document's own actor, and for an actor of which no operation was seen.
         """
         self._settled()
         if self.actor in actors:
@@ -224,10 +234,13 @@ class Writer(Tree):
             )
 
     def renew(self, actor: str) -> None:
-        """Write under a new actor from now on, from sequence 1: the old log could not go on (restored backup).
+        """Write under the new name ``actor`` from now on, starting at sequence number 1.
 
-        Raises ``ActorReused`` if ``actor`` wrote before, and ``LogClosed`` if the own log was retired and this document
-        holds more of retired logs than the others take in: then load a snapshot of theirs.
+        Use this if the old log cannot be continued, for example after a backup was restored.
+
+        Raises ``ActorReused`` if ``actor`` has written before. Raises ``LogClosed`` if this document's actor was
+        retired and the document has operations of retired actors that other replicas reject. In that case, load a
+        snapshot of another replica.
         """
         self._settled()
         if self.index in self._root.closed:

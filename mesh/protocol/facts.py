@@ -15,13 +15,13 @@ from mesh.transport.identity import NodeId, Origin
 
 @dataclass(frozen=True, slots=True)
 class Fact:
-    """Base class of all events."""
+    """Base class of all events. ``name`` identifies the kind of event, and ``level`` is its log level."""
 
     name: ClassVar[str] = "fact"
     level: ClassVar[str] = "info"
 
     def fields(self) -> dict[str, Any]:
-        """The event as plain values: ids as text, the rest unchanged."""
+        """Return the fields as a dict of plain values. Ids and reasons become text."""
         plain = {each.name: getattr(self, each.name) for each in fields(self)}
         return {
             key: str(value) if isinstance(value, NodeId | Origin | DropReason) else value
@@ -29,14 +29,14 @@ class Fact:
         }
 
     def line(self) -> str:
-        """The event as one line of a log, with control characters escaped: peers choose some of the words."""
+        """Return the event as one log line. Control characters are escaped, since peers supply some of the text."""
         line = " ".join([self.name, *(f"{key}={value}" for key, value in self.fields().items())])
         return line if line.isprintable() else line.encode("unicode_escape").decode("ascii")
 
 
 @dataclass(frozen=True, slots=True)
 class MemberUp(Fact):
-    """``member`` joined, came back, or refuted a suspicion."""
+    """``member`` joined, returned, or refuted a suspicion. Only the member itself raises its ``incarnation``."""
 
     name: ClassVar[str] = "member.up"
     member: NodeId
@@ -46,7 +46,7 @@ class MemberUp(Fact):
 
 @dataclass(frozen=True, slots=True)
 class MemberSuspect(Fact):
-    """``member`` does not answer. It may still prove that it is alive."""
+    """``member`` did not answer ``accuser``. It is declared down unless it proves in time that it is alive."""
 
     name: ClassVar[str] = "member.suspect"
     member: NodeId
@@ -73,7 +73,7 @@ class LinkOpened(Fact):
 
 @dataclass(frozen=True, slots=True)
 class LinkLost(Fact):
-    """The link to ``peer`` closed; ``cause`` says why."""
+    """The link to ``peer`` closed, for the reason ``cause``."""
 
     name: ClassVar[str] = "link.down"
     peer: NodeId
@@ -82,7 +82,10 @@ class LinkLost(Fact):
 
 @dataclass(frozen=True, slots=True)
 class PartitionSuspected(Fact):
-    """Several members stopped answering at the same time: the network may be cut between this node and ``gone``."""
+    """The members ``gone`` stopped answering at the same time, so the network may be partitioned.
+
+    ``here`` lists the members that are still present, including this node.
+    """
 
     name: ClassVar[str] = "partition.suspected"
     gone: tuple[NodeId, ...]
@@ -91,7 +94,7 @@ class PartitionSuspected(Fact):
 
 @dataclass(frozen=True, slots=True)
 class PartitionHealed(Fact):
-    """Members that could not be reached after a network cut are reachable again."""
+    """The members ``back`` are reachable again after a network partition."""
 
     name: ClassVar[str] = "partition.healed"
     back: tuple[NodeId, ...]
@@ -99,7 +102,7 @@ class PartitionHealed(Fact):
 
 @dataclass(frozen=True, slots=True)
 class ClockAhead(Fact):
-    """The clock of ``origin`` is too far ahead of this node's clock, by ``by_ms``."""
+    """The clock of ``origin`` is ``by_ms`` milliseconds ahead of this node's: more than ``clock_ahead_max_s``."""
 
     name: ClassVar[str] = "clock.ahead"
     level: ClassVar[str] = "warning"
@@ -130,7 +133,7 @@ class EventLoopBlocked(Fact):
 
 @dataclass(frozen=True, slots=True)
 class PeerRefused(Fact):
-    """A handshake failed, in either direction; ``reason`` says why."""
+    """An incoming or outgoing handshake with ``address`` failed for ``reason``. ``peer`` is None if it is unknown."""
 
     name: ClassVar[str] = "peer.refused"
     level: ClassVar[str] = "warning"
@@ -141,7 +144,7 @@ class PeerRefused(Fact):
 
 @dataclass(frozen=True, slots=True)
 class PeerMisbehaved(Fact):
-    """A linked peer broke a rule; its link was closed."""
+    """``peer`` violated the protocol rule ``rule``, and its link was closed."""
 
     name: ClassVar[str] = "peer.misbehaved"
     level: ClassVar[str] = "warning"
@@ -173,8 +176,10 @@ class LogRenewed(Fact):
 
 @dataclass(frozen=True, slots=True)
 class WritesRefused(Fact):
-    """``origin`` was retired, and later writes to ``stream`` were not accepted, most recently ``first`` to ``last``.
-    Its own node reports the same."""
+    """``origin`` was retired, and its later writes to the space ``stream`` were rejected.
+
+    ``first`` to ``last`` are the most recent ones. The node that wrote them reports the same event.
+    """
 
     name: ClassVar[str] = "log.refused"
     level: ClassVar[str] = "warning"
@@ -198,7 +203,10 @@ class StateLost(Fact):
 
 @dataclass(frozen=True, slots=True)
 class WritesLost(Fact):
-    """Writes of this node to ``stream`` could not be merged; ``space.rejected_writes()`` returns them."""
+    """This node's writes ``first`` to ``last`` in the space ``stream`` could not be merged.
+
+    ``space.rejected_writes()`` returns them.
+    """
 
     name: ClassVar[str] = "writes.lost"
     level: ClassVar[str] = "error"
@@ -211,7 +219,7 @@ class WritesLost(Fact):
 
 @dataclass(frozen=True, slots=True)
 class StateDamaged(Fact):
-    """Records on disk are damaged. The node fetches them from other members, if they have them."""
+    """A number of ``records`` on disk are damaged. The node fetches them from other members that have them."""
 
     name: ClassVar[str] = "state.damaged"
     level: ClassVar[str] = "error"
@@ -233,8 +241,10 @@ class Dropped(Fact):
 
 @dataclass(frozen=True, slots=True)
 class SpaceStalled(Fact):
-    """``origin`` uses a newer version. Its log, and changes that depend on it, are not applied until this node is
-    upgraded."""
+    """``origin`` wrote to the space ``stream`` with a newer version of gossamer.
+
+    Its log, and changes that depend on it, are not applied until this node is upgraded.
+    """
 
     name: ClassVar[str] = "space.stalled"
     level: ClassVar[str] = "error"
@@ -255,7 +265,7 @@ class SpaceRemoved(Fact):
 
 @dataclass(frozen=True, slots=True)
 class MessageDeadLettered(Fact):
-    """A durable message to ``to`` could not be delivered. ``node.dead_letters()`` lists it."""
+    """The durable message with the id ``letter`` could not be delivered to ``to``. ``node.dead_letters()`` lists it."""
 
     name: ClassVar[str] = "letter.died"
     level: ClassVar[str] = "warning"
@@ -298,8 +308,11 @@ class QuotaOverdrawn(Fact):
 
 @dataclass(frozen=True, slots=True)
 class TaskDuplicated(Fact):
-    """One ``key`` was submitted on both sides of a network cut, so two tasks have the id ``task``. Both run. Or a
-    task of format 2 was migrated on both sides; then one copy is dropped."""
+    """Two tasks have the id ``task``.
+
+    If the same ``key`` was submitted on both sides of a network partition, both tasks run. If a task in the older
+    storage format 2 was migrated on both sides, one copy is dropped.
+    """
 
     name: ClassVar[str] = "task.duplicated"
     level: ClassVar[str] = "warning"
@@ -308,8 +321,10 @@ class TaskDuplicated(Fact):
 
 @dataclass(frozen=True, slots=True)
 class MajorityOverridden(Fact):
-    """``task`` continues without its keepers ``retired``, which were needed for a majority. What only they knew is
-    lost, so a ``once`` may run again."""
+    """``task`` continues without the keepers ``retired``, although they were needed for a majority.
+
+    Anything that only they had recorded is lost, so a ``once`` step may run again.
+    """
 
     name: ClassVar[str] = "task.majority_overridden"
     level: ClassVar[str] = "warning"

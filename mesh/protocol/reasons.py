@@ -12,7 +12,10 @@ from typing import Any
 
 
 class DropReason(StrEnum):
-    """An identifier, a ``text`` for people, and what it was called in 0.1 (``former``)."""
+    """Why something was dropped. The value is an identifier, and ``text`` is an explanation for people.
+
+    ``former`` has the names that this reason had in version 0.1.
+    """
 
     text: str
     former: tuple[str, ...]

@@ -21,7 +21,7 @@ Confirm = Callable[[Replica, str, float | None], Awaitable[None]]
 
 
 class Transaction:
-    """``with space.transaction():`` all writes inside become one change, or none is kept."""
+    """The context manager that ``space.transaction()`` returns. Its writes become one change, or are all undone."""
 
     __slots__ = ("_has_turned", "_inner", "_replica", "_timer")
 
@@ -58,12 +58,15 @@ class Transaction:
 
 
 class Space(Objects):
-    """One space. Reads are local and immediate. Writes are visible on this node at once, and are stored and sent a
-    little later: ``flush`` and ``confirm`` wait for that.
+    """A named set of replicated values.
 
-    A write raises before anything changes: a ``CrdtError``, ``BacklogFull`` when too many writes wait for the disk, or
-    ``SpaceReadOnly`` when writing to disk failed. Objects such as counters are references to a key: they hold no state,
-    and stay valid.
+    Reads are local and immediate. A write is visible on this node at once, and is stored and sent shortly after. Use
+    ``flush`` and ``confirm`` to wait for that.
+
+    A write that fails changes nothing. It raises a ``CrdtError``, ``BacklogFull`` if too many writes wait for the disk,
+    or ``SpaceReadOnly`` if writing to disk failed.
+
+    Objects such as counters are references to a key. They hold no state, and stay valid.
     """
 
     def __init__(self, replica: Replica, confirm: Confirm) -> None:
@@ -74,12 +77,15 @@ class Space(Objects):
 
     @property
     def name(self) -> str:
+        """The name of the space."""
         return self._replica.title
 
     @property
     def actor(self) -> str:
-        """The identity of this node in this space, as ``transfer`` of a bounded counter needs it. It stays the same
-        after a restart (from one commit after its first use), and changes when the disk is lost."""
+        """The name under which this node writes to this space. ``transfer`` of a bounded counter takes such a name.
+
+        It survives restarts, from the first commit after its first use. It changes if the disk is lost.
+        """
         self._replica.writer.keep_name()
         return self._replica.writer.own.actor
 
@@ -90,11 +96,11 @@ class Space(Objects):
         return value
 
     def get(self, key: str, default: Any = None) -> Any:
-        """The value of ``key`` as in ``value``, or ``default``."""
+        """Return the plain value of ``key``, or ``default`` if there is none."""
         return self._doc.get(key, default)
 
     def live_keys(self) -> list[str]:
-        """The keys in ``value``."""
+        """Return the keys that have a value."""
         return self._doc.live_keys()
 
     @property
@@ -103,36 +109,39 @@ class Space(Objects):
         return dict(self._doc.clock.items())
 
     def digest(self) -> str:
-        """A hash of clock and values. Two nodes with the same changes have the same digest."""
+        """Return a hash of the clock and the values. Nodes that have the same changes have the same digest."""
         return self._doc.digest()
 
     def conflicts(self) -> list[Conflict]:
-        """Places where concurrent writes left more than the value that is shown."""
+        """Return the places where concurrent writes left other values beside the visible one."""
         return self._doc.conflicts()
 
     @property
     def retired(self) -> dict[str, int]:
-        """Where the logs of retired actors end."""
+        """The sequence number of the last operation of each retired actor."""
         return self._doc.retired
 
     def stats(self) -> dict[str, Any]:
-        """What uses memory: see ``crdt.Document.stats``. Takes time in proportion to the size of the space."""
+        """Return figures on memory use, as ``Document.stats`` does. Takes time in proportion to the space's size."""
         return self._doc.stats()
 
     def transaction(self) -> Transaction:
-        """A block whose writes become one change. An exception inside undoes all of them. So does an ``await`` during
-        which other code ran: then the block raises ``TransactionSpansAwait`` at its end."""
+        """Return a context manager whose writes become one change.
+
+        An exception in the block undoes all its writes. So does an ``await`` during which other code ran: the block
+        then raises ``TransactionSpansAwait`` at its end.
+        """
         self._replica.writer.check_home()
         return Transaction(self._replica)
 
     def watch(self, key: str | None = None) -> Watch:
-        """Iterate over changes from now on, in the whole space or of ``key``.
+        """Return an async iterator of the changes from now on, in the whole space or under ``key``.
 
         A slow reader never slows down writers. If more than ``watch_events_max`` events wait, it receives only the
-        latest event of each place, and ``coalesced`` counts the others. The last state is never lost.
+        latest event of each place, and ``coalesced`` counts the others. The final state is never lost.
 
-        After a large snapshot, a key with a set or list of more than 10,000 elements, or with a text of some megabytes,
-        gets an event also if it is unchanged.
+        After a large snapshot, a key may get an event although it is unchanged. This applies to sets and lists of more
+        than 10,000 elements, and to texts of several megabytes.
         """
         self._replica.writer.check_home()
         if key is not None:
@@ -140,20 +149,27 @@ class Space(Objects):
         return Watch(self._replica.watches, key, self._replica.services.config.watch_events_max)
 
     async def flush(self) -> None:
-        """Return when all writes so far are on this node's disk. Raises ``SpaceReadOnly`` if that failed."""
+        """Wait until all writes so far are on this node's disk. Raises ``SpaceReadOnly`` if writing failed."""
         self._replica.writer.check_home()
         await self._replica.writer.flush()
 
     async def confirm(self, level: Level = "quorum", timeout: float | None = 5.0) -> None:
-        """Return when this node's writes are on the disks of other members. ``level``: "one" other member, a "quorum"
-        (more than half, including this node), or "all". Raises ``NotConfirmed`` after ``timeout`` seconds (None: no
-        limit). The writes remain, and are still being sent."""
+        """Wait until this node's writes are on the disks of other members.
+
+        ``level`` is "one" (one other member), "quorum" (more than half of the members, including this node) or "all".
+
+        Raises ``NotConfirmed`` after ``timeout`` seconds; None means no limit. The writes remain in that case, and are
+        still being sent.
+        """
         self._replica.writer.check_home()
         await self._confirm(self._replica, level, timeout)
 
     def rejected_writes(self) -> list[LostWrite]:
-        """Writes of this node that were on its disk but could not be merged, the oldest first. The event ``WritesLost``
-        reported them. They stay on disk until ``clear_rejected_writes``. Raises ``StorageFault``."""
+        """Return the writes of this node that reached its disk but could not be merged, oldest first.
+
+        The event ``WritesLost`` reports them. They stay on disk until you call ``clear_rejected_writes``. Raises
+        ``StorageFault`` if reading from disk fails.
+        """
         self._replica.writer.check_home()
         return writes(self._replica.state)
 

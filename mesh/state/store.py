@@ -26,11 +26,14 @@ _decode = msgspec.msgpack.Decoder().decode
 
 
 class Store:
-    """A dict on this node's disk, with text as keys: ``await store.put("a", 1)`` has it there when it returns.
+    """A key-value store on this node's disk. It is not replicated.
 
-    Values are what messages carry: None, bool, int, float, str, bytes, list, dict. What is read is what is on disk: a
-    write that did not return yet is not seen. Raises ``StorageFault`` when the disk refuses, or has damaged what is
-    asked for; ``Closed`` when the node does not run. Without ``data=`` it lasts as long as the node runs.
+    Keys are strings. Values have the same types as in messages: None, bool, int, float, str, bytes, list and dict. A
+    write is on disk when it returns, and reads see only what is on disk. On a node without ``data=``, the store lasts
+    until the node stops.
+
+    The methods raise ``StorageFault`` if the disk fails or a requested record is damaged, and ``Closed`` if the node is
+    not running.
     """
 
     def __init__(self, name: str, services: Services, check: Callable[[], object]) -> None:
@@ -43,19 +46,20 @@ class Store:
         self._journal, self._storage, self._check = services.journal, services.storage, check
 
     async def put(self, key: str, value: Any) -> None:
-        """Keep ``value`` under ``key``, in place of what was there."""
+        """Store ``value`` under ``key``, replacing any previous value."""
         await self.update({key: value})
 
     async def delete(self, key: str) -> None:
-        """Remove what is under ``key``; a missing key is no error."""
+        """Remove ``key``. Does nothing if it does not exist."""
         await self.update({}, key)
 
     async def update(self, changes: Mapping[str, Any], delete: Iterable[str] = ()) -> None:
-        """Write ``changes`` and remove the keys ``delete`` (or one) in one commit: all of it, or nothing. Removals come
-        first.
+        """Write ``changes`` and remove the keys in ``delete``, in one atomic commit.
 
-        At most ``UPDATE_BYTES_MAX`` (1 MiB) of keys and values together; past that it raises ``ValueRefused``. While
-        too much waits for the disk, this waits too. Cancelled, it may be written or not.
+        ``delete`` may also be a single key. Removals are applied first. The call waits while too many other writes wait
+        for the disk. If it is cancelled, the commit may or may not happen.
+
+        Raises ``ValueRefused`` if the keys and values together exceed 1 MiB.
         """
         self._check()
         values = {self._key(key): encode_value(value, UPDATE_BYTES_MAX) for key, value in changes.items()}
@@ -71,7 +75,7 @@ class Store:
         await self._journal.write(puts, cuts)
 
     async def get(self, key: str, default: Any = None) -> Any:
-        """What is kept under ``key``, or ``default``."""
+        """Return the value of ``key``, or ``default`` if there is none."""
         self._check()
         at = self._key(key)
         raw = self._storage.get(records.STORE, at)
@@ -83,14 +87,16 @@ class Store:
 
     @property
     def is_empty(self) -> bool:
-        """Whether nothing is kept here."""
+        """Whether the store has no keys."""
         self._check()
         return next(iter(self._storage.scan(records.STORE, self._prefix, self._prefix + b"\xff")), None) is None
 
     def scan(self, prefix: str = "") -> Scan:
-        """``async for key, value in store.scan("job/")``: all whose key begins with ``prefix``, in the order of their
-        keys' bytes. What is written meanwhile is seen if it lies ahead. Damaged records are left out, and named by a
-        ``StorageFault`` at the end."""
+        """Iterate over the keys that start with ``prefix``: ``async for key, value in store.scan("job/")``.
+
+        Keys are in the order of their UTF-8 bytes. A write during the scan is seen if the scan has not passed its key
+        yet. Damaged records are skipped; at its end the scan then raises a ``StorageFault`` that names them.
+        """
         return Scan(self.name, self._prefix, prefix, self._storage, self._check)
 
     def _key(self, key: str) -> bytes:
@@ -104,9 +110,10 @@ class Store:
 
 
 class Scan:
-    """One way through a store. Each step is a look of its own: it may be called off and gone on with.
+    """An async iterator of ``(key, value)`` pairs, as ``store.scan()`` returns it.
 
-    ``damaged``: the keys that were left out because they cannot be read, once the scan has ended.
+    Each step is a separate read, so you can cancel a step and continue the scan later. After the scan has ended,
+    ``damaged`` lists the keys that were skipped because they cannot be read.
     """
 
     def __init__(self, name: str, store: bytes, prefix: str, storage: Storage, check: Callable[[], object]) -> None:

@@ -27,13 +27,15 @@ log = logging.getLogger("gossamer.tasks")
 
 
 class TaskContext:
-    """Annotate a parameter ``TaskContext`` to get it. In a plain ``def`` its methods block, and need no ``await``.
+    """Gives a running task its steps, timers and questions. Annotate a parameter with this class to receive it.
 
-    After a restart the function starts at its first line. Each step, question and sleep that has ended returns or
-    raises what it did before. They are found by name, so a name is used once in a run.
+    In a plain ``def``, the methods block and need no ``await``.
 
-    ``id``: of the task. ``attempt``: counted from 1. ``epoch``: a number that rises with each owner; with
-    ``exclusive=True`` it is a fencing token. ``restored``: the last checkpoint as plain values, or None.
+    After a restart, the function runs again from its first line. Each step, question and sleep that has already
+    finished returns or raises what it did before. They are identified by name, so use each name only once in a run.
+
+    ``id`` is the id of the task. ``attempt`` counts from 1. ``epoch`` increases with each new owner; with
+    ``exclusive=True`` it is a fencing token. ``restored`` is the last checkpoint as plain values, or None.
     """
 
     def __init__(self, attempt: Attempt, restored: Any = None, *, is_plain: bool = False) -> None:
@@ -47,25 +49,30 @@ class TaskContext:
     # -- recorded ----------------------------------------------------------------------------------------------------
 
     def step(self, name: str, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Pending:
-        """The result of ``function(*arguments, **named)``, recorded: a step that has ended does not run again.
+        """Call ``function(*arguments, **named)``, record its result and return it. A finished step does not run again.
 
-        A step that raises is tried three times, unless it raises ``Fatal``; then its error is recorded. One that is cut
-        short runs again. The result has the type of the function's return annotation; without one it is plain values.
-        A plain function runs in a thread. Raises ``UnfitValue`` for a result that cannot be recorded.
+        A step that raises is tried three times in all, or once if it raises ``Fatal``. Then its error is recorded. A
+        step that is interrupted runs again. A plain function runs in a thread.
+
+        The result has the type of the function's return annotation, or consists of plain values if there is none.
+        Raises ``UnfitValue`` if the result cannot be recorded.
         """
         return self._step(name, function, arguments, named, is_once=False)
 
     def once(self, name: str, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Pending:
-        """As ``step``, but it runs at most once, and is not tried again.
+        """Like ``step``, but the function runs at most once and is never retried.
 
-        It waits until a majority of the task's keepers has recorded its start. If it was cut short, it raises
-        ``Uncertain`` from then on.
+        It starts only after a majority of the task's keepers has recorded the start. If it was interrupted, this call
+        raises ``Uncertain`` from then on.
         """
         return self._step(name, function, arguments, named, is_once=True)
 
     def checkpoint(self, value: Any, replicas: int = 2, *, strict: bool = False) -> Coroutine[Any, Any, int]:
-        """Record where a long loop continues: ``restored`` has the last value. Returns how many members have it; with
-        ``strict`` it raises ``TooFewCopies`` if they are fewer than ``replicas``."""
+        """Save ``value`` as the point from which a long loop continues. ``restored`` has the last saved value.
+
+        Returns the number of members that have stored it. With ``strict``, raises ``TooFewCopies`` if that is fewer
+        than ``replicas``.
+        """
 
         async def save(operation: Operation) -> int:
             raw = encoded(value, "the checkpoint")
@@ -78,7 +85,7 @@ class TaskContext:
         return self._operate(_unnamed, save)
 
     def safe_point(self) -> Coroutine[Any, Any, None]:
-        """A place where the task can be paused, or moved to another node. Each step, checkpoint and wait is one."""
+        """Allow the task to be paused or moved to another node here. Each step, checkpoint and wait also does that."""
 
         async def stand(operation: Operation) -> None:
             if not self._attempt.is_catching_up:
@@ -89,10 +96,10 @@ class TaskContext:
     # -- waiting -----------------------------------------------------------------------------------------------------
 
     def sleep(self, seconds: float | timedelta, name: str | None = None) -> Coroutine[Any, Any, None]:
-        """Wait without holding a slot; after a restart only for the rest of the time.
+        """Wait for ``seconds`` without holding a slot. After a restart, wait only for the remaining time.
 
-        Without a ``name``, a sleep is found by its enclosing step, its duration, and its count among equal ones since
-        the last checkpoint.
+        A sleep without a ``name`` is identified by its enclosing step, its duration, and its position among equal
+        sleeps since the last checkpoint.
         """
         duration, attempt, caller = _seconds("a sleep", seconds), self._attempt, sys._getframe(1)
         place = "" if name is not None else f"{caller.f_code.co_name}:{caller.f_lineno - caller.f_code.co_firstlineno}"
@@ -116,10 +123,14 @@ class TaskContext:
         *,
         name: str | None = None,
     ) -> Pending:
-        """Ask a person, and return the answer, however long it takes: ``gossamer task answer ID VALUE``.
+        """Ask a person ``question``, wait for the answer, and return it.
 
-        ``returns``: the type of the answer; others are refused. ``name``: for a question that is asked twice. Raises
-        ``TimeoutError`` after ``timeout`` seconds without an answer; a later one is refused.
+        Answer with ``gossamer task answer ID VALUE`` or ``TaskHandle.answer``. ``data`` is stored with the question.
+        ``returns`` is the type of the answer; answers of other types are rejected. Give a ``name`` if the same question
+        is asked twice.
+
+        By default there is no time limit. Raises ``TimeoutError`` after ``timeout`` seconds without an answer, and a
+        later answer is rejected.
         """
         seconds = None if timeout is None else _seconds("a timeout", timeout)
         found = self._operate(
@@ -130,7 +141,10 @@ class TaskContext:
     # -- for watchers ------------------------------------------------------------------------------------------------
 
     def progress(self, fraction: float, text: str | None = None) -> None:
-        """Report how far the task is, from 0 to 1, and what it does. Several reports in a short time become one."""
+        """Report the task's progress, from 0 to 1, with an optional ``text``. Reports in quick succession are combined.
+
+        Raises ``ValueError`` if ``fraction`` is out of range, and ``UnfitValue`` for a text above 96 KiB.
+        """
         if not 0.0 <= fraction <= 1.0:
             raise ValueError(f"progress is a number from 0 to 1, not {fraction!r}")
         if text is not None and len(encoded(text, "the progress text", str)) > INLINE_BYTES_MAX:
@@ -138,7 +152,7 @@ class TaskContext:
         self._report(lambda reports: reports.progress(float(fraction), text))
 
     def emit(self, value: Any) -> None:
-        """Give watchers a part of the result: an event with this ``value``. Texts are joined for 50 ms.
+        """Send a partial result to watchers, as an event with this ``value``. Texts within 50 ms are concatenated.
 
         Raises ``UnfitValue`` for a value above 96 KiB, and ``BufferError`` while 64 MiB wait to be written.
         """

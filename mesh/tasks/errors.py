@@ -9,12 +9,15 @@ from mesh.transport.errors import ValueRefused
 
 
 class Fatal(Exception):
-    """Raise it in a task, or in one of its steps, when trying again is useless: the task has failed then."""
+    """Raise this in a task or one of its steps if a retry is pointless. The task then fails."""
 
 
 class Uncertain(MeshError, Fatal):
-    """The ``once`` called ``step`` began, and has no recorded outcome: it may or may not have had its effect. It is not
-    run again. Catch this and check, or settle it with ``gossamer task resolve`` after the task has failed."""
+    """The ``once`` step named ``step`` started, but has no recorded outcome. It may or may not have had its effect.
+
+    It is not run again. Catch this error and check the effect, or use ``gossamer task resolve`` after the task has
+    failed.
+    """
 
     def __init__(self, step: str, note: str = "") -> None:
         super().__init__(
@@ -26,20 +29,24 @@ class Uncertain(MeshError, Fatal):
 
 
 class NameInUse(MeshError, Fatal, ValueError):
-    """Two operations of one run have the same name. It ends the task: another attempt from a checkpoint would take the
-    outcome of the first for that of the second."""
+    """Two operations in one run of a task have the same name.
+
+    This fails the task, since a retry from a checkpoint would take the first one's outcome for the second one's.
+    """
 
 
 class NotAwaited(MeshError, Fatal, TypeError):
-    """A call of the context of an async task did nothing, since it was not awaited."""
+    """An async task called a method of its context without ``await``, so the call did nothing."""
 
     def __init__(self, what: str) -> None:
         super().__init__(f"{what} without `await`, which does nothing: await it, in a function that is `async def`")
 
 
 class UnfitValue(ValueRefused, Fatal, TypeError):
-    """A value cannot be recorded, or does not fit its annotation. The text names the step and the field. Trying again
-    is useless, so it ends the task unless it is caught."""
+    """A value cannot be recorded, or does not match its annotation. The message names the step and the field.
+
+    A retry would not help, so the task fails unless this error is caught.
+    """
 
     def __init__(self, what: str, why: str) -> None:
         super().__init__(why, f"{what} cannot be recorded")
@@ -50,7 +57,7 @@ class TookTooLong(MeshError, TimeoutError):
 
 
 class NotUncertain(MeshError):
-    """``step`` of ``task`` is no uncertain or failed ``once``; ``steps`` are those that are. Nothing changed."""
+    """``step`` of ``task`` is not an uncertain or failed ``once``. ``steps`` lists those that are. Nothing changed."""
 
     def __init__(self, task: str, step: str, steps: Sequence[str]) -> None:
         others = f"these are: {', '.join(map(repr, steps))}" if steps else "it has none; `retry` sends it again"
@@ -59,7 +66,7 @@ class NotUncertain(MeshError):
 
 
 class TooFewCopies(MeshError):
-    """A checkpoint of ``task`` is on ``copies`` members, and ``wanted`` were asked for. It is recorded there."""
+    """A checkpoint of ``task`` is stored on only ``copies`` members instead of ``wanted``. It remains stored there."""
 
     def __init__(self, task: str, copies: int, wanted: int) -> None:
         super().__init__(
@@ -69,7 +76,7 @@ class TooFewCopies(MeshError):
 
 
 class UnknownTask(MeshError):
-    """There is no task ``task`` on any member that was reached, or it ended so long ago that it was removed."""
+    """No reachable member knows ``task``. It never existed, or it ended long ago and was removed."""
 
     def __init__(self, task: str) -> None:
         super().__init__(f"there is no task {task!r}, or it ended long ago; `node.tasks()` lists those there are")
@@ -77,8 +84,11 @@ class UnknownTask(MeshError):
 
 
 class TaskFailed(MeshError):
-    """``task`` has ended without a result: ``state`` is "failed" or "rejected", ``error`` what its last attempt said.
-    A failed one can be sent again: ``await task.retry()``."""
+    """``task`` ended without a result.
+
+    ``state`` is "failed" or "rejected", and ``error`` is the error of its last attempt. Use ``await task.retry()`` to
+    run a failed task again.
+    """
 
     def __init__(self, task: str, name: str, state: str, error: str, once: str | None = None) -> None:
         """``once``: the name of the one whose failure has ended it."""
@@ -95,7 +105,7 @@ class TaskCanceled(TaskFailed):
 
 
 class TaskOver(MeshError):
-    """``task`` is ``state``, so it cannot be asked to ``do`` that. Nothing changed."""
+    """The command ``do`` is not possible, because ``task`` is in the state ``state``. Nothing changed."""
 
     def __init__(self, task: str, state: str, do: str) -> None:
         super().__init__(f"the task {task} is {state}: there is nothing to {do}; nothing changed")
@@ -103,7 +113,7 @@ class TaskOver(MeshError):
 
 
 class KeyTaken(MeshError):
-    """Another task was submitted under ``key``, with other arguments. Nothing was submitted."""
+    """``task`` was already submitted under ``key``, with different arguments. Nothing was submitted."""
 
     def __init__(self, key: str, task: str) -> None:
         super().__init__(f"the key {key!r} belongs to the task {task}, with other arguments; nothing was submitted")
@@ -111,7 +121,7 @@ class KeyTaken(MeshError):
 
 
 class TasksFull(MeshError):
-    """``pending`` tasks of the namespace wait for an agent, as many as may. Nothing was submitted."""
+    """``namespace`` has reached its limit: ``pending`` tasks are waiting for an agent. Nothing was submitted."""
 
     def __init__(self, namespace: str, pending: int) -> None:
         super().__init__(
@@ -122,7 +132,7 @@ class TasksFull(MeshError):
 
 
 class AlreadyAnswered(MeshError):
-    """The question ``question`` of ``task`` has an answer, by ``by``. That one counts."""
+    """``question`` of ``task`` was already answered by ``by``. The earlier answer stands."""
 
     def __init__(self, task: str, question: str, by: str) -> None:
         super().__init__(
@@ -132,7 +142,10 @@ class AlreadyAnswered(MeshError):
 
 
 class NotAsked(MeshError):
-    """``task`` asks nothing now, or something else than was answered. Nothing changed."""
+    """``task`` does not accept this answer, for the reason ``why``. Nothing changed.
+
+    The task is not waiting for that question, the question has timed out, or the answer has the wrong type.
+    """
 
     def __init__(self, task: str, why: str = "it asks nothing now") -> None:
         super().__init__(f"the task {task} takes no such answer: {why}; nothing changed")

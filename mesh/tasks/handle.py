@@ -29,9 +29,16 @@ BY_CHARS_MAX = 200
 
 
 class TaskHandle:
-    """``await`` it for the result. ``state``, ``progress``, ``text``, ``question`` and ``reason`` are as last heard,
-    and kept up to date from the first look at one of them on. ``copies``: how many members had the task on disk when
-    ``submit`` returned; 0 for a handle from ``node.task``."""
+    """A reference to a task. ``await`` it to get the result.
+
+    ``state``, ``progress``, ``text``, ``question`` and ``reason`` return the last known values. After you first read
+    one of them, the handle keeps them up to date in the background.
+
+    ``copies`` is the number of members that had the task on disk when ``submit`` returned. It is 0 for a handle from
+    ``node.task``.
+
+    Internal: ``known``, ``read_on``.
+    """
 
     def __init__(self, tasks: Tasks, id: str, source: Source | None = None, copies: int = 0) -> None:
         self.id, self.copies = id, copies
@@ -47,7 +54,7 @@ class TaskHandle:
 
     @property
     def status(self) -> Status:
-        """All that is known of it: attempts, steps, times."""
+        """Everything that is known about the task, including its attempts, steps and times."""
         if self._following is None and (not self.known.is_over or self.known.is_provisional):
             twin = TaskHandle(self._tasks, self.id)
             twin._history = self._history
@@ -56,48 +63,48 @@ class TaskHandle:
 
     @property
     def state(self) -> State:
-        """What it does: "pending", "processing", "waiting_input", "completed" …"""
+        """The state of the task, such as "pending", "processing", "waiting_input" or "completed"."""
         return self._tasks.state_of(self.status)
 
     @property
     def progress(self) -> float:
-        """How far it is, from 0 to 1, as it reports."""
+        """The progress that the task last reported, from 0 to 1."""
         return self.status.progress
 
     @property
     def text(self) -> str:
-        """What it does, as it reports."""
+        """The text that the task last reported with its progress."""
         return self.status.text
 
     @property
     def question(self) -> str | None:
-        """The first question that it waits for."""
+        """The name of the first unanswered question, or None."""
         asked = self.status.question
         return None if asked is None else asked.name
 
     @property
     def questions(self) -> list[str]:
-        """All questions that it waits for."""
+        """The names of all unanswered questions."""
         return [each.name for each in self.status.open_questions]
 
     @property
     def about(self) -> Any:
-        """What its submitter stored with it."""
+        """The value that was passed to ``submit`` as ``about``."""
         return self.known.task.about
 
     @property
     def notes(self) -> Mapping[str, Any]:
-        """What was left in its record by ``note``, as last heard."""
+        """The last known notes of the task, by name. See ``note``."""
         return {} if self._history.source is None else self._history.source.notes
 
     @property
     def reason(self) -> str:
-        """Why it waits, in words; "" if it does not."""
+        """Why the task is waiting, as text for people. It is "" if the task is not waiting."""
         source = self._history.source
         return self._tasks.reason_of(self.status, [] if source is None else source.missing())
 
     async def refresh(self) -> Status:
-        """Ask its keepers now. Raises ``UnknownTask`` and ``KeepersUnreachable``."""
+        """Fetch the current status from the task's keepers. Raises ``UnknownTask`` or ``KeepersUnreachable``."""
         with self._errors():
             await self._load(await self._history.refresh())
         return self.known
@@ -159,8 +166,11 @@ class TaskHandle:
         return self.result().__await__()
 
     async def result(self, timeout: float | None = None) -> Any:
-        """What it returned, as plain values, once it has ended. Raises ``TaskFailed``, ``TaskCanceled``,
-        ``UnknownTask``, and ``TimeoutError`` after ``timeout`` seconds; the task goes on then."""
+        """Wait until the task has ended, and return its result as plain values.
+
+        Raises ``TaskFailed``, ``TaskCanceled`` or ``UnknownTask``. Raises ``TimeoutError`` after ``timeout`` seconds;
+        the task continues in that case.
+        """
         if timeout is not None:
             try:
                 return await asyncio.wait_for(self.result(), timeout)
@@ -183,7 +193,7 @@ class TaskHandle:
         raise kind(self.id, status.task.name, status.state, status.error, once)
 
     async def events(self, after: int = 0) -> AsyncGenerator[TaskEvent, None]:
-        """What happened after the event of that number, and what happens until it ends. Raises ``UnknownTask``."""
+        """Iterate over the task's events with a number above ``after``, until it ends. Raises ``UnknownTask``."""
         found, patience = list[TaskEvent](), _Patience()
         history = History(self._tasks.store, self.id, self._history.source and self._history.source.again(), found)
         first, has_more = after, True
@@ -210,20 +220,25 @@ class TaskHandle:
     # -- commands ----------------------------------------------------------------------------------------------------
 
     async def pause(self, by: str = "") -> None:
-        """Let it stop at its next safe point: a step, a checkpoint, a wait. It stays so if its node dies."""
+        """Pause the task at its next safe point: a step, a checkpoint or a wait. It stays paused if its node crashes.
+
+        In this and the other commands, ``by`` records who gave the command.
+        """
         await self._request("pause", by)
 
     async def resume(self, by: str = "") -> None:
-        """Let it continue."""
+        """Let a paused task continue."""
         await self._request("resume", by)
 
     async def cancel(self, by: str = "") -> None:
-        """End it where it stands. When this returns, no further ``once`` begins, except in ``finally`` blocks. Raises
-        ``TaskOver``, and ``NoQuorum`` without a majority of its keepers."""
+        """Cancel the task. After this returns, no further ``once`` step starts, except in ``finally`` blocks.
+
+        Raises ``TaskOver`` if it has already ended, and ``NoQuorum`` if no majority of its keepers is reachable.
+        """
         await self._request("cancel", by)
 
     async def retry(self, by: str = "") -> None:
-        """Send it again after it has failed. The step that ended it runs again; all other outcomes stay."""
+        """Run a failed task again. The step that failed it runs again, and all other outcomes are kept."""
         await self._request("retry", by)
 
     async def _request(self, do: Literal["pause", "resume", "cancel", "retry"], by: str) -> None:
@@ -232,8 +247,12 @@ class TaskHandle:
             await self._command(Requested(do, self._by(by), self._tasks.new_id()), f"to {do} a task")
 
     async def resolve(self, step: str, result: Any = None, *, run_again: bool = False, by: str = "") -> None:
-        """Settle the ``once`` called ``step`` of a failed task, after you have checked whether it had its effect. The
-        task continues with ``result``, or runs the step again. Raises ``NotUncertain``, ``TaskOver`` and ``NoQuorum``.
+        """Decide the outcome of the ``once`` step named ``step`` in a failed task.
+
+        First check whether the step had its effect. The task continues with ``result`` as the step's result, or runs
+        the step again if ``run_again`` is true.
+
+        Raises ``NotUncertain``, ``TaskOver`` or ``NoQuorum``, and ``ValueError`` if both are given.
         """
         if run_again and result is not None:
             raise ValueError("give the step's result, or run_again=True, not both")
@@ -242,8 +261,11 @@ class TaskHandle:
         await self._command(Resolved(step, stored, run_again, self._by(by), self._tasks.new_id()), "to resolve a step")
 
     async def answer(self, value: Any, by: str = "", *, question: str | None = None) -> None:
-        """Answer ``question``, or the first one that it waits for. When this returns, this answer counts. Raises
-        ``AlreadyAnswered``, ``NotAsked`` (also for a value of another type, and after a timeout), and ``NoQuorum``."""
+        """Answer ``question``, or by default the first unanswered one. When this returns, the answer is accepted.
+
+        Raises ``AlreadyAnswered``, ``NoQuorum`` or ``NotAsked``. The last one also covers a value of the wrong type,
+        and a question that has timed out.
+        """
         raw, status = encoded(value, "the answer"), await self.refresh()
         question = next((each.name for each in status.open_questions if each.text == question), question)
         if question is None:
@@ -281,7 +303,10 @@ class TaskHandle:
             await self.refresh()
 
     async def note(self, name: str, value: Any) -> Any:
-        """Leave a note in its record, also after its end, and return what is under that name: an earlier one stays."""
+        """Store ``value`` with the task under ``name``, unless a note with that name exists. Returns the stored note.
+
+        This also works after the task has ended.
+        """
         with self._errors():
             return await (await self._history.refresh()).note(name, value)
 

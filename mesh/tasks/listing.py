@@ -13,8 +13,11 @@ from mesh.tasks.status import Head, State
 
 @dataclass(frozen=True, slots=True)
 class TaskSummary:
-    """One task. ``at_ms``: when it was submitted, as wall time. ``attempts``: how many have failed. ``node``: the id of
-    the one that owns it, "" if there is none."""
+    """One task in the result of ``node.tasks()``.
+
+    ``at_ms`` is the wall-clock time of its submission, in milliseconds since 1970, and ``by`` is who submitted it.
+    ``attempts`` counts the failed attempts. ``node`` is the id of the node that owns it, or "" if there is none.
+    """
 
     id: str
     name: str
@@ -32,12 +35,15 @@ class TaskSummary:
     error: str
 
     def as_dict(self) -> dict[str, Any]:
-        """It as plain values, for JSON."""
+        """Return the fields as a dict of plain values, suitable for JSON."""
         return asdict(self)
 
 
 class TaskList(builtins.list[TaskSummary]):
-    """The newest first. ``silent``: members that did not answer; only they may know of others."""
+    """A list of ``TaskSummary``, newest first.
+
+    ``silent`` has the members that did not answer. Tasks that only they know are missing from the list.
+    """
 
     silent: tuple[Member, ...] = ()
 

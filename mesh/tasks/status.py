@@ -70,11 +70,14 @@ NO_REQUEST = Requested("resume")
 
 @dataclass(frozen=True, slots=True)
 class TaskEvent:
-    """One event of a task. They are numbered from 1 without holes, and any node can read them again from any number.
+    """One event of a task.
 
-    ``epoch`` rises with each owner: what an earlier one emitted after its last step may come again. ``node``: the id of
-    the owner, "" while there is none. ``value``: what the task emitted. ``text``: its progress text, the name of a
-    step or a question, or why its state changed. ``question``: its text if this event asks one; ``value`` is its data.
+    ``seq`` numbers the events from 1 without gaps, and any node can read them again from any number. ``epoch``
+    increases with each new owner; values that an earlier owner emitted after its last step may be emitted again.
+    ``node`` is the id of the owner, or "" while there is none.
+
+    ``value`` is what the task emitted. ``text`` is the progress text, the name of a step or question, or the reason for
+    a change of state. If the event asks a question, ``question`` is its text and ``value`` is its data.
     """
 
     seq: int
@@ -142,17 +145,30 @@ decode_head = msgspec.msgpack.Decoder(Head).decode
 
 @dataclass(slots=True)
 class Status:
-    """All that the entries of one journal say. Law: the same entries in the same order give the same status."""
+    """The status of a task, computed from its journal. The same entries in the same order give the same status.
+
+    Internal: ``events``, ``count``, ``task``, ``outcomes``, ``filled``, ``cancelled``, ``calls``, ``frontier``,
+    ``begun``, ``resolved``, ``questions``, ``timers``, ``waits``, ``unnamed``, ``checkpoint``, ``deaths``, ``silent``,
+    ``releases``, ``keep_ms``, ``request``, ``accepted``, ``is_busy``, ``is_paused``, ``is_orphaned``, ``is_migrated``,
+    ``is_retried``, ``was_resolved``, ``backoff``, ``released``, ``end``, ``waiting_state``, ``left``, ``wishes``,
+    ``sealed_keep_ms``, ``head``, ``show``, ``refusal``, ``has_failed``, ``apply``.
+    """
 
     id: str
+    """The id of the task."""
     events: list[TaskEvent] | None = None  # if it is a list, events are added to it, with their values still stored
-    seq: int = 0  # events so far
+    seq: int = 0
+    """The number of events so far."""
     count: int = 0  # entries so far
     task: Submitted = UNKNOWN
-    epoch: tuple[int, str] = (0, "")  # a number that rises with each owner, and the id of that node
-    version: str | None = None  # once it has started, it stays with this one
+    epoch: tuple[int, str] = (0, "")
+    """A number that increases with each new owner, and the id of the owner's node."""
+    version: str | None = None
+    """The version of the task's function. It does not change once the task has started."""
     progress: float = 0.0
+    """The progress that the task last reported, from 0 to 1."""
     text: str = ""
+    """The text that the task last reported with its progress."""
     outcomes: dict[str, Outcome] = field(default_factory=dict)
     filled: dict[str, Raw] = field(default_factory=dict)  # see ``Filled``
     cancelled: dict[str, Cancelled] = field(default_factory=dict)
@@ -166,12 +182,16 @@ class Status:
     unnamed: dict[str, None] = field(default_factory=dict)  # timers without a name of their own
     checkpoint: Raw | None = None
     attempts: list[Attempt] = field(default_factory=list)
-    tries: int = 0  # failed attempts since it was submitted, or sent again
+    """The failed attempts, each with its ``error`` and its wall-clock time ``at_ms``."""
+    tries: int = 0
+    """The number of failed attempts since the task was submitted, or since the last ``retry``."""
     deaths: int = 0  # owners whose process ended while they ran it, since its last progress
     silent: tuple[str, ...] = ()  # and those that fell silent
     releases: int = 0  # since its last progress
     starts: int = 0
+    """How often the task was started on a node."""
     began_ms: int | None = None
+    """When the task first started, in milliseconds since 1970, or None."""
     keep_ms: int = 0
     request: Requested = NO_REQUEST  # the last one; a cancel stays
     accepted: set[str] = field(default_factory=set)  # ids of the commands that had an effect
@@ -184,13 +204,16 @@ class Status:
     backoff: AttemptFailed | None = None
     released: Released | None = None
     end: Ended | None = None
-    is_final: bool = False  # it has ended, and cannot be sent again
-    is_provisional: bool = False  # for readers: only a minority holds its end
+    is_final: bool = False
+    """Whether the task has ended and can no longer be retried."""
+    is_provisional: bool = False
+    """Whether only a minority of the keepers has recorded the end, so that it may still be replaced."""
 
     # -- what it says ------------------------------------------------------------------------------------------------
 
     @property
     def state(self) -> State:
+        """The state of the task, such as "pending", "processing", "waiting_input" or "completed"."""
         if self.end is not None:
             return self.end.state
         if self.released is not None and self.request.do == "pause":
@@ -212,52 +235,55 @@ class Status:
 
     @property
     def is_over(self) -> bool:
-        """Whether it has ended."""
+        """Whether the task has ended."""
         return self.end is not None
 
     @property
     def question(self) -> Asked | None:
-        """The first question that it waits for."""
+        """The first unanswered question, with its ``name`` and ``data``, or None."""
         return next((self.questions[each] for each in self.waits if each[:1] != TIMER), None)
 
     @property
     def open_questions(self) -> list[Asked]:
-        """All questions that it waits for, in the order in which they were asked."""
+        """All unanswered questions, in the order in which they were asked."""
         return [self.questions[each] for each in self.waits if each[:1] != TIMER]
 
     @property
     def steps(self) -> dict[str, Any]:
-        """The results of finished steps and the answers, by name."""
+        """The results of finished steps and the answers to questions, by name."""
         entries = (each.entry for each in self.outcomes.values())
         return {each.name: shown(each.stored) for each in entries if isinstance(each, StepCompleted | Answered)}
 
     @property
     def saved(self) -> list[Any]:
-        """The last checkpoint, if there is one."""
+        """A list that has the last checkpoint, or is empty if there is none."""
         return [] if self.checkpoint is None else [shown(self.checkpoint)]
 
     @property
     def sleeps(self) -> dict[str, int]:
-        """The ends of its timers, as wall time."""
+        """When each timer ends, by name, in milliseconds since 1970."""
         return {each.name: each.until_ms for each in self.timers.values()}
 
     @property
     def next_ms(self) -> int | None:
-        """When it continues by itself, as wall time."""
+        """When the task continues by itself, in milliseconds since 1970, or None."""
         if (delayed := self.released or self.backoff) is not None:
             return delayed.next_ms
         return min((self.timers[each].until_ms for each in self.waits if each[:1] == TIMER), default=None)
 
     @property
     def result(self) -> Any:
+        """The result as plain values, or None. For a large result, use ``TaskHandle.result``, which loads it."""
         return None if self.end is None else shown(self.end.stored)
 
     @property
     def error(self) -> str:
+        """The error with which the task ended, or ""."""
         return "" if self.end is None else self.end.error
 
     @property
     def ended_ms(self) -> int | None:
+        """When the task ended, in milliseconds since 1970, or None."""
         return None if self.end is None else self.end.at_ms
 
     @property

@@ -30,8 +30,15 @@ REMEDY = "space.rejected_writes() lists them; write again what still matters, th
 
 @dataclass(frozen=True, slots=True)
 class LostWrite:
-    """One operation that did not survive: what it did, at which place. ``fields`` are its plain values, such as
-    ``{"amount": 3}`` of an increment or ``{"value": "x"}`` of a register's write."""
+    """One operation of this node that could not be merged, as ``space.rejected_writes()`` returns it.
+
+    ``origin`` and ``seq`` identify the operation. ``at_ms`` is the writer's wall-clock time, in milliseconds since
+    1970. ``path`` is the place that was written; an object in a list is named by the actor that inserted it, that
+    operation's number, and the offset within it.
+
+    ``type`` is the type of the value, or "" for the deletion of a key. ``act`` is the name of the operation. ``fields``
+    has its arguments, such as ``{"amount": 3}`` for an increment or ``{"value": "x"}`` for a write to a register.
+    """
 
     origin: str
     seq: int

@@ -11,11 +11,13 @@ Place = tuple[str, tuple[object, ...], str]
 
 
 class Watch(Reader[Event]):
-    """An async iterator of what changes in a space, or under one key of it, from the moment it was made.
+    """An async iterator of the changes in a space, or under its ``key``, since ``space.watch()`` was called.
 
-    Back-pressure: writers never wait for a watcher. Once ``events_max`` events wait for a slow one, only the latest of
-    each place (key, path and type) is kept until it has caught up, so it misses intermediate values but never a last
-    one, and what waits is bounded by the places there are. ``coalesced`` counts what was left out.
+    Writers never wait for a watcher. Once more than ``watch_events_max`` events wait, only the latest event of each
+    place (key, path and type) is kept until the reader has caught up. The reader then misses intermediate values, but
+    never the last one, and the queue is bounded by the number of places. ``coalesced`` counts the skipped events.
+
+    Internal: ``feed``.
     """
 
     def __init__(self, readers: Readers[Watch], key: str | None, events_max: int) -> None:
@@ -53,7 +55,7 @@ class Watch(Reader[Event]):
             self.coalesced += 1
 
     def take_all(self) -> list[Event]:
-        """What waits, without waiting for more."""
+        """Remove and return the events that are queued, without waiting for more."""
         return list(iter(self._next, None))
 
     def _next(self) -> Event | None:
