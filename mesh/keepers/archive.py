@@ -1,4 +1,4 @@
-"""One node's share of all records, or of all blobs: what it stores, repairs and asks others for."""
+"""One node's share of all records or of all blobs: it stores and repairs them, and queries other members."""
 
 from __future__ import annotations
 
@@ -21,18 +21,21 @@ from mesh.keepers.records import KeptRecords
 from mesh.keepers.repair import Repair
 from mesh.keepers.wire import Answer, Changed, Header, Names, Question, Read, decode_questions, encode
 
-LOOK_EVERY_S = 2.0  # at what has to be repaired, and at what has expired
-SETTLED_S = 0.5  # members often come and go together: copies move once they stood still for so long …
-SETTLING_MAX = 10  # … or after so many of these pauses
-WAKE_EVERY = 5  # looks: how often readers ask although nothing was said to have changed
-CLOSED_MAX = 100_000  # closed records of one node; past it those go first whose time is over first
-LIST_BYTES = 64 << 10  # of headers at a time
+LOOK_EVERY_S = 2.0  # interval of the upkeep, which repairs copies and removes expired records
+SETTLED_S = 0.5  # members often join and leave together, so copies move only after this long without a change …
+SETTLING_MAX = 10  # … or after this many such pauses
+WAKE_EVERY = 5  # upkeep rounds between two polls by readers that received no notification
+CLOSED_MAX = 100_000  # closed records on one node; beyond it, those that expire first are removed
+LIST_BYTES = 64 << 10  # of headers in one page
 
 log = logging.getLogger("gossamer.keepers")
 
 
 class Archive:
-    """``name`` stands in its requests and its store. ``bytes_max``: what it keeps at most, None: as much as comes."""
+    """The records or the blobs on one node.
+
+    ``name`` is part of the names of its requests and its store. ``bytes_max`` limits its size; None means no limit.
+    """
 
     keeper_type: ClassVar[type[Keeper]] = Keeper
 
@@ -59,13 +62,13 @@ class Archive:
         self._upkeep = context.spawn(self._run(), f"kept {name}")
 
     def close(self) -> None:
-        """The node ends."""
+        """Wake the readers and cancel the background tasks."""
         self._following.close()
         for each in (*self._tasks, self._upkeep):
             each.cancel()
 
     async def begin_hand_over(self) -> dict[str, int]:
-        """End the upkeep, which would send the same copies. Returns the sizes of the records here."""
+        """Stop the upkeep, which would send the same copies. Returns the sizes of the local records."""
         await self._loaded.wait()
         self._upkeep.cancel()
         with suppress(StorageFault):  # those changes were not acknowledged
@@ -100,7 +103,7 @@ class Archive:
         self._following.wake()
 
     async def _run(self) -> None:
-        """Look after what is kept here, for as long as the node runs."""
+        """Load the local records, then prune and repair them until the node stops."""
         await self.store.load()
         self._loaded.set()
         self.records.tell(self.store.open())
@@ -130,7 +133,7 @@ class Archive:
         await self.store.forget(self.context.now_ms(), CLOSED_MAX)
 
     async def _on_list(self, request: Request[str]) -> AsyncIterator[bytes]:
-        """All headers of a kind."""
+        """Stream the headers of all local records of a kind."""
         await self._loaded.wait()
         page, size = list[Header](), 0
         async for header in self.store.headers():

@@ -1,4 +1,4 @@
-"""``Records``: the interface of kept records to their users."""
+"""``Records``: the interface to replicated records."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ UNOWNED: Epoch = (0, "")
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One line of a record, numbered from 1 without holes."""
+    """One entry of a record. Entries are numbered from 1 without gaps."""
 
     seq: int
     epoch: Epoch
@@ -26,12 +26,12 @@ class Entry:
 
 @dataclass(slots=True)
 class Record:
-    """A log with one writer at a time, and notes that anybody leaves there.
+    """A log with one writer at a time, and notes that any node can add.
 
-    ``head`` is a small dict that each append replaces: what a list of records shows. ``notes`` is by name, the first
-    one of a name stays: a wish, an answer. ``is_closed``: nothing follows, and it is forgotten after its time: an hour,
-    or ``head["keep_s"]`` seconds. ``copies``: how many members had it on disk when it was created by this call; members
-    without a disk count where nobody has one.
+    ``head`` is a small dict that each append replaces; listings show it. ``notes`` holds values by name, such as a
+    command or an answer, and the first value under a name is final. ``is_closed`` means that no entry follows. A closed
+    record expires after an hour, or after ``head["keep_s"]`` seconds. ``copies`` is the number of members that had it
+    on disk when this call created it. Members without a disk count if no member has one.
     """
 
     kind: str
@@ -46,62 +46,67 @@ class Record:
 
 
 class Records(Protocol):
-    """Kept records, from any node. Errors are ``MeshError``s that name the record, and the keepers that were asked.
+    """Access to records from any node. Errors are ``MeshError``s that name the record and the keepers that were asked.
 
-    A write returns how many members have it on disk, at least one; it raises ``RecordFenced`` where a keeper saw a
-    higher epoch, and ``KeepersUnreachable`` when none answers. Cancelled, it may be written or not.
+    A write returns the number of members that have it on disk, which is at least one. It raises ``RecordFenced`` if a
+    keeper saw a higher epoch, and ``KeepersUnreachable`` if none answers. A cancelled write may or may not take effect.
     """
 
     async def create(self, kind: str, id: str, body: Any, *, head: dict[str, Any], copies: int = COPIES) -> Record:
-        """Begin it with one entry, unless it exists: either way what there is now."""
+        """Create a record with one entry, unless it exists. Returns the current record in both cases."""
 
     async def claim(self, id: str, epoch: Epoch) -> Record:
-        """Own it from now on: whoever owned it under a lower epoch is refused. All of it comes back."""
+        """Take ownership and return the whole record. Writes under a lower epoch are refused from now on."""
 
     async def append(
         self, id: str, bodies: Sequence[Any], *, epoch: Epoch, after: int, head: dict[str, Any], close: bool = False,
         first: bool = False,
     ) -> int:  # fmt: skip
-        """Add entries ``after + 1`` and on, at least one. Sent again after a failure, the same ones are no error.
+        """Append at least one entry, numbered from ``after + 1``. Retrying with the same entries is safe.
 
-        ``first``: the epoch was not claimed. This claims it, unless the record has another owner: so a short record
-        takes two writes."""
+        ``first`` means that the epoch was not claimed. This call then claims it, unless the record has another owner.
+        So a short record takes only two writes.
+        """
 
     async def note(self, id: str, name: str, body: Any) -> Any:
-        """Leave a note; back comes what is under that name: an earlier one stays."""
+        """Add a note unless one of that name exists. Returns the value that is stored under the name."""
 
     async def read(self, id: str, after: int = 0) -> Record:
-        """It, with its entries after a number. Raises ``UnknownRecord``."""
+        """Return the record with its entries after ``after``. Raises ``UnknownRecord``."""
 
     async def more(self, id: str, after: int) -> Record:
-        """It, with its entries after a number, as soon as there are some, or it is closed."""
+        """Wait until the record has entries after ``after`` or is closed, and return it with those entries."""
 
     def follow(self, id: str, after: int = 0) -> AsyncGenerator[Record, None]:
-        """It as it is, then again with each change, ``entries`` being only the new ones; ends when it is closed.
-        Goes on over the death of keepers. Where both sides of a cut wrote, entries that replace others come under their
-        numbers, with a higher epoch."""
+        """Yield the record now and after each change, with only the new entries, until it is closed.
+
+        This continues when keepers fail. If both sides of a partition wrote, the winning entries are yielded with the
+        numbers of those that they replace, and a higher epoch.
+        """
 
     async def list(self, kind: str) -> tuple[builtins.list[Record], builtins.list[Member]]:
-        """All of a kind, without entries, and the members that did not answer."""
+        """Return all records of a kind, without entries, and the members that did not answer."""
 
     def kept(self, kind: str) -> Iterator[Record]:
-        """Those that this node keeps and that are open, without asking anybody; without entries."""
+        """Return the open records of a kind that this node keeps, without entries. This sends no request."""
 
     def is_former(self, id: str) -> bool:
-        """Whether this node found it on its disk when it started: others may have gone on with it since."""
+        """Whether the record was on this node's disk at its start. Other nodes may have changed it since."""
 
     def beginning(self, id: str) -> bytes:
-        """The first entry of an open record that this node keeps, as MessagePack, if it is the only one and small; else
-        nothing."""
+        """Return an open local record's first entry as MessagePack if it is small and the only one; else no bytes."""
 
     def keepers(self, id: str) -> builtins.list[NodeId]:
-        """Its keepers among the members that are alive, the first one first: it alone acts for the record."""
+        """Return the record's keepers among the live members, by rank. Only the first one acts for the record."""
 
     def acts_for(self, id: str) -> bool:
         """Whether this node is the first keeper."""
 
     def on_first(self, kind: str, callback: Callable[[], object]) -> None:
-        """Be called once, when this node keeps a record of this kind for the first time since its start."""
+        """Call ``callback`` once, when this node first keeps a record of this kind since its start."""
 
     def on_change(self, kind: str, callback: Callable[[Record], object]) -> Callable[[], None]:
-        """Be called when a record of this kind changes that this node acts for. Returns what ends that."""
+        """Call ``callback`` when a record of this kind changes that this node acts for.
+
+        Returns a function that removes the callback.
+        """

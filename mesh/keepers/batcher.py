@@ -14,7 +14,7 @@ from mesh import Busy, Closed, HandlerFailed, MeshError, Node, NodeId
 from mesh.extension import Spawn
 
 MESSAGE_BYTES_MAX = 255 << 10  # a body has 256 KiB
-WAITING_BYTES_MAX = 64 << 20  # for one member; past it a question is answered with ``Busy`` at once
+WAITING_BYTES_MAX = 64 << 20  # for one member; beyond it, a question fails with ``Busy`` at once
 ANSWERED_S = 10.0
 LATER = 7  # the code of an answer that did not fit into the reply: its question is asked again
 
@@ -23,7 +23,7 @@ _MARKER = _encode([LATER])  # shorter than any question, so the markers for one 
 
 
 class Coded(Protocol):
-    """An answer."""
+    """An answer with a result code."""
 
     @property
     def code(self) -> int: ...
@@ -35,13 +35,15 @@ A = TypeVar("A", bound=Coded)
 
 @dataclass(slots=True)
 class Queue:
-    """The questions to one member, each with its encoding and its future. ``since``: when the request that is under
-    way was sent, in loop time."""
+    """The questions to one member, each with its encoding and its future.
+
+    ``since`` is the loop time at which the request in flight was sent.
+    """
 
     waiting: deque[tuple[Any, bytes, asyncio.Future[Any]]] = field(default_factory=deque)
     under_way: list[tuple[Any, bytes, asyncio.Future[Any]]] = field(default_factory=list)
     since: float = 0.0
-    size: int = 0  # of what waits, in bytes
+    size: int = 0  # of the waiting questions, in bytes
 
     def add(self, each: tuple[Any, bytes, asyncio.Future[Any]]) -> None:
         self.waiting.append(each)
@@ -53,14 +55,14 @@ class Queue:
         return each
 
     def fail(self, why: MeshError) -> None:
-        """Give ``why`` to all callers that still wait."""
+        """Return the error ``why`` to all callers that still wait."""
         for _, _, answer in [*self.under_way, *self.waiting]:
             if not answer.done():
                 answer.set_result(why)
 
 
 class Batcher(Generic[Q, A]):
-    """One queue and at most one request under way for each member, so questions arrive in order.
+    """Keeps one queue and at most one request in flight for each member, so questions arrive in order.
 
     ``name`` is the request that other members answer, ``here`` answers for this node, ``decode`` reads a reply. A
     question may be delivered twice, so it must be idempotent.
@@ -76,10 +78,13 @@ class Batcher(Generic[Q, A]):
     ) -> None:
         self._node, self._name, self._spawn, self._here, self._decode = node, name, spawn, here, decode
         self._queues: dict[NodeId, Queue] = {}
-        self._answered = 0.0  # when the latest request was sent that has an answer
+        self._answered = 0.0  # when the latest answered request was sent
 
     def ask(self, member: NodeId, question: Q, raw: bytes = b"") -> asyncio.Future[A | MeshError]:
-        """The answer of ``member`` to ``question`` (``raw``: encoded), or the error instead: nothing is raised."""
+        """Return a future for the answer of ``member``, or for the error; it never raises.
+
+        ``raw`` is the encoded question, if the caller already has it.
+        """
         answer: asyncio.Future[A | MeshError] = asyncio.get_running_loop().create_future()
         queue = self._queues.get(member)
         if queue is None:
@@ -93,18 +98,18 @@ class Batcher(Generic[Q, A]):
         return answer
 
     async def ask_beside(self, member: NodeId, question: Q) -> A | MeshError:
-        """As ``ask``, without waiting for what was asked before: for a question that changes nothing."""
+        """Like ``ask``, but bypass the queue. Use it only for a question that changes nothing."""
         outcomes = await self._outcomes(member, [question], [_encode(question)])
         return outcomes[0]
 
     def lag_s(self, member: NodeId) -> float:
-        """For how long ``member`` has owed a reply."""
+        """Return for how many seconds a reply from ``member`` has been outstanding."""
         queue = self._queues.get(member)
         return 0.0 if queue is None else asyncio.get_running_loop().time() - queue.since
 
     async def _work(self, member: NodeId, queue: Queue) -> None:
         loop, waiting = asyncio.get_running_loop(), queue.waiting
-        is_stalled = False  # the markers of the last reply left no room for any answer: send one question alone
+        is_stalled = False  # the markers filled the last reply, so no answer fitted: send one question alone
         try:
             while waiting:
                 queue.since = loop.time()
@@ -130,7 +135,7 @@ class Batcher(Generic[Q, A]):
                 queue.fail(Closed("what was asked of keepers"))
 
     async def _outcomes(self, member: NodeId, questions: Sequence[Q], raws: Sequence[bytes]) -> Sequence[A | MeshError]:
-        """The answers to ``questions``, in one request. ``raws``: their encodings."""
+        """Send ``questions`` in one request and return the answers. ``raws`` are their encodings."""
         try:
             if member == self._node.id:
                 return await self._here([*questions], member)
@@ -146,7 +151,7 @@ class Batcher(Generic[Q, A]):
 
 
 def encode_reply(answers: Sequence[Coded]) -> bytes:
-    """The reply to one request. Every answer has room for a ``LATER`` marker, and takes its place if it fits."""
+    """Encode the reply to one request. An answer that does not fit is replaced by a ``LATER`` marker."""
     free, parts = MESSAGE_BYTES_MAX - len(answers) * len(_MARKER), []
     for each in answers:
         raw = _encode(each)

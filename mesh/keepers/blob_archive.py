@@ -1,4 +1,4 @@
-"""The archive of blobs. It reads its copies now and then (a scrub), and repairs damaged ones part by part."""
+"""The archive of blobs. It scrubs its copies periodically, and repairs damaged ones part by part."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ from mesh.keepers.wire import DONE, Answer, Extend, Header, Line, Read
 SCRUB_AFTER_S = 60.0  # from the start
 SCRUB_EVERY_S = 6 * 3600.0  # from the end of the last one
 SCRUB_BYTES_PER_S = 1 << 20  # 4 GiB take 70 minutes
-SCRUB_BYTES_MIN = 4096  # that a part counts for: a page of the disk
-RETRY_S = (2.0, 3600.0)  # while no member that is reached has a damaged part; the pause doubles
+SCRUB_BYTES_MIN = 4096  # the least that a part counts for: one disk page
+RETRY_S = (2.0, 3600.0)  # while no reachable member can supply a damaged part; the pause doubles
 SETTLED_S = 0.2  # before a repair: members often arrive together
 
 log = logging.getLogger("gossamer.keepers")
@@ -52,7 +52,7 @@ class BlobArchive(Archive):
         await self.keeper.prune()
 
     async def _scrub(self) -> None:
-        """Find damage before the other copies have some too. Readers ask only one keeper."""
+        """Find damage before the other copies are damaged too. Reads do not suffice, since they use only one keeper."""
         await asyncio.sleep(SCRUB_AFTER_S)
         while True:
             with suppress(MeshError):
@@ -126,7 +126,7 @@ class BlobArchive(Archive):
         return await self._copy(rebuilt, self.context.now_ms())
 
     async def _rebuild(self, id: str) -> Header | None:
-        """The header of the parts whose hash is ``id``, if all of them are found."""
+        """Rebuild the header from the parts whose hash is ``id``. Returns None unless all of them are found."""
         name, size, seq = Fingerprint(), 0, 1
         while (line := await self._local(id, seq + 1) or await self._fetch(id, seq + 1)) is not None:
             try:
@@ -140,7 +140,7 @@ class BlobArchive(Archive):
         return None
 
     async def _copy(self, header: Header, sender_ms: int) -> bool:
-        """Make the copy here complete and sound, from its own parts and those of others; whether it is."""
+        """Complete and repair the local copy from its own parts and those of others. Returns whether that worked."""
         id, chain, is_sound = header.id, b"", True
         has_header = is_complete(await self.store.header(id))
         for seq in range(1, header.seq + 1):
@@ -165,7 +165,7 @@ class BlobArchive(Archive):
         return await self.store.find_line(id, seq)
 
     async def _fetch(self, id: str, seq: int) -> Line | None:
-        """An entry from any other member."""
+        """Fetch an entry from any other member."""
         if seq == 1:
             return FIRST
         for member in dict.fromkeys(self.placement.order(id) + self.placement.here):

@@ -1,4 +1,4 @@
-"""What a keeper does for blobs beyond the rules of a record: room, tombstones, and copies with damaged parts."""
+"""A keeper's additional rules for blobs: capacity, tombstones, and copies with damaged parts."""
 
 from __future__ import annotations
 
@@ -31,18 +31,18 @@ from mesh.keepers.wire import (
     Version,
 )
 
-ABANDONED_S = 600.0  # a blob that was not sent to its end is kept for so long
+ABANDONED_S = 600.0  # an incomplete upload is kept this long
 TOMBSTONE_MS = 30 * 86_400_000  # well above the 7 days for which a member that is down is remembered
-TOMBSTONES_MAX = 20_000  # of one keeper, some 12 MB of memory; past it the oldest are removed
+TOMBSTONES_MAX = 20_000  # on one keeper, about 12 MB of memory; beyond it, the oldest are removed
 
 
 class BlobKeeper(Keeper):
-    """Answers questions about the blobs of one node. A damaged copy goes on serving its sound parts."""
+    """Answers questions about the blobs of one node. A damaged copy continues to serve its intact parts."""
 
-    _pruned_ms = 0  # tombstones that end before were removed because there were too many
+    _pruned_ms = 0  # tombstones that expire before this time were removed because there were too many
 
     async def ask(self, questions: list[Question], asker: NodeId) -> list[Answer]:
-        """Their answers. If writing to disk fails, each write is answered with ``FULL``."""
+        """Return the answers. If writing to disk fails, each write is answered with ``FULL``."""
         try:
             return await super().ask(questions, asker)
         except StorageFault:
@@ -86,7 +86,7 @@ class BlobKeeper(Keeper):
     # -- parts -------------------------------------------------------------------------------------------------------
 
     async def _read_part(self, id: str, header: Header | None, seq: int) -> Answer:
-        """One entry, whatever has become of the header and of the other entries."""
+        """Read one entry, even if the header or other entries are damaged."""
         line = await self._store.find_line(id, seq) if seq > 0 else None
         if line is not None:
             self._use(id)
@@ -96,7 +96,7 @@ class BlobKeeper(Keeper):
         return Answer(MISSING, is_damaged=id in self._store.damaged)
 
     async def _append_again(self, header: Header, new: Append) -> Answer:
-        """The data of a complete copy is put again: take the parts that are damaged here."""
+        """Handle a second put of a complete copy: store the parts that are damaged here."""
         lines = chained(new.chain, new.epoch, new.bodies)
         await self._fill(header, new.after, lines)
         if new.closed_ms:
@@ -113,10 +113,10 @@ class BlobKeeper(Keeper):
             if seq <= header.seq and await self._store.find_line(header.id, seq) is None:
                 self._store.replace_line(header.id, seq, line)
 
-    # -- room --------------------------------------------------------------------------------------------------------
+    # -- capacity ------------------------------------------------------------------------------------------------------
 
     def _fits(self, id: str, size: int, share: float = 1.0) -> bool:
-        """Whether all of a blob fits beside those that are on their way."""
+        """Whether the whole blob fits, counting the space that is reserved for incoming copies."""
         return self._store.has_room(size - self._store.sizes.get(id, 0) + self._incoming.reserved(id), share)
 
     async def _reserve(self, new: Create, header: Header | None, asker: NodeId) -> Answer:
@@ -154,7 +154,7 @@ class BlobKeeper(Keeper):
         if is_tombstone(theirs):
             return await self._bury(more, mine)
         if mine is not None and is_tombstone(mine):
-            # A member of version 1 may have accepted a put without raising the epoch, so its copy always counts.
+            # A member of version 1 may have accepted a put without raising the epoch, so its copy always wins.
             if not theirs.closed_ms or (more.now_ms and mine.epoch > theirs.epoch):
                 return Answer(FENCED, mine.chain, copy(mine))
             if more.now_ms and not more.lines:  # the blob was put again, on other members

@@ -30,7 +30,11 @@ COPIES_MAX = 16
 
 @dataclass(frozen=True, slots=True)
 class BlobRef:
-    """What gets it back, on any node. ``str(ref)`` is its text form. ``copies``: how many members have it on disk."""
+    """A reference to a blob, valid on any node. ``str(ref)`` is its text form.
+
+    ``size`` is in bytes. ``copies`` is the number of members that had the blob on disk when ``put`` returned; it is 0
+    in a listing.
+    """
 
     name: str
     size: int
@@ -41,9 +45,10 @@ class BlobRef:
 
 
 class Blobs:
-    """``ref = await node.blobs.put(data)`` and, on any node, ``await node.blobs.get(ref)``.
+    """Large values, stored on a few members under the hash of their content.
 
-    ``async for ref in node.blobs`` lists all there are.
+    Store one with ``ref = await node.blobs.put(data)``, and read it on any node with ``await node.blobs.get(ref)``.
+    ``async for ref in node.blobs`` lists all blobs.
     """
 
     def __init__(self, node: Node, archive: Archive) -> None:
@@ -57,12 +62,14 @@ class Blobs:
     # -- putting -----------------------------------------------------------------------------------------------------
 
     async def put(self, data: Data, copies: int = 2, *, keep: float | None = None) -> BlobRef:
-        """Store ``data`` (bytes, the path of a file, or an async iterator of bytes) on ``copies`` members, or on as
-        many as have room. Data that is stored already is not sent again.
+        """Store ``data`` on ``copies`` members, and return its reference when it is on their disks.
 
-        ``keep``: seconds after which it may be removed; None: never. Returns when it is on disk there. A node that has
-        just started waits for the mesh first. Raises ``OSError`` for a file that cannot be read, ``BlobsFull`` and
-        ``KeepersUnreachable``.
+        ``data`` is bytes, the path of a file, or an async iterator of bytes. Data that is already stored is not sent
+        again. If too few members have free space, fewer copies are made. ``keep`` is the number of seconds after which
+        the blob may be removed; None keeps it until it is deleted.
+
+        A node that has just started waits for the mesh first. Raises ``BlobsFull``, ``KeepersUnreachable``, and
+        ``OSError`` for a file that cannot be read.
         """
         if not isinstance(copies, int) or not 0 < copies <= COPIES_MAX:
             raise ValueError(f"copies is a number from 1 to {COPIES_MAX}, not {copies!r}")
@@ -78,7 +85,7 @@ class Blobs:
         return await self._send(source, name, copies, keep_ms)
 
     async def _put_staged(self, data: AsyncIterable[bytes], copies: int, keep_ms: int) -> BlobRef:
-        """The name is known only at the end, so what comes is put on this node's disk first."""
+        """The name is known only at the end, so the data is written to this node's disk first."""
         self._staged += 1
         staged = Staged(self._node, f"{self._staged}/")
         name = Fingerprint()
@@ -97,9 +104,9 @@ class Blobs:
     # -- deleting ----------------------------------------------------------------------------------------------------
 
     async def delete(self, ref: BlobRef | str) -> bool:
-        """Remove it from all members, however often it was put. Returns whether there was anything to remove.
+        """Remove a blob from all members, however often it was put. Returns whether there was anything to remove.
 
-        A keeper that is away removes its copy when it returns. The same data can be put again. Raises
+        A keeper that is offline removes its copy when it returns. The same data can be put again. Raises
         ``KeepersUnreachable`` and ``BlobNotDeleted``.
         """
         id = _name_of(ref)
@@ -141,12 +148,14 @@ class Blobs:
     # -- getting -----------------------------------------------------------------------------------------------------
 
     async def get(self, ref: BlobRef | str) -> bytes:
-        """All of it. Raises ``UnknownBlob``, ``BlobDamaged`` and ``KeepersUnreachable``."""
+        """Return the whole blob. Raises ``UnknownBlob``, ``BlobDamaged`` and ``KeepersUnreachable``."""
         return b"".join([part async for part in self.read(ref)])
 
     async def save(self, ref: BlobRef | str, path: str | os.PathLike[str]) -> int:
-        """Write it to a file, whatever its size; returns the number of bytes. The file appears when it is complete.
-        Of several calls with one path, the one that ends last decides what the file holds."""
+        """Write a blob of any size to a file, and return the number of bytes.
+
+        The file appears only when it is complete. If several calls write to one path, the last to finish wins.
+        """
         target, size, offload = Path(path), 0, self._context.offload
         file = open_beside(target)
         unfinished = target.with_name(Path(file.name).name)
@@ -164,7 +173,7 @@ class Blobs:
         return size
 
     async def read(self, ref: BlobRef | str) -> AsyncGenerator[bytes, None]:
-        """Its parts, in order. One that is damaged at a keeper comes from another."""
+        """Yield the parts of a blob in order. A part that is damaged on one keeper is read from another."""
         id, name = _name_of(ref), Fingerprint()
         await self._wait_for_mesh()
         async with aclosing(Download(self._archive, await locate(self._archive, id)).parts()) as parts:

@@ -8,8 +8,8 @@ from hashlib import blake2b
 
 from mesh.transport.packing import PAYS, is_worth
 
-CHUNK_BYTES = (160 << 10) - 64  # of data: with its mark it is the largest entry
-PLAIN, PACKED = b"\0", b"\1"  # the mark in front of a part
+CHUNK_BYTES = (160 << 10) - 64  # of data; with its marker it is the largest entry
+PLAIN, PACKED = b"\0", b"\1"  # the marker in front of a part
 HASH_BYTES = 20
 PREFIX = "blob-"
 
@@ -22,13 +22,13 @@ class Fingerprint:
         self.size = 0
 
     def add(self, data: bytes) -> None:
-        """What follows."""
+        """Add the next bytes to the hash."""
         self._hash.update(data)
         self.size += len(data)
 
     @property
     def parts(self) -> int:
-        """In how many parts it is kept, one at least."""
+        """The number of parts in which the data is stored, at least one."""
         return max(1, -(-self.size // CHUNK_BYTES))
 
     def __str__(self) -> str:
@@ -36,13 +36,13 @@ class Fingerprint:
 
 
 def is_name(text: str) -> bool:
-    """Whether data can have this name."""
+    """Whether ``text`` is a valid name of a blob."""
     rest = text.removeprefix(PREFIX)
     return rest != text and len(rest) == HASH_BYTES * 8 // 5 and rest.isascii() and rest.isalnum() and rest.islower()
 
 
 def pack(data: bytes) -> bytes:
-    """A part as it is kept."""
+    """Encode a part for storage, compressed if that is worthwhile."""
     if is_worth(data):
         packed = zlib.compress(data, 1)
         if len(packed) < len(data) * PAYS:
@@ -51,7 +51,7 @@ def pack(data: bytes) -> bytes:
 
 
 def unpack(part: bytes) -> bytes:
-    """The data of a part. Raises ``ValueError`` where it is damaged."""
+    """Return the data of a part. Raises ``ValueError`` if it is damaged."""
     if part[:1] == PLAIN:
         return part[1:]
     if part[:1] != PACKED:

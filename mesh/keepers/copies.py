@@ -31,16 +31,16 @@ from mesh.keepers.wire import (
 )
 
 TRIES = 4
-ON_ITS_WAY_S = 0.02  # a record may be sent to a keeper still: it is asked again before the record is sent by another
-PUSHED_S = 15.0  # then it is asked again, and goes on where it was
-HINTS_MAX = 10_000  # records of which a keeper missed something; past it the sweep finds them later
+ON_ITS_WAY_S = 0.02  # a record may still be in flight to a keeper: wait, and ask it again before a repair
+PUSHED_S = 15.0  # time limit of a push; the next one continues where it stopped
+HINTS_MAX = 10_000  # records of which a keeper missed a write; beyond it, the sweep finds them later
 REPAIRED_AT_ONCE = 32
-SINGLES_MAX = 256  # entries that are asked for one by one, at a time
+SINGLES_MAX = 256  # entries per page, where each needs its own question
 
 
 @dataclass(slots=True)
 class Copy:
-    """A record as it was read, with ``lines`` behind the entry ``after``, where its chain was ``chain``."""
+    """The result of a read. ``lines`` follow the entry ``after``, at which the hash chain was ``chain``."""
 
     header: Header
     after: int
@@ -49,30 +49,30 @@ class Copy:
 
 
 class Copies:
-    """Asks keepers, and everybody where they do not know a record."""
+    """Queries the keepers of a record, and all members if the keepers do not have it."""
 
     def __init__(self, node: Node, push: str, placement: Placement, questions: Questions) -> None:
-        """``push`` is the request to a member to send its copy to others."""
+        """``push`` names the request that makes a member send its copy to others."""
         self._node, self._push, self._placement, self._questions = node, push, placement, questions
-        self._wanted: dict[str, int] = {}  # of records that have another number of copies than most
+        self._wanted: dict[str, int] = {}  # the number of copies, where it differs from the default
         self._hints: dict[str, None] = {}
 
     def keepers(self, id: str) -> list[NodeId]:
-        """Who keeps it."""
+        """Return the keepers of the record."""
         return self._placement.keepers(id, self._wanted.get(id, COPIES))
 
     def holders(self, id: str) -> list[NodeId]:
-        """Its keepers, and who else may have a better copy."""
+        """Return its keepers, and the other members that may have a better copy."""
         return self._placement.holders(id, self._wanted.get(id, COPIES))
 
     async def first_keepers(self, id: str, copies: int) -> list[NodeId]:
-        """The keepers of a new record."""
+        """Return the keepers of a new record."""
         await self._placement.probed()
         self._want(id, copies)
         return self.keepers(id)
 
     def _want(self, id: str, copies: int) -> None:
-        """So many copies of it are wanted."""
+        """Remember how many copies the record should have."""
         self._wanted.pop(id, None)
         if copies != COPIES:
             self._wanted[id] = copies
@@ -80,9 +80,9 @@ class Copies:
                 del self._wanted[next(iter(self._wanted))]
 
     async def read(self, id: str, after: int, *, watch: bool = False) -> Copy:
-        """The best copy, with all its entries behind ``after``. Raises ``UnknownRecord`` and ``KeepersUnreachable``."""
+        """Return the best copy, with entries after ``after``. Raises ``UnknownRecord`` and ``KeepersUnreachable``."""
         for _ in range(TRIES):
-            holders = self.holders(id)  # others perhaps, once they have answered
+            holders = self.holders(id)  # the holders may change once they have answered
             answers = await self._questions.ask_all(holders, Read(id, -1), Read(id, after, watch))
             if holders[0] in answers and answers[holders[0]].code == LATER:
                 del answers[holders[0]]
@@ -101,8 +101,11 @@ class Copies:
         raise KeepersUnreachable(id, self.keepers(id))
 
     async def _more(self, id: str, member: NodeId, after: int) -> Answer | None:
-        """The next page. A member of protocol version 1 makes pages of many entries too large for a message: it is
-        asked for these one by one."""
+        """Read the next page.
+
+        A member of protocol version 1 makes pages of many entries too large for a message, so it is asked for those
+        entries one by one.
+        """
         answer = await self._questions.ask(member, Read(id, after))
         if isinstance(answer, MeshError) or answer.code != LATER:
             return None if isinstance(answer, MeshError) else answer
@@ -116,7 +119,7 @@ class Copies:
         return page
 
     async def _best(self, id: str, answers: Mapping[NodeId, Answer]) -> tuple[NodeId, Header]:
-        """Who has the best copy, of the keepers that gave these answers or else of all."""
+        """Find the member with the best copy: among these answers, or else among all members."""
         found = _headers(answers)
         if not found:
             others = [each for each in self._placement.here if each not in answers]
@@ -128,8 +131,10 @@ class Copies:
         return member, found[member]
 
     async def write(self, question: Claim | Append, first: Claim | None = None) -> dict[NodeId, Answer]:
-        """Have the keepers take it; the answers of those that did. A keeper that lacks part of the record gets that
-        first."""
+        """Send a write to the keepers, and return the answers of those that accepted it.
+
+        A keeper that lacks part of the record receives that part first.
+        """
         id, answers, done = question.id, dict[NodeId, Answer](), dict[NodeId, Answer]()
         for number in range(TRIES):
             keepers = self.keepers(id)
@@ -162,12 +167,12 @@ class Copies:
         return done
 
     def missing(self, id: str) -> MeshError:
-        """Nobody who is here has it: what that means."""
+        """Return the error for a record that no online member has."""
         away = self._placement.away
         return KeepersUnreachable(id, away) if away else UnknownRecord(id)
 
     async def repair(self, id: str) -> None:
-        """Give every keeper the best copy that there is. Raises ``UnknownRecord`` and ``KeepersUnreachable``."""
+        """Send the best copy to every keeper. Raises ``UnknownRecord`` and ``KeepersUnreachable``."""
         best, _ = await self._best(id, await self._questions.ask_all(self.holders(id), Read(id, -1)))
         others = [bytes(each) for each in self.keepers(id) if each != best]
         try:
@@ -179,12 +184,12 @@ class Copies:
             self.hint(id)
 
     def hint(self, id: str) -> None:
-        """A keeper may have missed something of it: see to that soon."""
+        """Schedule a repair, because a keeper may have missed a write."""
         if len(self._hints) < HINTS_MAX:
             self._hints[id] = None
 
     async def repair_hinted(self, rng: Random) -> None:
-        """Repair the records of which a keeper may have missed something."""
+        """Repair the records of which a keeper may have missed a write."""
         hinted, self._hints = [*self._hints], {}
         rng.shuffle(hinted)
         for at in range(0, len(hinted), REPAIRED_AT_ONCE):

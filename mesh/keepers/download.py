@@ -1,4 +1,4 @@
-"""Reads a blob from its keepers. Several parts are on their way at a time, so that no line is idle between two."""
+"""Reads a blob from its keepers. Several parts are in flight at a time, so that the link is never idle."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ AHEAD = 8  # parts of at most 160 KiB
 
 
 class Download:
-    """Of the blob with that header. Its record has an empty entry, then its parts."""
+    """One read of the blob with ``header``. Its record has an empty entry, followed by its parts."""
 
     def __init__(self, archive: Archive, header: Header) -> None:
         self._archive, self._id, self._size, self._copies = archive, header.id, header.seq, header.copies
@@ -32,7 +32,7 @@ class Download:
         return [*dict.fromkeys(placement.holders(self._id, self._copies) + placement.here)]
 
     async def parts(self) -> AsyncGenerator[bytes, None]:
-        """The data, in order. A part that one member lacks or has damaged comes from another, and so does the rest."""
+        """Yield the data in order. If a member lacks a part or it is damaged there, continue with another member."""
         line = FIRST
         try:
             for after in range(1, self._size):
@@ -42,7 +42,7 @@ class Download:
             self._forget()
 
     async def _part(self, after: int, previous: Line) -> tuple[Line, bytes]:
-        """The entry behind ``after``, and its data."""
+        """Return the entry that follows ``after``, and its data."""
         for pause in (*PAUSES_S, 0.0):
             damaged, silent = list[NodeId](), list[NodeId]()
             for _ in range(len(self._members)):
@@ -76,8 +76,11 @@ class Download:
 
 
 def _checked(line: Line, previous: Line) -> bytes | None:
-    """The data of a part, or None if it is damaged. Copies from different uploads have different chains: where they
-    meet, the checksum of the keeper's disk and the hash of the whole blob remain."""
+    """Return the data of a part, or None if it is damaged.
+
+    Copies from different uploads have different chains. At the boundary between two of them, only the checksum on the
+    keeper's disk and the hash of the whole blob protect the data.
+    """
     is_same_upload = previous is FIRST or previous.epoch == line.epoch
     if not is_same_upload or chained(previous.chain, line.epoch, [line.body])[0].chain == line.chain:
         with suppress(ValueError):

@@ -1,4 +1,4 @@
-"""Errors of kept records and blobs."""
+"""Errors of records and blobs."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ __all__ = [
 
 
 class UnknownRecord(MeshError):
-    """No member keeps ``record``: there never was one, or its time was over."""
+    """No member keeps ``record``: it never existed, or it has expired."""
 
     def __init__(self, record: str) -> None:
         super().__init__(f"no member keeps {record!r}: it never existed, or was removed after its time")
@@ -38,7 +38,10 @@ class KeepersUnreachable(MeshError):
 
 
 class RecordFenced(MeshError):
-    """``owner`` (the text of a node's id) owns ``record`` by now, or it is closed. Nothing was written: stop."""
+    """Another node now owns ``record``, or it is closed. Nothing was written; stop working on it.
+
+    ``owner`` is the id of the owning node, as text.
+    """
 
     def __init__(self, record: str, owner: str, why: str = "") -> None:
         super().__init__(
@@ -76,7 +79,7 @@ class BlobNotDeleted(MeshError):
 
 
 class BlobsFull(MeshError):
-    """None of ``nodes`` has room for ``blob``. It was not kept."""
+    """None of ``nodes`` has enough free space for ``blob``. It was not stored."""
 
     def __init__(self, blob: str, nodes: Sequence[NodeId]) -> None:
         super().__init__(

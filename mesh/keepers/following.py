@@ -1,8 +1,8 @@
 """Notifies readers when a record changes.
 
-A reader on a keeper looks at its own copy. Others hear from the first keeper that something changed, and ask what: so
-nothing comes twice or is left out, whatever becomes of the keeper. A reader also asks when a member comes or goes, and
-now and then without a reason. A record that ends comes with the news, if it is small.
+A reader on a keeper reads the local copy. Other readers receive a notification from the first keeper, and then ask for
+the new entries. So no entry is duplicated or skipped, even if the keeper fails. A reader also asks when a member joins
+or leaves, and periodically. If a small record is closed, the notification includes it.
 """
 
 from __future__ import annotations
@@ -20,28 +20,28 @@ from mesh.keepers.questions import Questions
 from mesh.keepers.record_store import RecordStore
 from mesh.keepers.wire import Answer, Changed, Header, Read, decode_row
 
-WATCHED_MAX = 100_000  # records; those that watch more of them ask now and then
+WATCHED_MAX = 100_000  # records; watchers of further ones rely on polling
 
 
 class Following:
-    """Both sides of it: this node's readers, and those of others that watch what it keeps."""
+    """Tracks this node's readers, and the other nodes that watch its records."""
 
     def __init__(self, me: NodeId, store: RecordStore, copies: Copies, questions: Questions) -> None:
         self._me, self._store, self._copies, self._questions = me, store, copies, questions
-        self._readers: dict[str, list[asyncio.Future[bytes]]] = {}  # that wait for the next change of a record
+        self._readers: dict[str, list[asyncio.Future[bytes]]] = {}  # waiting for the next change of a record
         self._watchers: dict[str, set[NodeId]] = {}
         self._is_over = False
 
     # -- as a keeper -------------------------------------------------------------------------------------------------
 
     def watch(self, id: str, asker: NodeId) -> None:
-        """Somebody wants to hear of the next change."""
+        """Notify ``asker`` of the next change."""
         self._watchers.setdefault(id, set()).add(asker)
         if len(self._watchers) > WATCHED_MAX:
             del self._watchers[next(iter(self._watchers))]
 
     def tell(self, changed: dict[str, Header], written: Mapping[str, Any]) -> None:
-        """Say so to who watches, and to the readers here."""
+        """Notify the local readers and the remote watchers of these records."""
         for id in [each for each in changed if each in self._watchers or each in self._readers]:
             row = written.get(f"c/{id}") or b""
             self.wake(id, row)
@@ -51,19 +51,19 @@ class Following:
     # -- as a reader -------------------------------------------------------------------------------------------------
 
     def wake(self, id: str | None = None, row: bytes = b"") -> None:
-        """Have the readers of a record look at it, or all. ``row``: the record as it ended, encoded."""
+        """Wake the readers of a record, or all readers. ``row`` is the encoded record, if it was closed."""
         for each in [*self._readers] if id is None else [id]:
             for reader in self._readers.pop(each, ()):
                 if not reader.done():
                     reader.set_result(row)
 
     def close(self) -> None:
-        """The node ends, and its readers are told."""
+        """Wake all readers, which then raise ``Closed``."""
         self._is_over = True
         self.wake()
 
     def _changed(self, id: str) -> asyncio.Future[bytes]:
-        """Done at the next change. Who asks for the record after this call misses none. Raises ``Closed``."""
+        """Return a future for the next change. Read the record after this call to miss none. Raises ``Closed``."""
         if self._is_over:
             raise Closed(f"waiting for the record {id!r}", "the node stopped")
         reader: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
@@ -71,7 +71,7 @@ class Following:
         return reader
 
     def _leave(self, id: str, changed: asyncio.Future[bytes]) -> None:
-        """The reader goes: it waits for no change any more."""
+        """Remove a reader that no longer waits."""
         waiting = self._readers.get(id, [])
         if changed in waiting:
             waiting.remove(changed)
@@ -79,7 +79,7 @@ class Following:
                 del self._readers[id]
 
     async def more(self, id: str, after: int) -> Copy:
-        """The record with its entries behind ``after``, once it has some or is closed."""
+        """Wait until the record has entries after ``after`` or is closed, and return it with those entries."""
         changed = self._changed(id)
         try:
             copy: Copy | None = await self._ask(id, after)
@@ -93,7 +93,7 @@ class Following:
             self._leave(id, changed)
 
     async def follow(self, id: str, after: int) -> AsyncGenerator[Copy, None]:
-        """The record with its entries behind ``after``, then with each change those that are new."""
+        """Yield the record with its entries after ``after``, then the new entries after each change."""
         first, seen, shown = after, list[bytes](), None
         changed = self._changed(id)
         try:
@@ -101,7 +101,7 @@ class Following:
             base = copy.chain if copy else b""
             while True:
                 if copy is not None and copy.chain != (seen[-1] if seen else base):
-                    copy = await self._again(id, first, seen)  # the other side of a cut has won
+                    copy = await self._again(id, first, seen)  # the other side of a partition has won
                     if copy is not None:
                         first = min(first, copy.after)
                         del seen[copy.after - first :]
@@ -120,13 +120,13 @@ class Following:
             self._leave(id, changed)
 
     async def _look(self, id: str, after: int) -> Copy | None:
-        """What is new since ``after``. None: nobody can say now."""
-        with suppress(KeepersUnreachable, UnknownRecord):  # what is open is never forgotten: it comes back
+        """Return the entries after ``after``, or None if no member can supply them now."""
+        with suppress(KeepersUnreachable, UnknownRecord):  # an open record never expires, so it will be back
             return await self._ask(id, after)
         return None
 
     async def _ask(self, id: str, after: int) -> Copy:
-        """What is behind ``after`` here, or else at the first keeper; if it has no such entry, in the best copy."""
+        """Read after ``after``, locally or at the first keeper. If that copy is too short, read the best one."""
         keepers = self._copies.keepers(id)
         is_here = self._me in keepers
         mine = self._store.opened(id) if is_here else None
@@ -143,7 +143,7 @@ class Following:
         return await self._copies.read(id, after, watch=self._me not in self._copies.keepers(id))
 
     async def _again(self, id: str, first: int, seen: list[bytes]) -> Copy | None:
-        """The record from the entry on that is not what the reader has seen under its number. None: as ``_look``."""
+        """Read from the first entry that differs from what the reader has seen. Returns None as ``_poll`` does."""
         try:
             copy = await self._copies.read(id, first)
             if copy.header.seq < first:
@@ -157,7 +157,7 @@ class Following:
 
 
 def _whole(row: bytes, after: int) -> Copy | None:
-    """A record behind ``after``, if all of it came with the news."""
+    """Return the record after ``after``, if the notification included all of it."""
     if not row:
         return None
     found = decode_row(row)

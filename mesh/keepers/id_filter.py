@@ -1,4 +1,4 @@
-"""Says without the disk that an id is not there, as nearly always when a record is created.
+"""Detects without a disk read that an id is absent, which is the usual case when a record is created.
 
 Source: the counting filter of Fan et al. 2000, "Summary cache", section 5.3, with one hash.
 """
@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from zlib import crc32
 
-PLACES = 1 << 18  # a byte each; among 25,000 ids a new one is taken for one of them in 9 % of all cases
-FULL = 255  # such a place counts no more
+PLACES = 1 << 18  # one byte each; with 25,000 ids, 9 % of new ones are false positives
+FULL = 255  # a counter that reaches this value stays there
 
 
 class IdFilter:
-    """A set of ids that may answer "perhaps", and never "no" for one that it has."""
+    """A set of ids with false positives, but no false negatives."""
 
     def __init__(self) -> None:
         self._counts = bytearray(PLACES)
@@ -21,13 +21,13 @@ class IdFilter:
         return self._counts[crc32(id.encode()) % PLACES] > 0
 
     def add(self, id: str) -> None:
-        """Take it in, once more if it is there."""
+        """Add an id. Repeated additions are counted."""
         place = crc32(id.encode()) % PLACES
         if self._counts[place] < FULL:
             self._counts[place] += 1
 
     def remove(self, id: str) -> None:
-        """Take back one ``add``."""
+        """Undo one ``add``."""
         place = crc32(id.encode()) % PLACES
         if 0 < self._counts[place] < FULL:
             self._counts[place] -= 1

@@ -1,4 +1,4 @@
-"""The copies that are on their way to a keeper: one member sends each, and its room is reserved."""
+"""The copies that a keeper is receiving. One member sends each, and its space is reserved."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ import asyncio
 
 from mesh import NodeId
 
-EXPECTED_S = 10.0  # after the last page; then another member may send the copy, and its room is free
-EXPECTED_MAX = 100_000  # past it some copies may be sent twice
+EXPECTED_S = 10.0  # after the last page; then another member may send the copy, and its space is released
+EXPECTED_MAX = 100_000  # beyond it, some copies may be sent twice
 
 
 class Incoming:
-    """The senders of copies, and the bytes that they have still to send."""
+    """The senders of copies, and the bytes that they still have to send."""
 
     def __init__(self) -> None:
         self._copies: dict[str, tuple[NodeId, int, float]] = {}  # sender, bytes, deadline; the oldest first

@@ -38,13 +38,14 @@ from mesh.keepers.wire import (
 )
 
 PAGE_BYTES_MAX = 250 << 10  # of headers and entries in one message, which has at most 256 KiB
-NOTES_BYTES_MAX = 48 << 10  # of a record: they travel with it
+NOTES_BYTES_MAX = 48 << 10  # of one record; they are sent with its header
 
 
 class Keeper:
-    """Answers questions about the records of one node, in the order in which they come.
+    """Answers questions about the records of one node, in the order of their arrival.
 
-    ``watch`` is called with a record and who wants to hear of its next change, ``changed`` when this node does.
+    ``watch`` is called with a record's id and the node that subscribes to its next change. ``changed`` is called when
+    this node is notified of a change.
     """
 
     def __init__(
@@ -58,7 +59,7 @@ class Keeper:
         self.hand_overs = 0  # offers of stopping members, which rely on the copies here from then on
 
     async def ask(self, questions: list[Question], asker: NodeId) -> list[Answer]:
-        """Their answers, once all that they changed is on disk. Raises ``StorageFault``: nothing was changed."""
+        """Return the answers once their changes are on disk. Raises ``StorageFault``, and then nothing was changed."""
         async with self._turn:
             self._bytes_left = PAGE_BYTES_MAX
             answers = [await self._answer(each, asker) for each in questions]
@@ -66,7 +67,7 @@ class Keeper:
         return answers
 
     async def drop(self, known: Header, hand_overs: int | None = None) -> bool:
-        """Forget a record, unless it changed or the count of ``hand_overs`` did; whether it is gone."""
+        """Remove a record, unless it or the count of ``hand_overs`` changed. Returns whether it is absent now."""
         async with self._turn:
             header = await self._store.header(known.id)
             if header is not None and (lacks(known, version(header)) or hand_overs not in (None, self.hand_overs)):
@@ -122,7 +123,7 @@ class Keeper:
                 return await self._read(header, question.after, question.is_single)
 
     async def _read(self, header: Header, after: int, is_single: bool = False) -> Answer:
-        """The record with what fits of its entries; its chain up to them."""
+        """Return the header, as many entries as fit, and the chain before them."""
         if not 0 <= after <= header.seq:
             return Answer(DONE, header.chain, copy(header))
         self._bytes_left -= len(encode(header))
@@ -149,6 +150,8 @@ class Keeper:
         return Answer(DONE, header.chain)
 
     async def _append(self, header: Header, new: Append) -> Answer:
+        # Safety: a write is accepted only from the newest owner that this keeper knows, and only if it continues
+        # this log. A first write has skipped the claim, so it must not replace another owner.
         if new.epoch < header.epoch or (new.is_first and header.epoch not in (UNOWNED, new.epoch)):
             return Answer(FENCED, header.chain, copy(header))
         if header.seq < new.after:
@@ -156,16 +159,17 @@ class Keeper:
         had, known = header.seq, 0
         chain = await self._chain(header, new.after)
         if new.chain not in (b"", chain):
-            return Answer(BEHIND, header.chain, copy(header))  # of a cut that others won, or not yet lost
+            # The logs diverged in a partition. Either this copy has lost, or the writer's has and it does not know yet.
+            return Answer(BEHIND, header.chain, copy(header))
         lines = chained(chain, new.epoch, new.bodies)
         if new.after < had:
             known = min(had - new.after, len(lines))
             if await self._chain(header, new.after + known) != lines[known - 1].chain:
                 if header.last >= new.epoch:
                     return Answer(DIFFERS, header.chain, copy(header))
-                known = 0  # written by an owner before this one, who did not know of it
+                known = 0  # the entries here are from an earlier owner, and the new owner never saw them: replace them
             elif known == len(lines) and (header.closed_ms or not new.closed_ms):
-                return Answer(DONE, lines[-1].chain)  # it came before
+                return Answer(DONE, lines[-1].chain)  # a retry of entries that are already stored
             elif known < had - new.after:
                 return Answer(DIFFERS, header.chain, copy(header))
         if header.closed_ms:
@@ -192,7 +196,7 @@ class Keeper:
     # -- other keepers -----------------------------------------------------------------------------------------------
 
     async def _choose(self, offer: Offer, asker: NodeId) -> Answer:
-        """Which of the offered copies are wanted here."""
+        """Choose which of the offered copies this keeper wants."""
         now, answer = self._clock(), Answer(DONE)
         self.hand_overs += offer.is_hand_over
         for place, each in enumerate(offer.versions):
@@ -222,13 +226,13 @@ class Keeper:
         return lacks(mine, theirs)
 
     async def _extend(self, more: Extend, mine: Header | None, asker: NodeId) -> Answer:
-        """Take in another member's copy, where it is the better one."""
+        """Store part of another member's copy, if that copy is the better one."""
         theirs, id = more.header, more.header.id
         before = None if mine is None else copy(mine)
         if mine is None:
             mine = Header(theirs.kind, id, theirs.copies)
         had, is_better = mine.seq, rank(theirs) > rank(mine)
-        if is_complete(mine) and more.now_ms:  # a member of version 1 would go on sending until its copy is taken
+        if is_complete(mine) and more.now_ms:  # a member of version 1 would keep sending until its copy is accepted
             is_better = False
         if is_better:
             if more.after > had or await self._chain(mine, more.after) != more.chain:
@@ -242,7 +246,7 @@ class Keeper:
                 mine.last, mine.chain = more.lines[-1].epoch, more.lines[-1].chain
             mine.head, mine.closed_ms, mine.until_ms = theirs.head, 0, 0
         elif not mine.seq:
-            return Answer(MISSING)  # only what others add to it was sent
+            return Answer(MISSING)  # only the owner and the notes were sent, and no entries
         if theirs.closed_ms and (mine.closed_ms or mine.seq == theirs.seq):
             self._keep(mine, theirs, more.now_ms)
         mine.copies = max(mine.copies, theirs.copies)

@@ -20,7 +20,7 @@ log = logging.getLogger("gossamer.keepers")
 
 
 class Keeping:
-    """The archives of one node. ``blob_bytes_max``: how much this node keeps of blobs."""
+    """The archives of one node. ``blob_bytes_max`` limits the size of its blobs."""
 
     def __init__(self, node: Node, context: Context, blob_bytes_max: int) -> None:
         self._node, self._context, self._blob_bytes_max = node, context, blob_bytes_max
@@ -29,7 +29,7 @@ class Keeping:
         self._blobs: Blobs | None = None
 
     def archive(self, name: str) -> Archive:
-        """That for "records", or for "blobs"."""
+        """Return the archive "records" or "blobs", and create it at first use."""
         if name not in self.archives:
             self.archives[name] = (
                 BlobArchive(self._node, self._context, self._placement, self._blob_bytes_max)
@@ -39,26 +39,27 @@ class Keeping:
         return self.archives[name]
 
     async def answer(self, name: str, request: Request[bytes]) -> bytes:
-        """Another node asks."""
+        """Answer another node's request to the archive ``name``."""
         return await self.archive(name).answer(request)
 
     @property
     def records(self) -> Records:
-        """Records with one writer at a time."""
+        """The replicated records, each with one writer at a time."""
         return self.archive("records").records
 
     @property
     def blobs(self) -> Blobs:
-        """Large values."""
+        """The store for large values."""
         if self._blobs is None:
             self._blobs = Blobs(self._node, self.archive("blobs"))
         return self._blobs
 
     async def hand_over(self, timeout_s: float = HAND_OVER_S) -> None:
-        """Announce that the node stops, and give its records and blobs to the members that stay: first one copy of
-        each, then the others. Call it while the node still answers.
+        """Announce that the node stops, and send its records and blobs to the remaining members.
 
-        It returns at once if no member stays, and gives up when nothing moves any more or after ``timeout_s``. All
+        One copy of each is sent first, then the others. Call this while the node still answers requests.
+
+        It returns at once if no member remains, and gives up when it makes no progress or after ``timeout_s``. All
         copies also stay on this node. A warning counts those that no other member has confirmed.
         """
         self._context.announce("stopping")
@@ -80,7 +81,7 @@ class Keeping:
                 log.warning(text, len(sizes), name, sum(sizes.values()), fate)
 
     def close(self) -> None:
-        """The node ends."""
+        """Close all archives."""
         self._placement.end()
         for each in self.archives.values():
             each.close()

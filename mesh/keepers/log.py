@@ -1,9 +1,9 @@
 """The rules of a record's log: which writes a keeper accepts.
 
-An entry belongs to the epoch that wrote it. Where copies differ, after a cut in which both sides wrote, one of them
-wins as a whole: what was closed stays closed, then the higher epoch of the last entry counts, then the longer log. This
-is the order in which Raft compares logs (Ongaro and Ousterhout 2014, section 5.4.1); the greatest of any number of
-copies is the same in whatever order they meet.
+An entry belongs to the epoch that wrote it. Copies can differ after a partition in which both sides wrote. One of them
+then wins as a whole: a closed one first, then the one whose last entry has the higher epoch, then the longer one. This
+is the order in which Raft compares logs (Ongaro and Ousterhout 2014, section 5.4.1). The winner does not depend on the
+order in which copies are compared.
 
 A blob is a record of an empty entry and its parts. Its id is the hash of its data, so all complete copies are equally
 good. Each put raises its epoch. A delete leaves a tombstone with an epoch just above the highest that it saw: this
@@ -21,18 +21,18 @@ from mesh.keepers.wire import Append, Header, Line, Version
 
 BLOB = "blob"  # the kind of a blob's record
 FOREVER_MS = (1 << 53) - 1
-SLACK_MS = 1000  # by which two keepers' times to keep a record may differ: a message takes time
+SLACK_MS = 1000  # by which the expiry times of two copies may differ, because a message takes time
 
 Rank = tuple[bool, Epoch, int, bytes]
 
 
 def rank(header: Header) -> Rank:
-    """What decides between two copies: the greater one wins."""
+    """Return the sort key of a copy. The greater one wins."""
     return header.closed_ms > 0, header.last, header.seq, header.chain
 
 
 def chained(chain: bytes, epoch: Epoch, bodies: Iterable[bytes]) -> list[Line]:
-    """``bodies`` as lines that follow on ``chain``."""
+    """Return ``bodies`` as lines that continue ``chain``."""
     lines = []
     owner = b"%d %s " % (epoch[0], epoch[1].encode())
     for body in bodies:
@@ -45,7 +45,7 @@ FIRST = chained(b"", UNOWNED, [b""])[0]  # the entry that begins a blob
 
 
 def is_complete(header: Header | None) -> bool:
-    """Whether it is a blob that was sent to its end."""
+    """Whether it is a blob whose upload has finished."""
     return header is not None and header.kind == BLOB and header.closed_ms > 0
 
 
@@ -55,7 +55,7 @@ def is_tombstone(copy: Header | Version | None) -> bool:
 
 
 def supersedes(one: Header, other: Header) -> bool:
-    """Whether a reader that has found both copies believes ``one``."""
+    """Whether a reader that has found both copies uses ``one``."""
     if is_tombstone(one) or is_tombstone(other) or (is_complete(one) and is_complete(other)):
         return (one.epoch, one.closed_ms > 0) > (other.epoch, other.closed_ms > 0)
     return rank(one) > rank(other)
@@ -74,7 +74,7 @@ def local_until(copy: Header | Version | Append, sender_ms: int, now_ms: int) ->
 def joined_notes(
     one: dict[str, tuple[int, bytes]], other: dict[str, tuple[int, bytes]]
 ) -> dict[str, tuple[int, bytes]]:
-    """The notes of both; of two under one name the earlier."""
+    """Return the notes of both. Of two with the same name, the earlier one wins."""
     notes = dict(one)
     for name, note in other.items():
         notes[name] = min(notes.get(name, note), note)
@@ -82,7 +82,7 @@ def joined_notes(
 
 
 def version(header: Header) -> Version:
-    """How far this copy is."""
+    """Summarize a copy, so that another keeper can compare it with its own."""
     notes = 0
     if header.notes:
         names = "\0".join(sorted(header.notes)).encode()
@@ -92,7 +92,7 @@ def version(header: Header) -> Version:
 
 
 def lacks(mine: Header | None, theirs: Version) -> bool:
-    """Whether ``theirs`` has something that ``mine`` has not. Both have their times by the same clock.
+    """Whether ``theirs`` has something that ``mine`` lacks. The times of both must be by the same clock.
 
     A tombstone and a complete copy always lack each other: one of the two keepers has to remove what it holds.
     """

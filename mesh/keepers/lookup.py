@@ -12,12 +12,12 @@ from mesh.keepers.base import COPIES
 from mesh.keepers.log import is_complete, is_tombstone, supersedes
 from mesh.keepers.wire import Answer, Header, Read
 
-PAUSES_S = (0.5, 1.0, 2.0, 4.0, 8.0)  # while no keeper answers that is alive: its disk may be busy
+PAUSES_S = (0.5, 1.0, 2.0, 4.0, 8.0)  # while no live keeper answers: its disk may be busy
 
 
 @dataclass(frozen=True, slots=True)
 class Lookup:
-    """The answers of some members about one blob. ``silent``: those that gave none."""
+    """The answers of some members about one blob. ``silent`` lists the members that did not answer."""
 
     answers: dict[NodeId, Answer]
     silent: list[NodeId]
@@ -30,12 +30,12 @@ class Lookup:
 
     @property
     def headers(self) -> dict[NodeId, Header]:
-        """Of complete copies, uploads and tombstones."""
+        """The headers of complete copies, uploads and tombstones."""
         return {member: each.header for member, each in self.answers.items() if each.header is not None}
 
     @property
     def complete(self) -> dict[NodeId, Header]:
-        """Of complete copies, whether or not another member has their tombstone."""
+        """The headers of complete copies, whether or not another member has their tombstone."""
         return {member: each for member, each in self.headers.items() if is_complete(each)}
 
     @property
@@ -45,7 +45,7 @@ class Lookup:
 
     @property
     def best(self) -> Header | None:
-        """The header that counts."""
+        """The header that supersedes all others."""
         best = None
         for each in sorted(self.headers.values(), key=is_complete):
             if best is None or supersedes(each, best):

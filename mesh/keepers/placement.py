@@ -1,4 +1,4 @@
-"""Which members keep a record: the best of those that are here now, by rendezvous hashing.
+"""Chooses the keepers of a record among the online members, by rendezvous hashing.
 
 Source: Thaler and Ravishankar 1998, "Using name-based mappings to increase hit rates".
 """
@@ -15,16 +15,16 @@ from mesh.callbacks import Callbacks
 from mesh.extension import Context, Peer
 from mesh.keepers.wire import Names, encode
 
-REMEMBERED_MAX = 10_000  # records whose keepers are remembered, until a member comes or goes
-UNSETTLED_S = 30.0  # how long copies may take to go where they belong once members came back (guess)
+REMEMBERED_MAX = 10_000  # records whose keepers are cached, until a member joins or leaves
+UNSETTLED_S = 30.0  # how long copies may take to reach their keepers after members rejoined (guess)
 PROBE_S = 5.0  # for the answer to a probe, and before the next one
 
 
 def ranked(id: str, members: Iterable[tuple[NodeId, bool]], copies: int) -> list[NodeId]:
-    """The keepers of ``id`` among ``members`` (node, has a disk), the first one first; ``copies`` of them at most.
+    """Return at most ``copies`` keepers of ``id``, by rank. ``members`` are pairs of a node and whether it has a disk.
 
-    A member without a disk keeps only if none has one. Everybody who knows the same members computes the same. When a
-    member comes or goes, only records change their keepers that it has a part in.
+    A member without a disk is chosen only if none has one. All nodes that know the same members get the same result.
+    When a member joins or leaves, only the records that it keeps change their keepers.
     """
     known = [*members]
     able = [node for node, has_disk in known if has_disk] or [node for node, _ in known]
@@ -46,7 +46,7 @@ class Placement:
         self._is_current = False
         self._here: dict[NodeId, Peer] = {}
         self._pool: dict[NodeId, Peer] = {}
-        self._came: dict[NodeId, float] = {}  # when: members that were not here before
+        self._came: dict[NodeId, float] = {}  # when each new or restarted member came online
         self._keepers: dict[tuple[str, int], list[NodeId]] = {}
         self._probes: dict[tuple[NodeId, int], asyncio.Event] = {}  # by incarnation; set after the first attempt
         self._too_old: set[NodeId] = set()
@@ -74,7 +74,7 @@ class Placement:
 
     @property
     def here(self) -> list[NodeId]:
-        """The members that may hold copies, this node included. A suspect is here until it is known to be down."""
+        """The members that may hold copies, this node included. A suspect counts until it is known to be down."""
         self._refresh()
         return [*self._here]
 
@@ -86,9 +86,11 @@ class Placement:
 
     @property
     def away(self) -> list[NodeId]:
-        """Members that may come back, and have what no member here has. Some may be known only from this node's disk.
+        """Offline members that may return with data that no online member has.
 
-        A member that left in order has handed its copies over, but not to members without a disk.
+        Some may be known only from this node's disk.
+
+        A member that left gracefully has handed its copies over, but not to members without a disk.
         """
         context, peers = self._context, self._context.peers
         away = [each.id for each in peers.values() if each.state in ("suspect", "down")]
@@ -98,12 +100,12 @@ class Placement:
         return [each for each in away if not context.is_retired(each)]
 
     def has_disk(self, member: NodeId) -> bool:
-        """Whether ``member``, which is here or away, has a disk."""
+        """Whether ``member``, online or not, has a disk."""
         peer = self._context.peers.get(member)
         return peer is None or peer.has_disk  # unheard members are away only if they have one
 
     def require_members(self, id: str) -> None:
-        """Raise ``KeepersUnreachable`` if this node has no disk, was told to join others, and has met none."""
+        """Raise ``KeepersUnreachable`` if this node has no disk, is configured to join others, and has met none."""
         context = self._context
         if context.joins and len(context.peers) == 1 and not context.peers[context.id].has_disk:
             raise KeepersUnreachable(id, [], "this node has no data directory, and reaches no other member")
@@ -128,7 +130,7 @@ class Placement:
         return ranked(id, [(each, True) for each in pool], len(pool))
 
     def keepers(self, id: str, copies: int) -> list[NodeId]:
-        """The members that new copies of ``id`` go to, the first one first."""
+        """Return the members that receive new copies of ``id``, by rank."""
         self._refresh()
         found = self._keepers.get((id, copies))
         if found is None:
@@ -138,7 +140,7 @@ class Placement:
         return found
 
     def holders(self, id: str, copies: int) -> list[NodeId]:
-        """Its keepers, and who else may have a better copy: in a cut each side had keepers of its own."""
+        """Return its keepers, and others that may have a better copy: each side of a partition had its own keepers."""
         keepers = self.keepers(id, copies)
         if not self._came or len(keepers) == len(self._here):
             return keepers
@@ -153,7 +155,7 @@ class Placement:
     # -- older members -----------------------------------------------------------------------------------------------
 
     async def probed(self) -> None:
-        """Return when each member of version 1 was asked once whether it keeps anything: within ``PROBE_S``."""
+        """Wait until each member of version 1 was probed once. This takes at most ``PROBE_S``."""
         self._refresh()
         for each in [*self._probes.values()]:
             await each.wait()

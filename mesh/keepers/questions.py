@@ -11,13 +11,13 @@ from mesh.extension import Spawn
 from mesh.keepers.batcher import Batcher, Queue
 from mesh.keepers.wire import Answer, Question, decode_answers, encode
 
-PATIENCE_S = 1.0  # a member that is slower than others is not waited for after so long (guess: a disk may be that slow)
+PATIENCE_S = 1.0  # how long to wait for a member that is slower than others (guess: a disk may be that slow)
 
 Outcome: TypeAlias = Answer | MeshError
 
 
 class Questions(Batcher[Question, Answer]):
-    """The questions of one archive. ``here`` answers for this node, ``name`` is the request that others answer."""
+    """Batches the questions of one archive. ``here`` answers for this node, and others answer the request ``name``."""
 
     def __init__(
         self, node: Node, name: str, spawn: Spawn, here: Callable[[list[Question], NodeId], Awaitable[list[Answer]]]
@@ -28,7 +28,7 @@ class Questions(Batcher[Question, Answer]):
     async def ask_all(
         self, members: Sequence[NodeId], question: Question, first: Question | None = None
     ) -> dict[NodeId, Answer]:
-        """The answers of those that give one. The first member may be asked something else."""
+        """Return the answers of the members that answer. ``first`` replaces the question to the first member."""
         raw, answers = encode(question), dict[NodeId, Answer]()
         waiting = [
             (member, self.ask(member, first) if first is not None and not at else self.ask(member, question, raw))
@@ -52,7 +52,7 @@ class Questions(Batcher[Question, Answer]):
         loop = asyncio.get_running_loop()
         now, due = loop.time(), self._timer.when() if self._timer is not None else 0.0
         for member, queue in self._queues.items():
-            queue.since += now - due  # this node itself was held up for so long, which says nothing of others
+            queue.since += now - due  # this node itself was stalled that long, which is not the member's fault
             if queue.since < min(self._answered, now - PATIENCE_S):
                 queue.fail(RequestTimeout(member, self._name, PATIENCE_S))
         self._timer = loop.call_later(PATIENCE_S / 2, self._look) if self._queues else None

@@ -1,7 +1,7 @@
 """The records that this node stores for the mesh, on disk, and open ones also in memory.
 
-What a question changes is in memory at once and on disk soon after; its answer goes out only then. Everything that
-changes while a commit is under way is in the next one.
+A change is in memory at once and on disk soon after. Its answer is sent only then. All changes that are made during one
+commit go into the next.
 
     o/ID, c/ID     an open, a closed record: its header, and its entries while they are few and small
     e/ID/SEQ       an entry of a larger one
@@ -23,19 +23,22 @@ from mesh.keepers.log import BLOB, FOREVER_MS
 from mesh.keepers.wire import Header, Line, Row, decode_line, decode_row, encode
 from mesh.keepers.write_buffer import REMOVED, WriteBuffer
 
-LINE_BYTES = 40  # at most, of an encoded entry beside its body and the id of its owner
+LINE_BYTES = 40  # at most, of an encoded entry without its body and the id of its owner
 LIST_MAX = 400  # closed records in one value: 64 KiB at most
 SMALL_BYTES = 1024  # of all entries: up to that a record is one value on disk …
-SMALL_ENTRIES = 6  # … and that many entries: each change writes them anew
-READ_MAX = 1000  # closed records whose entries are remembered since they were read
+SMALL_ENTRIES = 6  # … and up to this many entries, since each change rewrites all of them
+READ_MAX = 1000  # closed records whose entries stay cached after a read
 NEARLY = 0.9  # of the limit: the rest is for new blobs and last copies
 
 log = logging.getLogger("gossamer.keepers")
 
 
 class RecordStore:
-    """``on_written`` is called with what changed, once that is on disk, and with all that was written, by key.
-    ``life`` is another one at each start. ``on_damage`` is called with the id of a record that is found damaged."""
+    """Stores the records of one archive.
+
+    ``on_written`` is called after each commit with the changed headers, and with all written values by key. ``life``
+    must differ at each start. ``on_damage`` is called with the id of a record that is found damaged.
+    """
 
     def __init__(
         self, store: Store, on_written: Callable[[dict[str, Header], dict[str, Any]], object], life: int,
@@ -43,7 +46,7 @@ class RecordStore:
     ) -> None:  # fmt: skip
         self._store, self._on_written, self._life, self._bytes_max = store, on_written, life, bytes_max
         self._size = 0
-        self.sizes: dict[str, int] = {}  # bytes by record, where they are limited
+        self.sizes: dict[str, int] = {}  # bytes by record, if the store has a limit
         self.used: dict[str, float] = {}  # when one was last read or written since the start, in loop time
         self._resized: set[str] = set()  # since the last commit began …
         self._committing: set[str] = set()  # … and in it
@@ -51,19 +54,19 @@ class RecordStore:
         self.on_damage: Callable[[str], object] = lambda id: None
         self._open: dict[str, Header] = {}
         self._small: dict[str, list[Line]] = {}  # all entries of open records that are one value …
-        self._small_read: dict[str, list[Line]] = {}  # … and of closed ones that were looked at of late
+        self._small_read: dict[str, list[Line]] = {}  # … and of closed ones that were read recently
         self._changed: dict[str, Header] = {}  # since the last commit began
-        self._ends: dict[int, list[str]] = defaultdict(list)  # closed since then, by the second when they may go
+        self._ends: dict[int, list[str]] = defaultdict(list)  # closed since then, by the second of their expiry
         self.buffer = WriteBuffer(store, self._on_commit, self._on_lost)
         self._commits = 0
         self._is_loaded = False
         self.former: set[str] = set()  # records that were open on disk at the start
         self.closed = 0  # closed records …
         self._closed_ids, self._has_all_ids = IdFilter(), False  # … and their ids, once all on disk were counted
-        self.forgotten_ms = 0  # those that end before were forgotten for lack of room
+        self.forgotten_ms = 0  # records that expire before this time were removed for lack of space
 
     async def load(self) -> None:
-        """Read what is open from disk."""
+        """Load the open records from disk."""
         async for row in self._rows("o/"):
             if row.header.id not in self._open:
                 self._open[row.header.id] = row.header
@@ -73,7 +76,7 @@ class RecordStore:
         self._is_loaded = True
 
     async def count(self) -> None:
-        """Count what is closed, and how much there is where that is limited."""
+        """Count the closed records and, if the store has a limit, the bytes of all records."""
         self.closed = 0
         with suppress(StorageFault):
             async for key, _ in self._store.scan("c/"):
@@ -85,7 +88,7 @@ class RecordStore:
                 if header.id not in self.sizes:
                     self._resize(header.id, header)
 
-    # -- room --------------------------------------------------------------------------------------------------------
+    # -- capacity ------------------------------------------------------------------------------------------------------
 
     def has_room(self, more: int, share: float = 1.0) -> bool:
         """Whether ``more`` bytes fit into that share of the limit."""
@@ -93,14 +96,13 @@ class RecordStore:
 
     @property
     def excess(self) -> int:
-        """By how many bytes closed records exceed ``NEARLY`` of the limit. An upload may still fail, and does not
-        count."""
+        """The bytes by which closed records exceed ``NEARLY`` of the limit. Uploads may fail, so they do not count."""
         if self._bytes_max is None or self.has_room(0, NEARLY):
             return 0
         return max(0, self._size - sum(each.size for each in self._open.values()) - int(self._bytes_max * NEARLY))
 
     def use(self, id: str, now: float) -> None:
-        """It was read or written."""
+        """Record the time of a read or write."""
         if id in self.sizes:
             self.used[id] = now
 
@@ -143,7 +145,7 @@ class RecordStore:
     # -- reading -----------------------------------------------------------------------------------------------------
 
     def open(self) -> Iterator[Header]:
-        """Records that are not closed."""
+        """Return the records that are not closed."""
         return iter([*self._open.values()])
 
     def opened(self, id: str) -> Header | None:
@@ -184,7 +186,7 @@ class RecordStore:
         return self._small.get(id, ())
 
     async def find_line(self, id: str, seq: int) -> Line | None:
-        """One entry, if it is here and sound, also where the header is damaged. ``header`` was called before."""
+        """Return one entry if it is stored and intact, even if the header is damaged. Call ``header`` first."""
         lines = self._small.get(id) or self._small_read.get(id)
         if lines is not None and seq <= len(lines):
             return lines[seq - 1]
@@ -204,7 +206,7 @@ class RecordStore:
         return line
 
     async def lines(self, header: Header, after: int, bytes_max: int, last: int) -> list[Line]:
-        """Entries behind ``after`` up to ``last``, of at most ``bytes_max`` in a message."""
+        """Return the entries after ``after`` up to ``last`` that fit into ``bytes_max`` of a message."""
         found: list[Line] = []
         for seq in range(after + 1, last + 1):
             line = await self.line(header.id, seq)
@@ -217,7 +219,7 @@ class RecordStore:
     # -- changing ----------------------------------------------------------------------------------------------------
 
     def put(self, header: Header, had: int, after: int = 0, lines: Sequence[Line] = ()) -> None:
-        """Keep ``header`` as it is now, with ``lines`` behind ``after``. Its log had so many entries before."""
+        """Store ``header``, and ``lines`` after the entry ``after``. ``had`` is the previous number of entries."""
         id = header.id
         known = self._small.pop(id, None) or self._small_read.pop(id, None)
         small = [] if known is None else known
@@ -265,7 +267,7 @@ class RecordStore:
             self.buffer.set(_key(id, seq), encode(line))
 
     def remove(self, header: Header) -> None:
-        """Forget it."""
+        """Remove a record."""
         id = header.id
         if (self._small.pop(id, None) or self._small_read.pop(id, None)) is None:
             for seq in range(1, header.seq + 1):
@@ -275,7 +277,7 @@ class RecordStore:
         self._remove_rest(id)
 
     async def purge(self, id: str) -> None:
-        """Forget it, with the entries that a damaged header has left behind."""
+        """Remove a record, including the entries that a damaged header has left behind."""
         keys, scan = [f"c/{id}"], self._store.scan(f"e/{id}/")
         if id in self.damaged:
             with suppress(StorageFault):
@@ -303,7 +305,7 @@ class RecordStore:
         self.buffer.flush()
 
     async def forget(self, now_ms: int, closed_max: int) -> None:
-        """Remove closed records whose time is over, and the next ones while there are more than ``closed_max``."""
+        """Remove expired records, and those that expire next while more than ``closed_max`` are closed."""
         scan = self._store.scan("x/")
         try:
             async for key, ids in scan:
@@ -324,7 +326,7 @@ class RecordStore:
                 self.buffer.flush()
 
     def is_over(self, until_ms: int, now_ms: int) -> bool:
-        """Whether a closed record that may be forgotten then is not kept here any more."""
+        """Whether a closed record that expires at ``until_ms`` is no longer kept here."""
         return until_ms <= max(now_ms, self.forgotten_ms)
 
     # -- writing -----------------------------------------------------------------------------------------------------
@@ -340,10 +342,10 @@ class RecordStore:
         return partial(self._on_written, changed)
 
     async def _on_lost(self, _: StorageFault) -> None:
-        """A commit failed: forget what it held, and what followed from it."""
+        """Discard the changes of a failed commit, and those that depend on them."""
         self._changed, self._open = {}, {}
         self._small, self._small_read, self._is_loaded = {}, {}, False
-        self._has_all_ids = False  # what was to be removed is still there: the disk is asked until the next start
+        self._has_all_ids = False  # removals may have failed, so the filter is not used until the next start
         self._ends.clear()
         await self.load()
         for id in sorted(self._committing | self._resized):
@@ -351,7 +353,7 @@ class RecordStore:
 
 
 def encoded_size(line: Line) -> int:
-    """At most how many bytes it takes in a message."""
+    """Return an upper bound for the bytes that ``line`` takes in a message."""
     return len(line.body) + len(line.epoch[1].encode()) + LINE_BYTES
 
 

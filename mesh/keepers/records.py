@@ -1,4 +1,4 @@
-"""Creates, writes, reads and lists kept records, from any node."""
+"""Creates, writes, reads and lists replicated records, from any node."""
 
 from __future__ import annotations
 
@@ -41,13 +41,13 @@ NOTE_BYTES_MAX = 16 << 10  # and of all notes of a record 48 KiB
 ID_CHARS_MAX = 128
 KNOWN_MAX = 10_000  # records that this node writes to
 LIST_S = 5.0  # how long a member may take to list what it keeps
-KEEP_S = 3600.0  # how long a closed record is kept, unless its head says otherwise (``keep_s``)
+KEEP_S = 3600.0  # how long a closed record is kept, unless its head has ``keep_s``
 
 _decode = msgspec.msgpack.Decoder().decode
 
 
 class KeptRecords:
-    """``Records`` on a real node. ``listing`` is the stream of headers of another node, ``clock`` wall time in ms."""
+    """Implements ``Records``. ``listing`` names the stream of another node's headers; ``clock`` is wall time in ms."""
 
     def __init__(
         self, node: Node, listing: str, store: RecordStore, questions: Questions, copies: Copies, following: Following,
@@ -57,10 +57,11 @@ class KeptRecords:
         self._following, self._clock, self._me = following, clock, [node.id]
         self._callbacks: dict[str, Callbacks[Callable[[Record], object]]] = defaultdict(Callbacks)
         self._awaited: dict[str, Callable[[], object]] = {}
-        self._known: dict[str, tuple[int, bytes]] = {}  # what this node wrote to last: how far, and the chain there
+        # The length and chain of the records that this node wrote to last.
+        self._known: dict[str, tuple[int, bytes]] = {}
 
     async def create(self, kind: str, id: str, body: Any, *, head: dict[str, Any], copies: int = COPIES) -> Record:
-        """Begin it with one entry, unless it exists: either way what there is now."""
+        """Create a record with one entry, unless it exists. Returns the current record in both cases."""
         check_id(id)
         raw = _encoded(body, ENTRY_BYTES_MAX)
         _encoded(head, HEAD_BYTES_MAX)
@@ -78,7 +79,7 @@ class KeptRecords:
         return await self.read(id)
 
     async def claim(self, id: str, epoch: Epoch) -> Record:
-        """Own it from now on: whoever owned it under a lower epoch is refused. All of it comes back."""
+        """Take ownership and return the whole record. Writes under a lower epoch are refused from now on."""
         answers = await self._copies.write(Claim(id, epoch), Claim(id, epoch, is_read=True))
         answer = answers.get(self._copies.keepers(id)[0])
         if answer is None or answer.header is None or len(answer.lines) < answer.header.seq:
@@ -100,8 +101,10 @@ class KeptRecords:
         self, id: str, bodies: Sequence[Any], *, epoch: Epoch, after: int, head: dict[str, Any], close: bool = False,
         first: bool = False,
     ) -> int:  # fmt: skip
-        """Add entries ``after + 1`` and on. Sent again after a failure, the same ones are no error. ``first``: the
-        epoch was not claimed; this does it, unless the record has another owner."""
+        """Append entries, numbered from ``after + 1``. Retrying with the same entries is safe.
+
+        ``first`` means that the epoch was not claimed. This call then claims it, unless the record has another owner.
+        """
         if not bodies:
             raise ValueError("an append has at least one entry")
         _encoded(head, HEAD_BYTES_MAX)
@@ -125,7 +128,7 @@ class KeptRecords:
         return copies
 
     async def note(self, id: str, name: str, body: Any) -> Any:
-        """Leave a note; back comes what is under that name: an earlier one stays."""
+        """Add a note unless one of that name exists. Returns the value that is stored under the name."""
         note = Note(id, name, _encoded(body, NOTE_BYTES_MAX), self._clock())
         for _ in range(TRIES):
             keepers = self._copies.keepers(id)
@@ -133,7 +136,7 @@ class KeptRecords:
                 answer = await self._questions.ask(keeper, note)
                 if isinstance(answer, Answer) and answer.code == FULL:
                     raise ValueRefused(f"the notes of {id!r} have too many bytes together: make them blobs")
-                if isinstance(answer, Answer) and answer.header is not None:  # what the first one has, all get
+                if isinstance(answer, Answer) and answer.header is not None:  # the first keeper's value goes to all
                     ms, raw = answer.header.notes[name]
                     others = await self._questions.ask_all(keepers[at + 1 :], Note(id, name, raw, ms))
                     if len(others) < len(keepers) - 1 or any(each.code != DONE for each in others.values()):
@@ -143,22 +146,24 @@ class KeptRecords:
         raise KeepersUnreachable(id, self._copies.keepers(id))
 
     async def read(self, id: str, after: int = 0) -> Record:
-        """It, with its entries after a number. Raises ``UnknownRecord``."""
+        """Return the record with its entries after ``after``. Raises ``UnknownRecord``."""
         return _as_record(await self._copies.read(id, after))
 
     async def more(self, id: str, after: int) -> Record:
-        """It, with its entries after a number, as soon as there are some, or it is closed."""
+        """Wait until the record has entries after ``after`` or is closed, and return it with those entries."""
         return _as_record(await self._following.more(id, after))
 
     async def follow(self, id: str, after: int = 0) -> AsyncGenerator[Record, None]:
-        """It as it is, then again with each change, ``entries`` being only the new ones; ends when it is closed. Goes
-        on over the death of keepers."""
+        """Yield the record now and after each change, with only the new entries, until it is closed.
+
+        This continues when keepers fail.
+        """
         async with aclosing(self._following.follow(id, after)) as copies:
             async for copy in copies:
                 yield _as_record(copy)
 
     async def list(self, kind: str) -> tuple[builtins.list[Record], builtins.list[Member]]:
-        """All of a kind, without entries, and the members that did not answer."""
+        """Return all records of a kind, without entries, and the members that did not answer."""
         found: dict[str, Header] = {}
 
         async def ask(member: Member) -> bool:
@@ -177,21 +182,20 @@ class KeptRecords:
         return [_record(found[id], found[id].seq) for id in sorted(found)], silent
 
     def kept(self, kind: str) -> Iterator[Record]:
-        """Those that this node keeps and that are open, without asking anybody; without entries."""
+        """Return the open records of a kind that this node keeps, without entries. This sends no request."""
         return (_record(each, each.seq) for each in self._store.open() if each.kind == kind)
 
     def is_former(self, id: str) -> bool:
-        """Whether this node found it on its disk when it started: others may have gone on with it since."""
+        """Whether the record was on this node's disk at its start. Other nodes may have changed it since."""
         return id in self._store.former
 
     def beginning(self, id: str) -> bytes:
-        """The first entry of an open record that this node keeps, as MessagePack, if it is the only one and small; else
-        nothing."""
+        """Return an open local record's first entry as MessagePack if it is small and the only one; else no bytes."""
         lines = self._store.small(id)
         return lines[0].body if len(lines) == 1 else b""
 
     def keepers(self, id: str) -> builtins.list[NodeId]:
-        """Its keepers among the members that are alive, the first one first: it alone acts for the record."""
+        """Return the record's keepers among the live members, by rank. Only the first one acts for the record."""
         return self._copies.keepers(id)
 
     def acts_for(self, id: str) -> bool:
@@ -199,15 +203,18 @@ class KeptRecords:
         return self._copies.keepers(id)[:1] == self._me
 
     def on_first(self, kind: str, callback: Callable[[], object]) -> None:
-        """Be called once, when this node keeps a record of this kind for the first time since its start."""
+        """Call ``callback`` once, when this node first keeps a record of this kind since its start."""
         self._awaited[kind] = callback
 
     def on_change(self, kind: str, callback: Callable[[Record], object]) -> Callable[[], None]:
-        """Be called when a record of this kind changes that this node acts for. Returns what ends that."""
+        """Call ``callback`` when a record of this kind changes that this node acts for.
+
+        Returns a function that removes the callback.
+        """
         return self._callbacks[kind].add(callback)
 
     def tell(self, changed: Iterable[Header]) -> None:
-        """These changed here, or were found on disk at the start."""
+        """Run the callbacks for records that changed here, or were found on disk at the start."""
         for header in changed:
             if header.kind in self._awaited:
                 self._awaited.pop(header.kind)()

@@ -1,7 +1,7 @@
 """Sends this node's copies to the members that should have them, and removes those that are surplus.
 
-A record belongs on the first members in its order that have it or can take it. Each node that holds a copy offers it to
-them, and passes over a member without room. It removes its own copy only if members of a better rank have confirmed
+A record belongs on the first members in its order that have it or can store it. Each node that holds a copy offers it
+to them, and skips a member without free space. It removes its own copy only if members of a better rank have confirmed
 theirs. The order is the same on all nodes, so no two nodes rely on each other, and the last copy stays.
 """
 
@@ -28,35 +28,35 @@ from mesh.keepers.questions import Questions
 from mesh.keepers.record_store import RecordStore
 from mesh.keepers.wire import DONE, FULL, Answer, Extend, Header, Offer, Read, encode
 
-OFFERED_AT_ONCE = 500  # versions: some 100 KiB
+OFFERED_AT_ONCE = 500  # versions in one offer: about 100 KiB
 PUSHED_AT_ONCE = 32
 FAILURES_MAX = 3  # of a push: the copy there may change meanwhile
-REST_S = 0.0003  # between sweeps, for each record: some ten times what it costs to look at it
+REST_S = 0.0003  # pause between sweeps, per record: about ten times the cost of checking it
 RETRY_S = (1.0, 60.0)  # after a sweep that did not reach a member; the pause doubles
-SWEEP_EVERY_S = 60.0  # for blobs: a copy may be lost, and room be freed, without a change of members …
-SWEEP_SHARE = 100  # … but at most once in so many rests
-STALLED_S = 5.0  # a hand-over ends when nothing has moved for so long (guess: others evict copies within 2 s)
+SWEEP_EVERY_S = 60.0  # for blobs: a copy may be lost, and space be freed, without a change of members …
+SWEEP_SHARE = 100  # … but the interval is at least this many pauses
+STALLED_S = 5.0  # a hand-over ends after this long without progress (guess: others evict copies within 2 s)
 HAND_OVER_PAUSE_S = 0.25
 
 
 class Outcome(Enum):
-    """What became of a copy that was offered to a member."""
+    """The result of offering a copy to a member."""
 
     HELD = auto()  # the member has it
-    REFUSED = auto()  # it has no room, or writing to its disk fails
+    REFUSED = auto()  # it has no free space, or writing to its disk fails
     PENDING = auto()  # another node is sending it, or the copy here has to be repaired first
     SILENT = auto()  # it did not answer
 
 
 @dataclass(slots=True)
 class Walk:
-    """The way of one copy through ``members``, until ``wanted`` of them hold it or may soon."""
+    """The progress of offering one copy to ``members`` in turn, until ``wanted`` of them hold it or soon may."""
 
     header: Header
     members: list[NodeId]
     wanted: int
     held: int = 0  # by other members
-    taken: int = 0  # of the wanted places: by those, by this node, and by members whose outcome is open
+    taken: int = 0  # of the wanted copies: by those members, by this node, and by members whose outcome is open
 
 
 @dataclass(slots=True)
@@ -69,7 +69,7 @@ class Sweep:
 
 
 class Repair:
-    """Of one archive. ``is_periodic``: it also sweeps while the members stay the same."""
+    """Repairs the copies of one archive. With ``is_periodic``, it also sweeps while the members stay the same."""
 
     def __init__(
         self,
@@ -91,9 +91,9 @@ class Repair:
     # -- one record --------------------------------------------------------------------------------------------------
 
     async def on_push(self, request: Request[tuple[str, list[bytes]]]) -> list[bytes]:
-        """Send a record to members; which of them have it now."""
+        """Send a record to the given members, and return those that have it now."""
         id, members = request.body
-        with suppress(Closed):  # this node ends
+        with suppress(Closed):  # this node is stopping
             return [each for each in members if await self._push(id, NodeId(each)) is Outcome.HELD]
         return []
 
@@ -127,7 +127,7 @@ class Repair:
         return Outcome.REFUSED if isinstance(answer, HandlerFailed) else Outcome.SILENT
 
     async def _page(self, mine: Header, theirs: Header | None) -> Extend:
-        """What a member with the copy ``theirs`` needs next. Raises ``StorageFault``."""
+        """Return the page that a member with the copy ``theirs`` needs next. Raises ``StorageFault``."""
         now, after = self._context.now_ms(), 0
         if theirs is not None and is_complete(theirs) and is_complete(mine):
             return renewal(theirs, mine, now)
@@ -173,14 +173,14 @@ class Repair:
             sweep.is_settled &= outcome in (Outcome.HELD, Outcome.REFUSED)
 
     async def _outcomes(self, member: NodeId, headers: list[Header], sweep: Sweep) -> list[Outcome]:
-        """Give a member what it lacks of these."""
+        """Send a member what it lacks of these records, and return the outcome for each."""
         offer = Offer([*map(version, headers)], self._context.now_ms(), sweep.is_hand_over)
         answer = None if member in sweep.silent else await self._questions.ask(member, offer)
         if not isinstance(answer, Answer):
             return [Outcome.SILENT] * len(headers)
         wanted, expected, refused = {*answer.wanted}, {*answer.expected}, {*answer.refused}
         peer = self._context.peers.get(member)
-        if sweep.is_hand_over and peer is not None and peer.version == 1:  # it does not say why it wants nothing
+        if sweep.is_hand_over and peer is not None and peer.version == 1:  # it gives no reason for declining
             wanted |= expected
         outcomes, pushes, accepts = [Outcome.HELD] * len(headers), [], self._placement.accepts(member)
         for at in sorted(at for at in wanted | expected if 0 <= at < len(headers)):
@@ -205,7 +205,7 @@ class Repair:
         return outcomes
 
     async def _walks(self, wanted: Callable[[Header], int]) -> AsyncIterator[list[Walk]]:
-        """The copies here, in batches, each with the number of places that ``wanted`` gives it, if that is any."""
+        """Yield the local copies in batches. ``wanted`` returns the number of members for each; 0 skips it."""
         batch: list[Walk] = []
         async for header in self._store.headers():
             if self._is_over(header):
@@ -237,7 +237,7 @@ class Repair:
         return {(each.id, each.incarnation) for each in self._placement.pool.values()}
 
     def look(self, changed: Iterable[Header]) -> None:
-        """These changed here: sweep soon if one belongs elsewhere, or if room has become short."""
+        """Sweep soon if one of these changed records belongs elsewhere, or if space is short."""
         for each in changed:
             if not _is_upload(each) and (not self._is_keeper(each) or (each.closed_ms and self._store.excess)):
                 self.hasten()
@@ -280,7 +280,7 @@ class Repair:
                 sweep.is_settled &= await self._keeper.drop(walk.header, hand_overs)
 
     async def _evict(self, sweep: Sweep) -> None:
-        """Make room: remove the copies that were not read for longest, if a member of a better rank has one."""
+        """Free space: remove the least recently used copies that a member of a better rank also has."""
         store = self._store
         ids = sorted(store.sizes, key=lambda id: -store.used.get(id, 0.0)) if store.excess else []
         while ids and (excess := store.excess):
@@ -298,12 +298,12 @@ class Repair:
     # -- when it stops -----------------------------------------------------------------------------------------------
 
     async def sizes(self) -> dict[str, int]:
-        """Of the records that a hand-over has to move."""
+        """Return the sizes of the records that a hand-over has to move."""
         headers = self._store.headers()
         return {each.id: each.size async for each in headers if not _is_upload(each) and not self._is_over(each)}
 
     async def hand_over(self, left: dict[str, int]) -> None:
-        """Give each record in ``left`` to one member that stays, and remove it from there when one confirms it."""
+        """Send each record in ``left`` to one remaining member, and remove it from ``left`` once that is confirmed."""
         moved, failures = self._context.clock(), 0
         while left and self._placement.is_leaving:
             before, sweep = (self._progress, len(left)), Sweep(is_hand_over=True)
@@ -313,7 +313,7 @@ class Repair:
                     if each.held:
                         left.pop(each.header.id, None)
             for id in [id for id in left if id not in self._store.damaged and not await self._store.header(id)]:
-                del left[id]  # its time was over
+                del left[id]  # it has expired
             if before != (self._progress, len(left)):
                 moved, failures = self._context.clock(), 0
             elif (failures := failures + 1) >= FAILURES_MAX and self._context.clock() - moved >= STALLED_S:
@@ -322,7 +322,7 @@ class Repair:
                 await asyncio.sleep(HAND_OVER_PAUSE_S)
 
     async def replicate(self) -> None:
-        """After a hand-over: send the other copies too. The members that stay make up for what is left out."""
+        """Send the other copies too, after a hand-over. The remaining members repair what this misses."""
         sweep = Sweep()
         async for walks in self._walks(_copies):
             if self._placement.is_leaving:
@@ -330,7 +330,7 @@ class Repair:
 
 
 def renewal(theirs: Header, mine: Header, now_ms: int) -> Extend:
-    """What gives the complete blob ``theirs`` the epoch, the time and the number of copies of ``mine``."""
+    """Return a message that gives the complete blob ``theirs`` the epoch, expiry and number of copies of ``mine``."""
     header = replace(theirs, copies=mine.copies, epoch=mine.epoch, closed_ms=mine.closed_ms, until_ms=mine.until_ms)
     return Extend(header, theirs.seq, theirs.chain, [], now_ms)
 

@@ -19,12 +19,12 @@ class Source:
     """Data that can be read again from its beginning."""
 
     def parts(self) -> AsyncGenerator[bytes, None]:
-        """It in parts of ``CHUNK_BYTES``; the last may be smaller."""
+        """Yield the data in parts of ``CHUNK_BYTES``. The last one may be smaller."""
         raise NotImplementedError
 
 
 class Bytes(Source):
-    """Already in memory."""
+    """Data in memory."""
 
     def __init__(self, data: Any) -> None:
         try:
@@ -40,7 +40,7 @@ class Bytes(Source):
 
 
 class File(Source):
-    """On the disk of this machine. Raises ``OSError``."""
+    """Data in a local file. Reading raises ``OSError``."""
 
     def __init__(self, path: str | os.PathLike[str], work: Work) -> None:
         self._path, self._work = path, work
@@ -52,13 +52,13 @@ class File(Source):
 
 
 class Staged(Source):
-    """On this node's disk for a moment."""
+    """Data that is stored temporarily on this node's disk."""
 
     def __init__(self, node: Node, prefix: str) -> None:
         self._store, self._prefix, self._count = node.store(STAGE), prefix, 0
 
     async def add(self, part: bytes) -> None:
-        """The next part."""
+        """Append the next part."""
         await self._store.put(f"{self._prefix}{self._count}", part)
         self._count += 1
 
@@ -67,12 +67,12 @@ class Staged(Source):
             yield await self._store.get(f"{self._prefix}{at}")
 
     async def clear(self) -> None:
-        """Remove it."""
+        """Remove all parts."""
         await self._store.update({}, [f"{self._prefix}{at}" for at in range(self._count)])
 
 
 async def evenly(data: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
-    """What an iterator gives, in parts of ``CHUNK_BYTES``."""
+    """Yield the bytes of ``data`` in parts of ``CHUNK_BYTES``."""
     held = bytearray()
     async for each in data:
         held += each

@@ -1,4 +1,4 @@
-"""Writes a blob to the first members in its order that have room for all of it."""
+"""Writes a blob to the first members in its order that have enough free space."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from mesh.keepers.repair import renewal
 from mesh.keepers.sources import Source
 from mesh.keepers.wire import DONE, FENCED, FULL, Answer, Append, Create, Extend, Header
 
-SMALL_BYTES = 16 << 10  # are packed at once, larger parts off the loop
+SMALL_BYTES = 16 << 10  # parts up to this size are compressed on the loop, larger ones in a thread
 SHORT_TRIES = 3  # attempts after which fewer copies will do; repair makes the others
-POLL_S = 0.5  # another node is sending the same data: look again after so long …
-QUIET_POLLS = 4  # … and take over after so many looks without progress
+POLL_S = 0.5  # another node is sending the same data: poll at this interval …
+QUIET_POLLS = 4  # … and take over after this many polls without progress
 
 
 class Upload:
@@ -35,12 +35,12 @@ class Upload:
         self._size, self._is_measured = name.size + name.parts, False  # on disk: at most, until it is measured
         self._asked: list[NodeId] = []  # members that were asked to take it
         self._full: list[NodeId] = []
-        self._kept: set[NodeId] = set()  # in this attempt, as the next two
+        self._kept: set[NodeId] = set()  # in this attempt, like the next two
         self._failed: list[NodeId] = []  # members that did not answer, or did not take a part
         self._is_fenced = False
 
     async def run(self) -> int:
-        """How many members have it. Raises ``BlobsFull``, ``KeepersUnreachable``, and what the source raises."""
+        """Return the number of copies. Raises ``BlobsFull``, ``KeepersUnreachable``, and what the source raises."""
         me = self._context.peers[self._context.id]
         is_client = self._context.joins and not me.has_disk  # a copy in its memory alone is no success
         for attempt, pause in enumerate((0.0, *PAUSES_S, 0.0), 1):
@@ -83,7 +83,7 @@ class Upload:
             await self._remove_tombstones(found)
 
     async def _remove_tombstones(self, found: Lookup) -> None:
-        """While the keepers are away, a reader would conclude from these that the blob is deleted."""
+        """While the keepers are offline, a reader would conclude from these tombstones that the blob is deleted."""
         members = [each for each, header in found.headers.items() if is_tombstone(header) and each not in self._kept]
         if members:
             now, until = self._times()
@@ -96,7 +96,7 @@ class Upload:
         return now, min(now + self._keep_ms, FOREVER_MS)
 
     async def _renew(self, answers: Mapping[NodeId, Answer]) -> None:
-        """Count the sound copies among these answers, once they have the epoch and the time of this put."""
+        """Count the intact copies among these answers, once they have the epoch and the expiry of this put."""
         now, until = self._times()
         mine = Header(BLOB, self._id, self._copies, self._epoch, closed_ms=now, until_ms=until)
         asked = {
@@ -114,7 +114,7 @@ class Upload:
                 self._failed.append(member)
 
     async def _reserve(self, members: list[NodeId]) -> list[NodeId]:
-        """Those of ``members`` that have room for it, and lack it."""
+        """Reserve space on ``members``. Returns those that have the space and lack the blob."""
         self._asked += members
         answers = await self._create(members)
         if not self._is_measured and (full := [member for member, each in answers.items() if each.code == FULL]):
@@ -130,7 +130,7 @@ class Upload:
         return await self._archive.questions.ask_all(members, question)
 
     async def _bodies(self) -> AsyncGenerator[bytes, None]:
-        """Its parts as they are stored."""
+        """Yield the parts as they are stored."""
         again, count = Fingerprint(), self._name.parts
         async with aclosing(self._source.parts()) as parts:
             for seq in range(1, count + 1):
@@ -141,7 +141,7 @@ class Upload:
                 yield pack(part) if len(part) <= SMALL_BYTES else await self._context.offload(partial(pack, part))
 
     async def _send(self, targets: list[NodeId]) -> None:
-        """Send all parts, behind the empty entry that begins the record. A target that misses one is left out."""
+        """Send all parts, after the empty entry that begins the record. A target that misses one is dropped."""
         chain, seq = FIRST.chain, 0
         async with aclosing(self._bodies()) as bodies:
             async for body in bodies:
@@ -171,7 +171,7 @@ class Upload:
         return answers
 
     async def _wait_for_other_upload(self) -> None:
-        """Two uploads that took over from each other at once would both never end."""
+        """Wait while another upload makes progress. Two that kept taking over from each other would never finish."""
         seen, quiet = None, 0
         for _ in range(QUIET_POLLS * (self._name.parts + 1)):
             await asyncio.sleep(POLL_S)

@@ -18,8 +18,11 @@ from mesh.keepers.base import UNOWNED, Epoch
 
 
 class Names:
-    """How an archive is called where it meets others: a request with questions that are answered one by one; a request
-    to send a copy to other members; a stream of all headers of a kind; and the store on disk."""
+    """The names of an archive's requests and of its store on disk.
+
+    ``ask`` carries questions, which are answered one by one. ``push`` makes a member send its copy to others. ``list``
+    streams all headers of a kind.
+    """
 
     def __init__(self, archive: str) -> None:
         self.ask, self.push, self.list = f"mesh/{archive}", f"mesh/{archive}/push", f"mesh/{archive}/list"
@@ -35,9 +38,9 @@ Chain: TypeAlias = Annotated[bytes, Meta(max_length=16)]
 class Header(Struct, array_like=True, gc=False):
     """A record without its entries.
 
-    ``epoch``: who owns it. ``last``: under which epoch its last entry was written. ``chain``: a hash of all entries so
-    far, so that equal ones mean equal logs. ``closed_ms``: wall time, 0 while it is open. ``until_ms``: when it may be
-    forgotten then. ``size``: bytes of its entries. ``notes``: when each was left, and what it says.
+    ``epoch`` identifies the owner, and ``last`` is the epoch of the last entry. ``chain`` is a hash of all entries, so
+    equal chains mean equal logs. ``closed_ms`` is the wall time of closing, or 0 while the record is open. ``until_ms``
+    is when a closed record expires. ``size`` is the bytes of its entries. ``notes`` has the time and body of each note.
 
     The ``epoch`` of a blob is that of its latest put. An open record with ``until_ms`` is a deleted blob's tombstone.
     """
@@ -83,7 +86,7 @@ class Create(Struct, array_like=True, frozen=True, tag=1, gc=False):
 
 
 class Claim(Struct, array_like=True, frozen=True, tag=2, gc=False):
-    """``epoch`` owns it from now on. Answered with its entries if they are wanted."""
+    """Make ``epoch`` the owner. With ``is_read``, the answer includes the entries."""
 
     id: Word
     epoch: Epoch
@@ -91,9 +94,11 @@ class Claim(Struct, array_like=True, frozen=True, tag=2, gc=False):
 
 
 class Append(Struct, array_like=True, frozen=True, tag=3, gc=False):
-    """Add entries behind ``after``, where the chain was ``chain`` (empty: the writer does not know it). ``closed_ms``
-    above 0 closes the record. ``is_first``: the writer did not claim its epoch, so it must not take over from
-    another one."""
+    """Append entries after ``after``, where the chain was ``chain`` (empty if the writer does not know it).
+
+    ``closed_ms`` above 0 closes the record. ``is_first`` means that the writer did not claim its epoch, so it must not
+    take over from another owner.
+    """
 
     id: Word
     epoch: Epoch
@@ -107,7 +112,7 @@ class Append(Struct, array_like=True, frozen=True, tag=3, gc=False):
 
 
 class Note(Struct, array_like=True, frozen=True, tag=4, gc=False):
-    """Leave a note, unless there is one of that name."""
+    """Add a note, unless there is one of that name."""
 
     id: Word
     name: Word
@@ -116,8 +121,10 @@ class Note(Struct, array_like=True, frozen=True, tag=4, gc=False):
 
 
 class Read(Struct, array_like=True, frozen=True, tag=5, gc=False):
-    """The record, with its entries after a number; -1: without entries. ``watch``: send ``Changed`` at its next change,
-    once. ``is_single``: only the next entry."""
+    """Read the record with its entries after ``after``, or without entries if that is -1.
+
+    ``watch`` requests one ``Changed`` at the next change. ``is_single`` limits the answer to one entry.
+    """
 
     id: Word
     after: int
@@ -126,7 +133,7 @@ class Read(Struct, array_like=True, frozen=True, tag=5, gc=False):
 
 
 class Changed(Struct, array_like=True, frozen=True, tag=6, gc=False):
-    """From a keeper to who watches: the record is another by now. ``row``: an encoded ``Row``, if it was closed."""
+    """A keeper notifies a watcher that the record changed. ``row`` is an encoded ``Row``, if it was closed."""
 
     id: Word
     row: bytes = b""
@@ -144,7 +151,7 @@ class Extend(Struct, array_like=True, frozen=True, tag=7, gc=False):
 
 
 class Version(Struct, array_like=True, frozen=True, gc=False):
-    """How far a copy is."""
+    """A summary of a copy, by which two keepers compare theirs."""
 
     id: Word
     closed_ms: Number
@@ -158,9 +165,11 @@ class Version(Struct, array_like=True, frozen=True, gc=False):
 
 
 class Offer(Struct, array_like=True, frozen=True, tag=8, gc=False):
-    """Copies that the asker has. Answered by the places of those that are ``wanted``, and of those that are missing and
-    not wanted now: others were asked for them already, or there is no room (``expected``). The latter are also
-    in ``refused``. ``is_hand_over``: the asker stops, and these may be the last copies."""
+    """Copies that the sender has. With ``is_hand_over``, the sender is stopping and these may be the last copies.
+
+    The answer lists indexes into ``versions``. ``wanted`` are the copies to send. ``expected`` are missing but not
+    wanted now, because another member is sending them or there is no free space. The latter are also in ``refused``.
+    """
 
     versions: list[Version]
     now_ms: Number = 0
@@ -173,9 +182,11 @@ DONE, MISSING, FENCED, BEHIND, CLOSED, DIFFERS, FULL = range(7)  # 7 is ``batche
 
 
 class Answer(Struct, array_like=True, frozen=True, gc=False):
-    """What came of a question, and the chain of the log at the place it is about. The record itself where that is asked
-    for, or where it is another than the asker thinks. ``more``: it has further entries than these.
-    ``is_damaged``: the keeper's copy of a blob cannot be read in full."""
+    """The result of a question, and the chain of the log at the entry that it concerns.
+
+    The record is included if it was requested, or if it differs from what the sender assumed. ``more`` means that
+    further entries follow. ``is_damaged`` means that the keeper's copy of a blob cannot be read in full.
+    """
 
     code: int
     chain: Chain = b""

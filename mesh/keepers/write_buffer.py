@@ -10,7 +10,7 @@ from typing import Any
 from mesh import StorageFault, Store
 
 COMMIT_BYTES_MAX = 768 << 10  # a store takes 1 MiB at once
-SPARE_BYTES = 160  # of a change beside its value: its key
+SPARE_BYTES = 160  # of a change without its value: its key
 LIST_BYTES = 64 << 10  # at most, of a value that is not bytes
 REMOVED = None
 ENDED = "the node ends; what was not written yet may be lost"
@@ -21,9 +21,9 @@ log = logging.getLogger("gossamer.keepers")
 class WriteBuffer:
     """A change can be read at once, and is on disk when ``written`` returns. Changes reach the disk in their order.
 
-    ``on_commit`` is called before a commit is put together, and may add to it. It returns what to call with the
-    written values afterwards. ``on_lost`` is awaited after a commit failed: all changes that were not on disk are gone.
-    The buffer is bounded by its callers, who wait for ``written`` before they accept more.
+    ``on_commit`` is called before a commit is assembled, and may add to it. It returns a function to call with the
+    written values afterwards. ``on_lost`` is awaited after a commit failed: all changes that were not on disk are lost.
+    The buffer is bounded by its callers, which wait for ``written`` before they accept more.
     """
 
     def __init__(
