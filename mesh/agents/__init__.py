@@ -1,7 +1,7 @@
-"""Agents: functions that other nodes find by what they can do, and call.
+"""Agents: groups of functions that other nodes find by capability, and call.
 
-``agent`` is what a program writes, ``directory`` who offers what, ``provider_choice`` who is asked, ``caller`` asks,
-``runner`` answers. All of it stands on the public interface of a node.
+Programs define agents with ``agent``. ``directory`` lists the providers, ``provider_choice`` ranks them, ``caller``
+sends calls and ``runner`` answers them. All of them use only the public interface of a node.
 """
 
 __all__ = ["agent", "caller", "directory", "provider_choice", "records", "runner"]

@@ -1,4 +1,4 @@
-"""``Agent``, as programs write it: its functions, loops and limits. It runs once a node has it."""
+"""``Agent``: the functions, loops and limits that a program defines. It runs once it is added to a node."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ Work = Callable[[], Awaitable[None] | None]
 HERE: ContextVar[Node] = ContextVar("gossamer.node")
 """The node on which the running function's agent lives."""
 
-TIMEOUT_S = 300.0  # a function may take so long, unless it says otherwise (a guess: the same as for handlers)
+TIMEOUT_S = 300.0  # default time limit of a function (a guess: the same as for handlers)
 
 
 @dataclass(frozen=True, slots=True)
 class Function:
-    """One function that others call. ``offer``: how the directory lists it; None for a plain handler."""
+    """One function that other nodes call. ``offer`` is its entry in the directory, or None for a plain handler."""
 
     name: str
     call: Callable[..., Any]
@@ -66,7 +66,7 @@ class Agent:
         self, name: str, *, namespace: str = "default", type: str = "", tags: Sequence[str] = (),
         max_concurrency: int | None = None, callers: Sequence[str] | None = None,
     ) -> None:  # fmt: skip
-        self.config: Mapping[str, Any] = {}  # what a crew's file says of it
+        self.config: Mapping[str, Any] = {}  # its settings from a crew's file
         self.callers = None if callers is None else tuple(callers)
         self.name, self.namespace = check_word("agent", name), check_word("namespace", namespace)
         self.type, self.tags = type, tuple(tags)

@@ -36,7 +36,7 @@ from mesh.agents.wire import FULL, INVALID, Answer, Ask, as_body, handler_name
 
 ASKED_MAX = 8  # providers that one call asks, refusals included
 COMPARED_MAX = 16  # providers whose scores one call compares, so that it costs the same however many there are
-WAIT_S, WAIT_MAX_S = 0.05, 1.0  # before providers that were full are asked again, doubled each time
+WAIT_S, WAIT_MAX_S = 0.05, 1.0  # before providers that were full are retried; doubled each time
 RETRIES = 2  # of a call whose answer was lost, when running it twice does no harm
 SAFE = (NotReached, Busy, NoHandler, UnknownMember)  # the function did not run
 
@@ -44,7 +44,7 @@ Key = tuple[NodeId, str]  # a provider: its node, and the agent there
 
 
 class Wish(msgspec.Struct, frozen=True, kw_only=True):
-    """What is wanted. ``version``, ``namespace`` and ``agent`` must fit; of ``tags`` as many as possible."""
+    """Selects providers. ``version``, ``namespace`` and ``agent`` must match; ``tags`` as far as possible."""
 
     capability: str
     agent: str | None = None
@@ -54,7 +54,7 @@ class Wish(msgspec.Struct, frozen=True, kw_only=True):
     conversation: Conversation | None = None
 
     def match(self, offer: Offer) -> float | None:
-        """How well ``offer`` fits, from 0 to 1; None: not at all."""
+        """Return how well ``offer`` matches, from 0 to 1, or None if it is ruled out."""
         _, entry, capability = offer
         if self.version is not None and capability.version != str(self.version):
             return None
@@ -65,17 +65,17 @@ class Wish(msgspec.Struct, frozen=True, kw_only=True):
 
 @dataclass(slots=True)
 class _Tries:
-    """What one call has been through."""
+    """The attempts of one call so far."""
 
     asked: set[Key] = field(default_factory=set)
-    full: set[Key] = field(default_factory=set)  # of these, who refused
+    full: set[Key] = field(default_factory=set)  # those of them that refused
     refusals: list[str] = field(default_factory=list)
     failed: MeshError | None = None
     repeated: int = 0
 
 
 class Caller:
-    """Calls of one node. Providers are scored by ``provider_choice``, from what these calls saw."""
+    """Sends the calls of one node. ``provider_choice`` scores the providers by the results of these calls."""
 
     def __init__(self, node: Node, directory: Directory, rng: Random, clock: Callable[[], float]) -> None:
         self._node, self._directory, self._rng, self._clock = node, directory, rng, clock
@@ -84,8 +84,10 @@ class Caller:
     async def call(
         self, wish: Wish, arguments: Any, *, timeout: float | None, retries: int | None, key: str = ""
     ) -> Any:
-        """The answer of one provider. Raises ``NoProvider``, ``ProvidersBusy``, ``BodyInvalid``, and what ``request``
-        raises."""
+        """Return the answer of one provider.
+
+        Raises ``NoProvider``, ``ProvidersBusy``, ``BodyInvalid``, and the errors of ``request``.
+        """
         deadline = None if timeout is None else self._clock() + timeout
         tries, wait = _Tries(), WAIT_S
         while True:
@@ -95,7 +97,7 @@ class Caller:
                 is_late = deadline is not None and self._clock() + wait >= deadline
                 if is_late or not tries.repeated or not tries.full:
                     raise
-                await asyncio.sleep(wait)  # its first provider is lost, and the others will have room again
+                await asyncio.sleep(wait)  # its first provider failed, and the others will have free slots again
                 wait = min(2 * wait, WAIT_MAX_S)
                 tries.asked -= tries.full
                 tries.full.clear()
@@ -126,11 +128,11 @@ class Caller:
                 return self._value(offer, wish, answer)
 
     def stream(self, wish: Wish, arguments: Any) -> Answers:
-        """What one provider yields."""
+        """Return the items that one provider yields."""
         return Answers(self, wish, arguments)
 
     def explain(self, wish: Wish) -> list[dict[str, Any]]:
-        """Each agent that offers it, the one that would be asked first on top, with the parts of its score."""
+        """List each provider with the parts of its score, the best one first."""
         offers = {_key(each): each for each in self._directory.offers(wish.namespace, wish.capability, wish.agent)}
         usable = {_key(each): each for each in self._usable(wish)}
         scores = self.scheduler.scores(self._providers(usable, wish), self._now())
@@ -149,13 +151,13 @@ class Caller:
         return rows
 
     def capacity(self, wish: Wish) -> int:
-        """How many calls its providers take at once, at least one."""
+        """Return how many concurrent calls the providers accept, at least one."""
         return max(1, sum(entry.limit or LIMIT_USUAL for _, entry, _ in self._usable(wish)))
 
     # -- choosing ----------------------------------------------------------------------------------------------------
 
     def _next(self, wish: Wish, tries: _Tries) -> Offer:
-        """Whom to ask now. Raises when nobody is left."""
+        """Choose the next provider. Raises an error if none is left."""
         left = {key: each for each in self._usable(wish) if (key := _key(each)) not in tries.asked}
         if not left or len(tries.asked) >= ASKED_MAX:
             if tries.failed is not None:
@@ -171,14 +173,14 @@ class Caller:
             (key,) = left
         else:
             providers = self._providers(left, wish)
-            if len(providers) > COMPARED_MAX:  # the best matches, and among equal ones whichever chance draws
+            if len(providers) > COMPARED_MAX:  # the best matches; ties are broken at random
                 providers = nlargest(COMPARED_MAX, providers, key=lambda each: (each.match, self._rng.random()))
             key = self.scheduler.order(providers, self._now(), self._rng)[0].provider.key
         tries.asked.add(key)
         return left[key]
 
     def _usable(self, wish: Wish) -> list[Offer]:
-        """Offers that fit, of agents that take calls, on nodes that are alive; if there are none, on suspected ones."""
+        """Return the matching offers of agents that accept calls: on live nodes, or else on suspected ones."""
         offers: dict[str, list[Offer]] = {"alive": [], "suspect": []}
         for each in self._directory.offers(wish.namespace, wish.capability, wish.agent):
             node, entry, _ = each
@@ -189,7 +191,7 @@ class Caller:
         return offers["alive"] or offers["suspect"]
 
     def _own(self) -> list[Entry]:
-        """The agents of this node: in whose name it calls."""
+        """Return the agents of this node, on whose behalf it calls."""
         return self._directory.on_node(self._node.id)
 
     def _why_not(self, wish: Wish, offer: Offer) -> str:
@@ -222,7 +224,7 @@ class Caller:
         return as_body(Ask(plain(arguments), talk.id, talk.saved, plain(talk.observed), talk.interrupted))
 
     def _value(self, offer: Offer, wish: Wish, answer: Answer) -> Any:
-        """What the function returned. Raises ``BodyInvalid``."""
+        """Return the function's result. Raises ``BodyInvalid``."""
         if answer.code == INVALID:
             raise BodyInvalid(offer[0], offer[2].name, str(answer.value))
         if (talk := wish.conversation) is not None:
@@ -253,7 +255,7 @@ class Caller:
         return self._now()
 
     def _ended(self, offer: Offer, began: int, outcome: Answer | Exception | None) -> None:
-        """Note what the call says of its provider: an ``Answer``, what was raised, or None (the caller gave up)."""
+        """Record the outcome for the provider: an ``Answer``, an error, or None if the caller gave up."""
         now, running = self._now(), outcome.running if isinstance(outcome, Answer) else None
         has_worked = isinstance(outcome, AnswerLost | RequestTimeout | HandlerFailed) or (
             isinstance(outcome, Answer) and outcome.code != FULL
@@ -277,8 +279,8 @@ class Answers:
     def __init__(self, caller: Caller, wish: Wish, arguments: Any) -> None:
         self._caller, self._wish, self._arguments = caller, wish, arguments
         self._tries = _Tries()
-        self._items: AsyncGenerator[Any, None] | None = None  # of the provider that is asked now
-        self._answer: Answer | None = None  # what it says first: that it took the call
+        self._items: AsyncGenerator[Any, None] | None = None  # of the current provider
+        self._answer: Answer | None = None  # its first item, which confirms that it accepted the call
         self._is_over = False
 
     def __aiter__(self) -> Answers:
@@ -306,14 +308,14 @@ class Answers:
                     raise HandlerFailed(self._offer[0], self._offer[2].name, "an item of its answer cannot be read")
             return await anext(self._items)  # there is none
         except RuntimeError:
-            raise  # it is being read already, and that goes on
+            raise  # another read is in progress, and continues
         except Exception as ended:
             self._is_over = True
             self._leave(self._answer if isinstance(ended, StopAsyncIteration) else ended)
             raise
 
     async def _ask(self) -> None:
-        """Wait for what a provider says of the call. Raises when no other one may be asked."""
+        """Wait until a provider accepts or refuses the call. Raises an error if no other one may be tried."""
         caller, tries = self._caller, self._tries
         if self._items is None:
             self._offer = node, entry, capability = caller._next(self._wish, tries)
@@ -334,7 +336,7 @@ class Answers:
         self._answer = answer
 
     def _leave(self, outcome: Answer | Exception | None) -> None:
-        """The provider that is asked now has ended, or is to end: nobody reads it any more."""
+        """Record that the call to the current provider has ended, or is no longer read."""
         if self._items is not None:
             self._items = None
             self._caller._ended(self._offer, self._began, outcome)
@@ -350,10 +352,10 @@ class Answers:
 
     def __del__(self) -> None:
         if self._items is not None:
-            with suppress(RuntimeError):  # its loop is closed, and so is all that it was about
+            with suppress(RuntimeError):  # its loop is closed, so there is nothing left to update
                 self._loop.call_soon_threadsafe(self._leave, self._answer)
 
 
 def _key(offer: Offer) -> Key:
-    """Which provider that is: the node, and the agent on it."""
+    """Return the key of a provider: its node, and the agent on it."""
     return offer[0], f"{offer[1].namespace}/{offer[1].name}"

@@ -6,7 +6,7 @@ from typing import Any
 
 from mesh import NodeId
 
-OBSERVED_MAX = 256  # messages noted for one turn
+OBSERVED_MAX = 256  # messages queued for one turn
 
 
 class Conversation:
@@ -25,8 +25,8 @@ class Conversation:
         self.provider: tuple[NodeId, str] | None = None  # node and agent of the last turn
         self.saved = saved
         self.observed: list[Any] = []  # for the next turn
-        self.sent = 0  # how many of them the turn under way took along
-        self.interrupted = False  # whether the last turn was called off before its end
+        self.sent = 0  # how many of them the current turn carries
+        self.interrupted = False  # whether the last turn was cancelled before its end
 
     def observe(self, message: Any) -> None:
         """Queue ``message`` for the agent without calling it. The next turn delivers all queued messages, once.

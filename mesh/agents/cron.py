@@ -15,7 +15,7 @@ LOOK_DAYS = 8 * 366 + 1  # 29 February comes again after eight years at most
 
 
 class Cron:
-    """``Cron("0 2 * * mon-fri").next(ms)``. Raises ``ValueError`` for what is no such text, or never comes.
+    """A schedule: ``Cron("0 2 * * mon-fri").next(ms)``. Raises ``ValueError`` if it is invalid or never matches.
 
     Where both days are given, either is enough, as in crontab(5).
     """
@@ -34,7 +34,7 @@ class Cron:
         self.next(0)
 
     def next(self, after_ms: int) -> int:
-        """The first time after that one, as wall time in ms."""
+        """Return the first scheduled time after ``after_ms``, as wall time in ms."""
         after = datetime.fromtimestamp(after_ms / 1000, UTC)
         for number in range(LOOK_DAYS):
             day = after.date() + timedelta(days=number)
@@ -88,5 +88,5 @@ def _number(text: str, name: str) -> int:
 
 
 def when(at_ms: int) -> str:
-    """That time, as keys of scheduled tasks have it: 2026-12-19T02:00Z."""
+    """Format a time as in the keys of scheduled tasks: 2026-12-19T02:00Z."""
     return datetime.fromtimestamp(at_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%MZ")

@@ -1,8 +1,8 @@
 """The directory of agents: one record per node, in a space that all members hold.
 
-A record changes when a node's agents do, which is rare. Whether a node lives is the membership's knowledge and is not
-written down, and load travels with answers: agents that nobody calls cost nothing. A record counts only if the node
-that it describes wrote it.
+A record changes only when a node's agents do, which is rare. Liveness comes from the membership protocol and is not
+stored, and load is reported in answers. So idle agents cost nothing. A record is valid only if the node that it
+describes wrote it.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from mesh import Fact, Member, MeshError, NodeId, Space
 from mesh.agents.records import AgentRecord, Capability, Entry, State, decode, encode
 
 SPACE = "mesh.agents"
-LISTED_S = 600.0  # agents of a node that does not answer stay in the list for so long (a guess: a restart takes less)
-KEPT_S = 3600.0  # and their record is removed after so long; a node that returns writes its own again
+LISTED_S = 600.0  # agents of an unresponsive node stay listed this long (a guess: a restart takes less)
+KEPT_S = 3600.0  # their record is removed after this time; a node that returns writes its own again
 TIDY_EVERY_S = 60.0
-WRITE_AGAIN_S = 1.0  # a record of this node that somebody else changed is written again after so long
+WRITE_AGAIN_S = 1.0  # delay before this node rewrites its record after another node changed it
 
 log = logging.getLogger("gossamer.agents")
 
@@ -41,8 +41,8 @@ class Directory:
         self._offers: dict[tuple[str, str], list[Offer]] | None = None  # by namespace and capability
         self._named: dict[tuple[str, str], list[tuple[NodeId, Entry]]] = {}  # by namespace and name, as of ``_offers``
         self._members: dict[NodeId, Member] | None = None
-        self._alive_at: dict[NodeId, float] = {}  # when a node that does not answer was last known to
-        self.on_change: Callable[[], object] = lambda: None  # an agent came, went, or is another one
+        self._alive_at: dict[NodeId, float] = {}  # when each unresponsive node was last known to be alive
+        self.on_change: Callable[[], object] = lambda: None  # an agent was added, removed or changed
         self._changes = space.watch()
         for key in space.live_keys():
             self._read(key)
@@ -50,7 +50,7 @@ class Directory:
     # -- what this node offers ---------------------------------------------------------------------------------------
 
     def publish(self, entries: list[Entry]) -> None:
-        """Tell all members what this node offers from now on. Raises what a write raises."""
+        """Publish this node's agents to all members. Raises the errors of a write."""
         if entries != self._own:
             self._own = entries
             self._write()
@@ -63,19 +63,19 @@ class Directory:
             self._space.delete(key)
         self._read(key)
 
-    # -- what the others do ------------------------------------------------------------------------------------------
+    # -- what other nodes offer ----------------------------------------------------------------------------------------
 
     async def follow(self) -> None:
-        """Take in what changes, for as long as the node runs."""
+        """Apply changes to the directory until the node stops."""
         async for event in self._changes:
             self._read(event.key)
             if event.key == str(self._me) and self._entries.get(self._me, []) != self._own:
                 await asyncio.sleep(WRITE_AGAIN_S)
-                with suppress(MeshError):  # the disk refuses: with the next change
+                with suppress(MeshError):  # writing to disk failed: retry at the next change
                     self._write()
 
     async def tidy(self) -> None:
-        """Remove the records of nodes that do not answer for long. One member does it: the first that is alive."""
+        """Remove the records of nodes that have long been unresponsive. Only the first live member does this."""
         while True:
             await asyncio.sleep(TIDY_EVERY_S)
             now, alive = self._clock(), [each.id for each in self._list_members() if each.state == "alive"]
@@ -85,16 +85,16 @@ class Directory:
                 if self.member(node) is None:
                     self._alive_at.setdefault(node, now)
                 if now - self._alive_at.get(node, now) > KEPT_S:
-                    with suppress(MeshError):  # the disk refuses: next time
+                    with suppress(MeshError):  # writing to disk failed: retry in the next round
                         self._space.delete(str(node))
 
     def on_fact(self, fact: Fact) -> None:
-        """Something happened to the mesh: ask for its members again when they are needed."""
+        """Invalidate the cached members after a membership event."""
         if fact.name.startswith("member."):
             self._members = None
 
     def _read(self, key: str) -> None:
-        """Take in the record under ``key``. It does not count if another node wrote it, or if it cannot be read."""
+        """Load the record under ``key``. It is ignored if another node wrote it, or if it cannot be decoded."""
         try:
             node = NodeId.parse(key)
         except ValueError:
@@ -129,8 +129,11 @@ class Directory:
         return self._entries.get(node, [])
 
     def offers(self, namespace: str, function: str, agent: str | None = None) -> list[Offer]:
-        """Who offers that capability, whether it can be called now or not. With ``agent``: the agents of that name,
-        which are taken to have the function; what is no capability is not listed."""
+        """Return the providers of a capability, whether or not they can be called now.
+
+        With ``agent``, return the agents of that name. They are assumed to have the function, since the directory lists
+        only capabilities.
+        """
         if self._offers is None:
             offers, named = defaultdict(list), defaultdict(list)
             for node, entries in self._entries.items():

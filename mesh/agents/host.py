@@ -13,11 +13,11 @@ from mesh.agents.runner import Runner
 from mesh.agents.wire import DRAIN, LOAD, handler_name
 from mesh.extension import Context
 
-DRAIN_S = 86_400.0  # as long as whoever asked waits
+DRAIN_S = 86_400.0  # in effect no limit: the caller decides how long to wait
 
 
 class TaskEngine(Protocol):
-    """What runs the tasks of agents."""
+    """Runs the tasks of agents."""
 
     def add(self, runner: Runner) -> None:
         """Run the tasks of this agent."""
@@ -27,7 +27,7 @@ class TaskEngine(Protocol):
 
 
 class Host:
-    """Made when a node first has to do with agents. Its maker sets ``tasks``."""
+    """The agents of one node, created at first use. The code that creates it sets ``tasks``."""
 
     tasks: TaskEngine
 
@@ -43,7 +43,7 @@ class Host:
         self._tasks = [spawn(self.directory.follow(), "agents"), spawn(self.directory.tidy(), "agents tidy")]
 
     def add(self, agent: Agent) -> None:
-        """Start ``agent`` here, and tell the others."""
+        """Start ``agent`` on this node, and publish it in the directory."""
         if agent in self.runners:
             return
         if any((each.namespace, each.name) == (agent.namespace, agent.name) for each in self.runners):
@@ -57,13 +57,13 @@ class Host:
         self.publish()
 
     def publish(self) -> None:
-        """Tell the others what is offered here."""
+        """Publish this node's agents in the directory."""
         self.directory.publish([each.entry() for each in self.runners.values()])
         for each in self.runners.values():
             each.on_release()  # it may have become ready
 
     async def _drain(self, request: Request[bool]) -> bool:
-        """Take no further calls, and answer when those under way have ended; or take calls again."""
+        """Refuse new calls and answer when the running ones have ended, or accept calls again."""
         if request.body:
             self.tasks.drain()
             await asyncio.gather(*(each.drain() for each in self.runners.values()))
@@ -76,7 +76,7 @@ class Host:
         return {name: load for each in self.runners.values() for name, load in each.load()}
 
     def close(self) -> None:
-        """The node ends: so do its agents, and the others are told."""
+        """Stop the agents, and remove them from the directory."""
         for each in self._tasks:
             each.cancel()
         self.directory.publish([])

@@ -9,11 +9,11 @@ from typing import Any
 from mesh import AnswerLost, ProvidersBusy
 from mesh.agents.caller import WAIT_MAX_S, WAIT_S, Caller, Wish
 
-AT_ONCE = 64  # calls under way
+AT_ONCE = 64  # calls in flight
 
 
 class Spread:
-    """One ``node.map``. ``timeout`` is that of one call, and how long all providers may refuse without a result."""
+    """One ``node.call_each``. ``timeout`` limits one call, and how long all providers may refuse without a result."""
 
     def __init__(
         self, caller: Caller, wish: Wish, items: list[Any], *, batch: int | None, timeout: float | None, retries: int,
@@ -27,11 +27,11 @@ class Spread:
         self._starts = iter(range(0, len(items), self._size))
         self._results: list[Any] = [None] * len(items)
         self._done = self._under_way = 0
-        self._ended = asyncio.Event()  # a call did
+        self._ended = asyncio.Event()  # set when a call ends
         self._moved_at = 0.0  # when the last result came
 
     async def run(self) -> list[Any]:
-        """The results in the order of the items. The first error of a function ends it, and is raised."""
+        """Return the results in the order of the items. The first error of a function ends the run, and is raised."""
         self._moved_at = asyncio.get_running_loop().time()
         try:
             async with asyncio.TaskGroup() as group:

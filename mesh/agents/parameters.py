@@ -24,12 +24,13 @@ _STREAMS = (abc.AsyncIterator, abc.AsyncIterable, abc.AsyncGenerator)
 
 
 class ArgumentsRefused(ValueError):
-    """What a caller sent is not what the function takes; the text names the field."""
+    """The arguments do not match the function's parameters. The message names the field."""
 
 
 class Parameters:
-    """What ``function`` takes and returns. A parameter annotated ``given`` (``Call``, or a task's context) gets that,
-    and no caller sends it.
+    """The parameters and the result type of ``function``.
+
+    A parameter annotated ``given`` (``Call``, or a task's context) is supplied by the node, not by the caller.
 
     A function whose only parameter is a structure (a dataclass, a msgspec or pydantic model, a ``TypedDict``) takes its
     fields directly, as in FastAPI, or the structure under the parameter's name. Raises ``TypeError`` for a function
@@ -86,8 +87,10 @@ class Parameters:
         return given[self._names[0]] if self._single and not is_wrapped else given
 
     def read(self, arguments: Any, call: Any) -> dict[str, Any]:
-        """The keyword arguments for the function. A value that is no dict is its only parameter's. Raises
-        ``ArgumentsRefused``."""
+        """Return the keyword arguments for the function. Raises ``ArgumentsRefused``.
+
+        A value that is not a dict is passed to the function's only parameter.
+        """
         if arguments is None:
             arguments = {}
         if not isinstance(arguments, Mapping) and not self._single and len(self._names) == 1:

@@ -10,10 +10,10 @@ import msgspec
 from mesh import AgentRecord, MeshError, Node, NodeId
 from mesh.agents.wire import LOAD, handler_name
 
-ANSWER_S = 2.0  # a node that needs longer to say how busy it is counts as having no room
+ANSWER_S = 2.0  # a node that takes longer to report its load counts as having no free slots
 ASKED_AT_ONCE = 64
 
-Load = dict[str, tuple[int, int]]  # of a node: calls under way, and further ones it would take, by function
+Load = dict[str, tuple[int, int]]  # of a node: running calls and free slots, by function
 
 
 @dataclass(slots=True)

@@ -2,7 +2,7 @@
 
 A score is 0.4 performance + 0.4 match + 0.2 free capacity, each from 0 to 1. Two of the best are drawn at random and
 the better one is taken (Mitzenmacher 2001, "The power of two choices"), so that many callers with the same view do not
-all choose the same provider. What was seen long ago counts less and less, so a provider that was slow is tried again.
+all choose the same provider. Old measurements decay, so a provider that was slow is tried again.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from typing import Generic, TypeVar
 K = TypeVar("K", bound=Hashable)
 
 SECOND = 1_000_000_000
-HALF_LIFE_NS = 5 * SECOND  # an observation counts half after so long: a change shows within ten seconds
-NEAR = 0.1  # scores that differ by less are equally good: what is seen of a provider scatters that much (a guess)
-EQUAL = 0.01  # of two that differ by less, chance decides
+HALF_LIFE_NS = 5 * SECOND  # of a measurement's weight: a change shows within ten seconds
+NEAR = 0.1  # scores that differ by less are equally good: measurements vary that much (a guess)
+EQUAL = 0.01  # between two scores that differ by less, the choice is random
 SMOOTHING = 0.3  # the weight of the newest call
-LIMIT_USUAL = 64  # calls at once that a provider without a limit is taken to handle well (a guess)
-SEEN_MAX = 4096  # providers remembered; the one used longest ago is forgotten first
+LIMIT_USUAL = 64  # concurrent calls that a provider without a limit is assumed to handle well (a guess)
+SEEN_MAX = 4096  # providers tracked; the least recently used one is dropped first
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class Weights:
 
 @dataclass(frozen=True, slots=True)
 class Provider(Generic[K]):
-    """Somebody who offers what is wanted. ``key`` names it, and decides ties. ``match``: how well it fits, 0 to 1."""
+    """A candidate for a call. ``key`` identifies it and breaks ties. ``match`` is how well it fits, from 0 to 1."""
 
     key: K
     match: float = 1.0
@@ -59,14 +59,14 @@ class Score(Generic[K]):
 
 @dataclass(slots=True)
 class _Seen:
-    """What this node has seen of one provider."""
+    """This node's measurements of one provider."""
 
     latency_ns: float = 0.0
     success: float = 1.0
     called_ns: int = 0  # when a call ended last
-    running: int = 0  # as the provider said last, of all its callers
+    running: int = 0  # from all callers, as the provider last reported
     said_ns: int = 0
-    mine: int = 0  # calls of this node under way
+    mine: int = 0  # calls from this node in flight
 
 
 class Scheduler(Generic[K]):
@@ -77,12 +77,15 @@ class Scheduler(Generic[K]):
         self._seen: OrderedDict[K, _Seen] = OrderedDict()
 
     def began(self, key: K) -> None:
-        """A call to ``key`` is under way."""
+        """Record that a call to ``key`` has started."""
         self._of(key).mine += 1
 
     def ended(self, key: K, now: int, *, took_ns: int | None, is_well: bool, running: int | None = None) -> None:
-        """It ended. ``took_ns``: None if that says nothing of the provider's speed (it refused); ``running``: how many
-        calls the provider says it has."""
+        """Record that a call to ``key`` has ended.
+
+        ``took_ns`` is None if the duration does not measure the provider's speed, as after a refusal. ``running`` is
+        the number of calls that the provider reported.
+        """
         seen = self._of(key)
         seen.mine = max(0, seen.mine - 1)
         if took_ns is not None:
@@ -99,12 +102,12 @@ class Scheduler(Generic[K]):
         known = [seen for each in providers if (seen := self._seen.get(each.key)) and seen.called_ns]
         best_ns = min([seen.latency_ns for seen in known if seen.latency_ns], default=0.0)
         last_ns = max([seen.called_ns for seen in known], default=now)
-        half_ns = max(HALF_LIFE_NS, now - last_ns)  # who calls rarely forgets by the call, not by the second
+        half_ns = max(HALF_LIFE_NS, now - last_ns)  # if calls are rare, measurements decay per call, not per second
         scores = [self._score(each, best_ns, now, half_ns) for each in providers]
         return sorted(scores, key=lambda each: (-each.total, repr(each.provider.key)))
 
     def order(self, providers: Sequence[Provider[K]], now: int, rng: Random) -> list[Score[K]]:
-        """Whom to ask first, second …"""
+        """Return the providers in the order in which to try them."""
         scores = self.scores(providers, now)
         best = [each for each in scores if each.total > scores[0].total - NEAR]
         if len(best) > 1:

@@ -1,8 +1,8 @@
-"""Quotas: limits that all nodes keep together, also during a network partition.
+"""Quotas: limits that all nodes enforce together, also during a network partition.
 
-Each node holds a part of the limit, as the rights of a bounded counter, and uses no more than that. Where its part does
-not suffice it asks the node that holds most for some. Nobody has to be reached to keep within the limit; a node that is
-cut off refuses what it has no rights for, though others may have some left.
+Each node holds a part of the limit, as the rights of a bounded counter, and uses no more than that. If its part is too
+small, it requests rights from the node that holds the most. The limit holds without any communication. A node that is
+cut off refuses what it has no rights for, even if other nodes have some left.
 
 A node that stops hands its rights over (``quota_hand_over.py``), and those of a retired node are reclaimed
 (``quota_reclaim.py``). ``quota_ledger.py`` has the accounts.
@@ -34,9 +34,11 @@ log = logging.getLogger("gossamer.agents")
 
 
 class Quota:
-    """One limit. Made by ``node.namespace(…).quota(…)``; the same name is the same limit on every node.
+    """A limit that all nodes share. Get one with ``node.namespace(…).quota(…)``.
 
-    ``per``: seconds after which used units are free again, for rate limits; None: they are used up.
+    The same name refers to the same limit on every node.
+
+    With ``per``, it is a rate limit: used units become free again after ``per`` seconds. With None, they stay used.
     """
 
     def __init__(self, quotas: Quotas, key: str, per: float | None) -> None:
@@ -47,24 +49,30 @@ class Quota:
         self._usage = Usage(FOREVER_NS if per is None else int(per * SECOND))
         self._overdraft = 0  # as last seen
         if per is not None and (rights := self.ledger.counter.rights):
-            self._usage.use(rights, int(self._context.began * SECOND))  # what it used before its start is not known
+            self._usage.use(rights, int(self._context.began * SECOND))  # its usage before the start is not known
 
     @property
     def limit(self) -> int:
-        """What all nodes together may still use, as far as this one knows: for a rate limit in any ``per`` seconds."""
+        """The units that all nodes together may still use, as far as this node knows.
+
+        For a rate limit, this is the number of units in any ``per`` seconds.
+        """
         return self.ledger.limit
 
     @property
     def free(self) -> int:
-        """What this node may use now, without asking anybody."""
+        """The units that this node can use now, without asking another node."""
         return self._usage.free(self.ledger.usable, self._now())
 
     def grant(self, units: int) -> None:
-        """Raise the limit. The units are this node's at first; others ask for what they need."""
+        """Raise the limit by ``units``. This node holds them at first, and other nodes request what they need."""
         self.ledger.grant(units)
 
     async def take(self, units: int = 1) -> None:
-        """Use ``units``. Raises ``QuotaExceeded``, which says who holds the rest; nothing was used then."""
+        """Use ``units``, and request them from other nodes if this node has too few.
+
+        Raises ``QuotaExceeded``, which lists the nodes that hold the rest. No unit is used in that case.
+        """
         await self._need(units)
         if self.per is None:
             self.ledger.take(units)
@@ -73,7 +81,7 @@ class Quota:
             self._usage.use(units, self._now())
 
     def give_back(self, units: int) -> None:
-        """Return units that were taken, on any node, and not needed. Those of a rate limit come back by themselves.
+        """Return unused units that were taken on any node. The units of a rate limit become free automatically.
 
         Units beyond what this node knows to be taken are ignored, with a warning in the log.
         """
@@ -83,8 +91,11 @@ class Quota:
 
     @asynccontextmanager
     async def hold(self, units: int = 1) -> AsyncIterator[None]:
-        """``async with quota.hold():`` uses ``units`` for the block, for example to limit how many calls run at once.
-        If this node fails they are free again when it returns or is retired. Raises ``QuotaExceeded``."""
+        """Use ``units`` for the duration of a block: ``async with quota.hold():``.
+
+        This can limit the number of concurrent calls, for example. If this node fails, the units become free when it
+        restarts or is retired. Raises ``QuotaExceeded``.
+        """
         await self._need(units)
         self._usage.held += units
         try:
@@ -113,7 +124,7 @@ class Quota:
             raise QuotaExceeded(self.key, units, free, self._holders())
 
     def _holders(self) -> dict[NodeId, int]:
-        """Which other nodes hold rights, the one with most first."""
+        """Return the other nodes that hold rights, the largest holder first."""
         by_node = Counter[NodeId]()
         for actor, units in self.ledger.holders.items():
             by_node[node_of(actor)] += units
@@ -121,7 +132,7 @@ class Quota:
         return dict(sorted(by_node.items(), key=lambda each: (-each[1], each[0])))
 
     async def _ask_holders(self, units: int) -> None:
-        """Ask the nodes that hold most for what is missing. Those that are down come last."""
+        """Request the missing units from the largest holders. Those that are down are asked last."""
         context, space, asked = self._context, self._quotas.space, set[NodeId]()
         while len(asked) < HOLDERS_ASKED and (missing := units - self.free) > 0:
             holders = [node for node in self._holders() if node not in asked and not context.is_retired(node)]
@@ -166,7 +177,7 @@ class Quota:
     # -- keeping the accounts ----------------------------------------------------------------------------------------
 
     def settle(self) -> None:
-        """Write what the ledger needs from this node. If the space takes no writes now, the next call does it."""
+        """Write this node's pending updates to the ledger. If the space is read-only now, the next call does it."""
         with suppress(MeshError):
             self._count_as_used(self.ledger.take_used())
             self._settle_own_actors()
@@ -214,7 +225,7 @@ class Quotas:
         self._following = context.spawn(self._follow(), "quotas")
 
     def quota(self, name: str, per: float | None) -> Quota:
-        """The quota ``name``; with another ``per`` it is another one."""
+        """Return the quota ``name``. Each value of ``per`` is a separate quota."""
         if per is not None and not per > 0:
             raise ValueError(f"per is a number of seconds above 0, or None, not {per!r}")
         key = name if per is None else f"{name}/per {per:g} s"  # no part of a name has a "/"
@@ -240,5 +251,5 @@ class Quotas:
                         self.by_key(key).settle()
 
     def close(self) -> None:
-        """The node ends."""
+        """Stop watching the ledgers."""
         self._following.cancel()

@@ -1,7 +1,7 @@
 """Moves the rights of a node that stops to a member that stays.
 
 The stopping node sends ``INHERIT``. The heir fetches the rights with ``RELEASE``, and answers when they are on its
-disk. So the heir knows that rights are on their way. If it begins to stop meanwhile, it waits and passes them on.
+disk. So the heir knows that rights are in flight. If it begins to stop meanwhile, it waits and passes them on.
 """
 
 from __future__ import annotations

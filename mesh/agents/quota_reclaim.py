@@ -24,7 +24,7 @@ STAGGER_S = 1.0  # all members learn of a retirement at once, and one attempt is
 
 
 class Reclaimer:
-    """For the quota ``key`` on one node. ``on_reclaimed`` is called with the units, before any of them can be used."""
+    """Reclaims rights of the quota ``key``. ``on_reclaimed`` is called with the units before they can be used."""
 
     def __init__(
         self, node: Node, context: Context, key: str, ledger: Ledger, on_reclaimed: Callable[[int], None]
@@ -52,7 +52,7 @@ class Reclaimer:
                 await self.run()
 
     async def run(self) -> bool:
-        """Reclaim what can be, or wait while another node does. Returns whether rights may have moved."""
+        """Reclaim all that is possible, or wait while another node does. Returns whether rights may have moved."""
         if self.is_running:
             async with self._lock:
                 return True
@@ -104,7 +104,7 @@ class Reclaimer:
         if self._rivals():
             self._ledger.claim(False)
             await until(lambda: not self._rivals())
-        elif self._space.actor == actor:  # else the disk refused a write, and the claim may be undone
+        elif self._space.actor == actor:  # else a write to disk failed, and the claim may be undone
             self._ledger.abandon(self._retired(), revoke=True)
             if units := self._ledger.reclaim():
                 self._on_reclaimed(units)

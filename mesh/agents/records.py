@@ -22,7 +22,7 @@ Words: TypeAlias = Annotated[tuple[Word, ...], Meta(max_length=64)]
 
 
 def check_word(what: str, name: str) -> str:
-    """``name`` if agents, namespaces and functions can be called so. Raises ``ValueError``."""
+    """Return ``name`` if it is valid for an agent, a namespace or a function. Raises ``ValueError``."""
     if not isinstance(name, str) or not 0 < len(name) <= WORD_CHARS_MAX or not name.isprintable() or "/" in name:
         raise ValueError(
             f"a name of {what} has 1 to {WORD_CHARS_MAX} printable characters and no '/', not {name!r:.80}"
@@ -79,13 +79,13 @@ Entries: TypeAlias = Annotated[list[Entry], Meta(max_length=AGENTS_MAX)]
 
 
 def encode(entries: list[Entry]) -> list[Any]:
-    """As the value of a register."""
+    """Encode the entries as the value of a register."""
     plain: list[Any] = msgspec.msgpack.decode(msgspec.msgpack.encode(entries))
     return plain
 
 
 def decode(value: Any) -> list[Entry]:
-    """What another node wrote. Raises ``msgspec.ValidationError`` when it is no description of agents."""
+    """Decode another node's record. Raises ``msgspec.ValidationError`` if it does not describe agents."""
     return msgspec.convert(value, Entries)
 
 

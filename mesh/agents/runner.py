@@ -24,7 +24,7 @@ from mesh.agents.wire import FULL, INVALID, OK, Answer, Ask, as_body, handler_na
 from mesh.blocking import Blocking
 
 READY_EVERY_S = 5.0  # how often an agent is asked whether it is ready
-LOOP_WAIT_MAX_S = 60.0  # a loop that keeps raising is started again after at most so long
+LOOP_WAIT_MAX_S = 60.0  # the longest delay before a failing loop runs again
 START_WAIT_S = 5.0  # calls wait at most this long for a plain `on_start` function or first check; a guess
 
 _NO_LOOP = ("no running event loop", "There is no current event loop")  # how asyncio's errors in a thread begin
@@ -33,8 +33,11 @@ log = logging.getLogger("gossamer.agents")
 
 
 class Runner:
-    """One agent on one node. ``changed`` is called when others should hear of it anew, ``agents_of`` lists those
-    of a caller's node."""
+    """Runs one agent on one node.
+
+    ``changed`` is called when its entry in the directory needs an update. ``agents_of`` lists the agents of a caller's
+    node.
+    """
 
     def __init__(
         self, node: Node, agent: Agent, changed: Callable[[], None], agents_of: Callable[[NodeId], list[Entry]]
@@ -43,7 +46,7 @@ class Runner:
         self.agent, self._changed, self._agents_of = agent, changed, agents_of
         self.state: Literal["active", "draining", "maintenance"] = "active"
         self._is_warm, self._is_well = not agent.warmups, True
-        self.running = 0  # calls under way
+        self.running = 0  # calls in progress
         self._running: Counter[str] = Counter()  # by function
         self.on_release: Callable[[], object] = lambda: None
         self._idle = asyncio.Event()
@@ -54,7 +57,7 @@ class Runner:
         self._needs_loop: list[Work] = []  # plain functions that failed in a thread, and run on the loop instead
 
     def entry(self) -> Entry:
-        """How the directory lists it."""
+        """Return the agent's entry for the directory."""
         agent = self.agent
         offers = tuple(each.offer for each in agent.functions.values() if each.offer is not None)
         return Entry(
@@ -62,30 +65,30 @@ class Runner:
             agent.max_concurrency, agent.callers, offers, tuple(each.offer for each in agent.tasks),
         )  # fmt: skip
 
-    # -- places, which calls and tasks share -------------------------------------------------------------------------
+    # -- slots, which calls and tasks share ----------------------------------------------------------------------------
 
     def places(self, name: str, limit: int | None, usual: int) -> int:
-        """How many tasks ``name`` may begin now; ``usual`` run at once where neither it nor the agent has a limit."""
+        """Return how many tasks ``name`` may start now. ``usual`` is the limit if neither it nor the agent has one."""
         if self.state != "active" or not (self._is_warm and self._is_well and self._started.is_set()):
             return 0
         free = (usual if self.agent.max_concurrency is None else self.agent.max_concurrency) - self.running
         return max(0, free if limit is None else min(free, limit - self._running[name]))
 
     def load(self) -> Iterator[tuple[str, tuple[int, int]]]:
-        """Calls under way, and places for further ones, of each function that is offered."""
+        """Yield the running calls and the free slots of each function that is offered."""
         for each in self.agent.functions.values():
             if each.offer is not None:
                 name = handler_name(self.agent.namespace, self.agent.name, each.name)
                 yield name, (self._running[each.name], self.places(each.name, each.limit, LIMIT_USUAL))
 
     def occupy(self, name: str) -> None:
-        """One more runs."""
+        """Take a slot for a call or task."""
         self.running += 1
         self._running[name] += 1
         self._idle.clear()
 
     def release(self, name: str) -> None:
-        """One less runs."""
+        """Free the slot of a call or task."""
         self.running -= 1
         self._running[name] -= 1
         if not self.running:
@@ -95,11 +98,11 @@ class Runner:
     # -- calls -------------------------------------------------------------------------------------------------------
 
     def handler(self, function: Function) -> Callable[[Request[Any]], Any]:
-        """What answers requests for ``function``."""
+        """Return the request handler for ``function``."""
         return partial(self._stream if function.is_stream else self._answer, function)
 
     async def _refusal(self, function: Function, sender: NodeId) -> str | None:
-        """Why a call is not taken now."""
+        """Return the reason to refuse a call now, or None."""
         if self._is_warm and not self._started.is_set():
             await self._started.wait()
         if self.agent.callers is not None and not may_call(self._agents_of(sender), self.entry()):
@@ -161,7 +164,7 @@ class Runner:
     def _end(self, function: Function) -> None:
         self.release(function.name)
 
-    # -- life --------------------------------------------------------------------------------------------------------
+    # -- life cycle ----------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
         """Warm up, start, then repeat the loops until this is cancelled."""
@@ -188,7 +191,7 @@ class Runner:
                 self.on_release()
 
     async def drain(self) -> None:
-        """Take no further calls, and return when those under way have ended."""
+        """Refuse new calls, and return when the running ones have ended."""
         if self.state == "active":
             self.state = "draining"
             self._changed()
@@ -198,13 +201,13 @@ class Runner:
             self._changed()
 
     def resume(self) -> None:
-        """Take calls again."""
+        """Accept calls again."""
         if self.state != "active":
             self.state = "active"
             self._changed()
 
     async def _once(self, work: Work) -> bool:
-        """Run it; whether it ended well. What it raises is logged."""
+        """Run ``work``, and return whether it succeeded. An exception is logged."""
         try:
             await self._call(work)
         except Exception:
@@ -213,7 +216,7 @@ class Runner:
         return True
 
     async def _persist(self, work: Work) -> None:
-        """Run it until it ended well."""
+        """Run ``work`` until it succeeds."""
         wait = 1.0
         while not await self._once(work):
             await asyncio.sleep(wait)
@@ -226,7 +229,7 @@ class Runner:
             await asyncio.sleep(max(wait, loop.every_s))
 
     async def _check(self) -> None:
-        """Ask the agent whether it can take calls."""
+        """Run the agent's readiness checks."""
         was, self._is_well = self._is_well, all([await self._is_ready(each) for each in self.agent.checks])
         if was != self._is_well:
             self._changed()

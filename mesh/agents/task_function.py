@@ -16,15 +16,15 @@ from mesh.agents.records import Capability
 if TYPE_CHECKING:
     from mesh.agents.cron import Cron
 
-RETRIES = 2  # attempts after the first one, unless the task says otherwise
-KEEP_MAX_S = 1e11  # 3,000 years: a longer time is as long
+RETRIES = 2  # attempts after the first one, by default
+KEEP_MAX_S = 1e11  # 3,000 years; longer times are capped
 
 log = logging.getLogger("gossamer.tasks")
 
 
 @dataclass(frozen=True, slots=True)
 class TaskFunction:
-    """A function that runs as a task. ``limit``: how many run at once on one node. ``offer``: how others see it."""
+    """A function that runs as a task. ``limit`` caps concurrent runs on one node; ``offer`` is its directory entry."""
 
     name: str
     call: Callable[..., Any]
@@ -52,7 +52,7 @@ def declare(
     exclusive: bool,
     keep: float | timedelta | None,
 ) -> TaskFunction:
-    """``function`` as a task. Raises ``ValueError`` and ``TypeError`` for what cannot be one."""
+    """Declare ``function`` as a task. Raises ``ValueError`` or ``TypeError`` if it or its settings are invalid."""
     from mesh import TaskContext
     from mesh.agents.cron import Cron
 

@@ -8,10 +8,11 @@ SLOTS = 60  # parts of a window that are counted together: usage leaves the wind
 
 
 class Usage:
-    """Of one quota on one node.
+    """The usage of one quota on one node.
 
-    Law: if every node stays within its own rights, all together use at most the sum of them in any window. So nobody
-    has to be asked, and it holds in a cut. Rights that are handed over must be free: then they were not used lately.
+    Law: if every node stays within its own rights, all together use at most the sum of those in any window. This needs
+    no communication, so it holds during a partition. Rights that are handed over must be free, which means that they
+    were not used recently.
     """
 
     __slots__ = ("_parts", "_slot_ns", "_total", "held")
@@ -22,7 +23,7 @@ class Usage:
         self._slot_ns = max(1, window_ns // SLOTS)
         self._parts: deque[list[int]] = deque()  # slot and amount, the oldest first
         self._total = 0
-        self.held = 0  # by what runs now
+        self.held = 0  # by running ``hold()`` blocks
 
     def use(self, amount: int, now: int) -> None:
         """Count ``amount`` for one window from now on."""

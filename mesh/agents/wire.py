@@ -10,13 +10,13 @@ from msgspec import Meta
 SAVED_BYTES_MAX = 64 << 10  # of a conversation's value, which its caller keeps and sends with each turn
 
 DRAIN = "mesh/drain"  # a request to a node: True lets its agents finish their calls, False lets them take calls again
-LOAD = "mesh/load"  # a request to a node: how many calls each function of its agents has, and has room for
+LOAD = "mesh/load"  # a request to a node: the running calls and free slots of each function of its agents
 
 OK, FULL, INVALID = 0, 1, 2  # FULL: nothing ran, ask another provider; INVALID: the arguments are wrong everywhere
 
 
 def handler_name(namespace: str, agent: str, function: str) -> str:
-    """Under which name a node answers for an agent's function."""
+    """Return the name of the request handler for an agent's function."""
     return f"{namespace}/{agent}/{function}"
 
 
@@ -31,9 +31,12 @@ class Ask(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Answer(msgspec.Struct, array_like=True, frozen=True):
-    """What came of it: ``value``, or words for people. ``running``: calls that the provider has now. ``saved``: a list
-    of one value if the function saved one. A stream's first item is an answer without a value. In a conversation each
-    further one is a list with the item, and after the last item comes a list of None and the saved value."""
+    """The result of a call: ``value`` is the return value, or an error message.
+
+    ``running`` is the provider's current number of calls. ``saved`` is a list of one value if the function saved one. A
+    stream's first item is an answer without a value. In a conversation, each further item is wrapped in a list, and a
+    list of None and the saved value follows the last one.
+    """
 
     code: int
     value: Any = None
@@ -42,5 +45,5 @@ class Answer(msgspec.Struct, array_like=True, frozen=True):
 
 
 def as_body(message: Ask | Answer) -> list[Any]:
-    """As a MessagePack value."""
+    """Encode a message as a MessagePack value."""
     return list(msgspec.structs.astuple(message))

@@ -15,7 +15,7 @@ from mesh.agents.values.schema import SchemaWriter
 class Converter:
     """Makes values of the type ``wanted`` from plain values. Parts of the type that cannot be checked count as ``Any``.
 
-    ``union_members``: the classes that stand beside another one in a union, so that their plain form may be ambiguous.
+    ``union_members`` are the classes that share a union with another class, so that their plain form may be ambiguous.
     """
 
     def __init__(self, wanted: Any) -> None:

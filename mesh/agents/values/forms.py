@@ -181,7 +181,7 @@ class _Parser:
         elif issubclass(cls, Enum):
             form.kind, form.choices = "choice", tuple(cls)
         elif cls is msgspec.Struct or (cls.__name__, cls.__module__) == ("BaseModel", "pydantic.main"):
-            form.cls = None  # says nothing about the fields
+            form.cls = None  # a bare base class defines no fields
         elif is_model(cls):
             form.kind = "model"
             fields = model_fields(cls).items()  # no `parts`: a model converts its fields itself
