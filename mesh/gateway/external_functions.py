@@ -15,7 +15,7 @@ TIMEOUT_S = 300.0
 
 
 class Described(Parameters):
-    """Whoever runs the function checks its arguments."""
+    """Parameters that are given as JSON schemas. The external program checks the arguments."""
 
     __slots__ = ()
 
@@ -35,7 +35,7 @@ def add_function(
     schema: dict[str, Any] | None = None, result: dict[str, Any] | None = None, tags: tuple[str, ...] = (),
     idempotent: bool = False,
 ) -> str:  # fmt: skip
-    """Let ``agent`` offer ``run`` as the capability ``name``; under which name it is offered."""
+    """Add ``run`` to ``agent`` as the capability ``name``. Returns the name under which it is offered."""
     word = as_word(name)
     parameters = Described(schema or {}, result or {})
 
@@ -51,7 +51,7 @@ def add_function(
 
 
 def as_word(name: str) -> str:
-    """``name`` as agents and capabilities may be called; one that is too long ends in a part of its hash."""
+    """Convert ``name`` to a valid name of an agent or capability. A long one is cut, and ends in part of its hash."""
     word = "".join(each if each.isprintable() and each != "/" else "." for each in name) or "agent"
     if len(word) <= WORD_CHARS_MAX:
         return word

@@ -11,12 +11,12 @@ from mesh import Conversation, Node
 from mesh.agents.directory import SPACE
 from mesh.agents.records import Capability
 
-CALL_S = 300.0  # an outside call waits so long for its answer: as long as a function of an agent may take by default
+CALL_S = 300.0  # time limit of an external call: the default limit of an agent's function
 
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """A capability or a task, whoever offers it. ``arguments`` and ``result`` are JSON schemas."""
+    """A capability or task, over all of its providers. ``arguments`` and ``result`` are JSON schemas."""
 
     name: str
     version: str = "1"
@@ -30,7 +30,7 @@ class Offer:
 
 
 class Event(Protocol):
-    """One of a task, as ``TaskEvent``."""
+    """An event of a task, like ``TaskEvent``."""
 
     @property
     def seq(self) -> int: ...
@@ -47,22 +47,22 @@ class Event(Protocol):
 
 
 class MeshAccess(Protocol):
-    """The mesh, for one caller from outside. Errors are ``MeshError`` and ``RuntimeError``, with a text for people."""
+    """One external caller's access to the mesh. Errors are ``MeshError`` and ``RuntimeError``, with readable text."""
 
     async def offers(self) -> dict[str, Offer]:
-        """What can be called now, by name."""
+        """Return the capabilities and tasks that can be called now, by name."""
 
     async def call(self, name: str, arguments: Any) -> Any:
-        """The answer of an agent."""
+        """Call a capability, and return its result."""
 
     def stream(self, name: str, arguments: Any) -> AsyncGenerator[Any, None]:
-        """What an agent yields."""
+        """Call a capability, and yield its items."""
 
     async def submit(self, name: str, arguments: Any) -> str:
-        """Have a task done; its id."""
+        """Submit a task, and return its id."""
 
     def events(self, id: str, after: int = 0) -> AsyncGenerator[Event, None]:
-        """What happens to a task after an event, until it ends."""
+        """Yield the events of a task after number ``after``, until it ends."""
 
     async def questions(self, id: str) -> list[str]:
         """The questions that a task waits for now, the oldest first."""
@@ -71,14 +71,14 @@ class MeshAccess(Protocol):
         """Answer that question of a task, or the oldest one."""
 
     async def cancel(self, id: str) -> None:
-        """Call a task off."""
+        """Cancel a task."""
 
     def changes(self) -> AsyncIterator[Any]:
-        """An item whenever ``offers`` may have changed."""
+        """Yield an item whenever ``offers`` may have changed."""
 
 
 class NodeAccess:
-    """The mesh, as a node of this process sees it."""
+    """Implements ``MeshAccess`` with a node in this process."""
 
     def __init__(self, node: Node, namespace: str = "default") -> None:
         self._node, self._namespace = node, namespace
@@ -124,11 +124,11 @@ class NodeAccess:
         return aiter(self._node.space(SPACE).watch())
 
 
-Described = tuple[str, tuple[str, ...], Capability]  # the name and the tags of an agent, and something that it can do
+Described = tuple[str, tuple[str, ...], Capability]  # an agent's name, its tags, and one capability
 
 
 def offers_of(described: Iterable[Described], *, is_task: bool = False) -> dict[str, Offer]:
-    """All that is described, by name. Where several agents offer it, the newest version says what it is."""
+    """Return the offers by name. If several agents offer one, the description of the newest version is used."""
     found: dict[str, Offer] = {}
     for agent, tags, each in described:
         known = found.get(each.name)
@@ -145,11 +145,11 @@ def offers_of(described: Iterable[Described], *, is_task: bool = False) -> dict[
 
 
 class NoSkill(LookupError):
-    """Several things are offered, or none, and it was not said which one is meant."""
+    """The named skill is not offered, or no skill was named and there is not exactly one."""
 
 
 def the_one(offers: Mapping[str, Offer], name: str) -> Offer:
-    """The offer of that name; without a name the only one. Raises ``NoSkill``."""
+    """Return the offer ``name`` or, without a name, the only one. Raises ``NoSkill``."""
     if name in offers:
         return offers[name]
     if name or len(offers) != 1:

@@ -15,12 +15,15 @@ PART_FIELDS = frozenset(Part.__struct_fields__)
 
 
 class NoPlace(ValueError):
-    """A message has something that the function takes nowhere."""
+    """Part of a message matches no parameter of the function."""
 
 
 def to_json(value: Any) -> Any:
-    """``value`` of what JSON knows: bytes as base64, and numbers that are not finite by their names in protobuf.
-    A key that has no usual text, such as a tuple, becomes its JSON."""
+    """Convert ``value`` to JSON types.
+
+    Bytes become base64, and numbers that are not finite get their protobuf names. A key without a usual text form, such
+    as a tuple, becomes its JSON.
+    """
     try:
         return _finite(msgspec.to_builtins(value, str_keys=True))
     except TypeError:
@@ -52,7 +55,7 @@ def as_parts(value: Any) -> list[Part] | None:
 
 
 def to_parts(value: Any) -> list[Part]:
-    """What a function returned: its parts as they are, text as text, all else as data."""
+    """Convert a return value to parts: parts unchanged, text as text, and anything else as data."""
     if value is None:
         return []
     if (parts := as_parts(value)) is not None:
@@ -63,9 +66,8 @@ def to_parts(value: Any) -> list[Part]:
 def to_arguments(parts: Sequence[Part], schema: Mapping[str, Any], also: Mapping[str, str]) -> dict[str, Any]:
     """The arguments for a function with this JSON schema.
 
-    Data that is an object has arguments by name. The rest goes to the first parameter that is free and takes it: parts
-    where it takes parts, or text. ``also``: what the message says of itself, for parameters of these names. Raises
-    ``NoPlace``.
+    A data part that is an object supplies arguments by name. The rest goes to the first free parameter that accepts it,
+    as parts or else as text. ``also`` has the message's own fields, for parameters of these names. Raises ``NoPlace``.
     """
     properties = schema.get("properties", {})
     given: dict[str, Any] = {}
@@ -97,7 +99,7 @@ def _placed(
             if _takes(properties[name], "string"):
                 return {name: text}
         if not properties:
-            return {}  # a function without parameters is called by any word
+            return {}  # any text calls a function without parameters
     if len(rest) == 1 and rest[0].data is not None and free:
         return {free[0]: rest[0].data}
     names = ", ".join(properties) or "none"
@@ -112,7 +114,7 @@ def _is_part(wanted: Any, schema: Mapping[str, Any]) -> bool:
 
 
 def _takes(wanted: Any, kind: str) -> bool:
-    """Whether a schema lets values of that JSON type through."""
+    """Whether a schema accepts values of this JSON type."""
     if not isinstance(wanted, dict):
         return bool(wanted)
     choices = wanted.get("anyOf", [wanted])

@@ -48,7 +48,7 @@ class A2ABackend:
         self._allow, self._token, self._tls = tuple(allow), token, tls
         self._addresses: dict[str, str] = {}
         self._clients: dict[str, tuple[Client, httpx.AsyncClient, Any]] = {}
-        self._tasks: dict[tuple[str, str], str] = {}  # that ask something, by agent and context
+        self._tasks: dict[tuple[str, str], str] = {}  # tasks that wait for input, by agent and context
 
     async def register_endpoint(self, name: str, address: str) -> None:
         self._addresses[name] = address
@@ -104,7 +104,7 @@ class A2ABackend:
 
 
 class _Heard:
-    """What an agent said, put together from its events."""
+    """Assembles an agent's reply from its events."""
 
     def __init__(self, on_part: Callable[[Part], None] | None) -> None:
         self._on_part = on_part
@@ -148,7 +148,7 @@ class _Heard:
 
 
 def _provider(keys: Keys) -> Callable[[str | None, str | None], Any]:
-    """The key of a key id, among those that the user chose; an address that the card names is not looked at."""
+    """Return a function that looks up a key id among the user's keys. A key URL in the card is ignored."""
     if isinstance(keys, Mapping):
         chosen = dict(keys)
     else:
@@ -163,7 +163,7 @@ def _provider(keys: Keys) -> Callable[[str | None, str | None], Any]:
 
 
 class _Token(httpx.Auth):
-    """A card may name another host: that one gets no token."""
+    """Sends the token only to the origin of ``url``, because a card may name another host."""
 
     def __init__(self, url: str, token: str) -> None:
         self._place, self._token = httpx.URL(url), token

@@ -59,8 +59,11 @@ class NodeKey(Ed25519PrivateKey):
 
 
 def card(name: str, offers: Iterable[Offer], url: str, *, scheme: str, shows_all: bool = True, grpc: str = "") -> Any:
-    """The card of one agent, or of all together. ``scheme``: how callers say who they are, see ``Callers``.
-    ``shows_all``: else who wants to know the skills has to do that, and ask for the extended card."""
+    """Return the card of one agent, or of all together.
+
+    ``scheme`` is how callers authenticate; see ``Callers``. Without ``shows_all`` the card lists no skills: a client
+    must authenticate and request the extended card.
+    """
     skills = [_skill(each) for each in offers] if shows_all else []
     places = [AgentInterface(url=url, protocol_binding=each, protocol_version=VERSION) for each in BINDINGS]
     if grpc:
@@ -102,6 +105,6 @@ def _parameters(schema: Mapping[str, Any]) -> str:
 
 
 def signed(node: Node, made: Any) -> Any:
-    """``made`` with the node's signature; its ``kid`` is the node's id."""
+    """Return ``made`` with the node's signature. Its ``kid`` is the node's id."""
     header = {"kid": str(node.id), "alg": "EdDSA", "typ": "JOSE"}
     return create_agent_card_signer(NodeKey(node), header)(made)

@@ -23,8 +23,10 @@ async def import_a2a(
     node: Node, url: str, *, name: str | None = None, namespace: str = "default", keys: Keys | None = None,
     allow: Iterable[str] = (), token: str = "", tls: SSLContext | None = None,
 ) -> Agent:  # fmt: skip
-    """Offer the skills of the A2A agent at ``url`` as capabilities; the rest is as for ``A2ABackend``. Raises
-    ``NoEndpoint``."""
+    """Offer the skills of the A2A agent at ``url`` as capabilities. Raises ``NoEndpoint``.
+
+    ``A2ABackend`` describes the other options.
+    """
     backend = A2ABackend(keys=keys, allow=allow, token=token, tls=tls)
     await backend.register_endpoint(url, url)
     await backend.connect(url)
@@ -49,7 +51,7 @@ async def import_a2a(
 
 
 def _parts(arguments: dict[str, Any]) -> Any:
-    """Arguments as a message: text and parts as they are, all else by name."""
+    """Convert arguments to a message: text and parts unchanged, anything else as data by name."""
     match arguments:
         case {"text": str(text), **rest} if not rest:
             return parts_of(text)
@@ -60,7 +62,7 @@ def _parts(arguments: dict[str, Any]) -> Any:
 
 
 def _value(reply: Reply) -> Any:
-    """What a function returns for a reply: text or data if it is only that, else its parts."""
+    """Convert a reply to a return value: text or data if it has only that, else its parts."""
     if all(each.text is not None for each in reply.parts):
         return reply.text
     if len(reply.parts) == 1 and reply.parts[0].data is not None:

@@ -13,24 +13,24 @@ from mesh.gateway.a2a.task_origins import SPACE
 
 KEY = "talk/"
 ARRIVES_S = 0.5
-TALKS_MAX = 1000  # whose value is kept, of at most 64 KiB; past it the tenth that was used longest ago is removed
-LOOK_EACH = 50  # values: so often a gateway looks whether there are too many
+TALKS_MAX = 1000  # saved values, each of at most 64 KiB; beyond it, the least recently used tenth is removed
+LOOK_EACH = 50  # a gateway checks that limit after this many writes
 
 
 class Conversations:
-    """Of all gateways, in the space that they share. One that saves nothing costs nothing."""
+    """The conversations of all gateways, in their shared space. One that saves no value costs nothing."""
 
     def __init__(self, node: Node) -> None:
         self._space = node.space(SPACE)
-        self._count = 0  # of values that were kept
+        self._count = 0  # of values that were written
 
     def get(self, id: str) -> Conversation:
-        """The conversation ``id``, as its last turn left it."""
+        """Return the conversation ``id``, as its last turn left it."""
         kept = self._space.get(KEY + id)
         return Conversation(id, kept["saved"] if isinstance(kept, dict) else None)
 
     async def keep(self, talk: Conversation, before: Any) -> None:
-        """Keep what a turn saved, if that is new. The other gateways have it when this returns, unless one is slow."""
+        """Store the value that a turn saved, if it changed, and wait briefly until the other gateways have it."""
         if talk.saved == before:
             return
         now = Timestamp()
@@ -44,7 +44,7 @@ class Conversations:
             await self._space.confirm("all", timeout=ARRIVES_S)
 
     def _forget(self) -> None:
-        """Remove those that were used longest ago, if there are too many."""
+        """Remove the least recently used conversations, if there are too many."""
         held = [each for each in self._space.live_keys() if each.startswith(KEY)]
         if len(held) > TALKS_MAX:
             held.sort(key=lambda each: self._space.get(each, {}).get("at", 0))

@@ -27,14 +27,14 @@ from mesh.gateway.a2a.task_view import ASKING, ENDED
 from mesh.gateway.external_functions import as_word
 from mesh.gateway.values import to_parts
 
-CANCEL_S = 2.0  # an executor has so long to clean up
+CANCEL_S = 2.0  # time for an executor to clean up
 
 
 class A2AExecutorAgent(Agent):
-    """``node.add(A2AExecutorAgent(MyAgentExecutor(), card))``: each skill of the card is a task.
+    """An agent that runs an A2A executor: ``node.add(A2AExecutorAgent(MyAgentExecutor(), card))``.
 
-    The executor runs as it did in its own server, and its events reach clients as they are. Beyond that its tasks do
-    not end with their node: another one that has the same agent begins the turn anew.
+    Each skill of the card becomes a task. The executor runs as it did in its own server, and its events reach clients
+    unchanged. If its node fails, another node with the same agent restarts the turn.
     """
 
     def __init__(self, executor: AgentExecutor, card: Any, *, namespace: str = "default") -> None:
@@ -56,7 +56,7 @@ class A2AExecutorAgent(Agent):
         return run
 
     async def _run(self, ctx: TaskContext, message: Any, context_id: str) -> Any:
-        """One turn after the other, until the executor has ended the task."""
+        """Run turns until the executor has ended the task."""
         queue, turn = _Queue(ctx, context_id), 0
         while True:
             turn += 1
@@ -79,14 +79,14 @@ class A2AExecutorAgent(Agent):
                     raise Fatal(get_message_text(queue.current.status.message) or TaskState.Name(state))
                 return None
             if state not in ASKING:
-                return None  # it said nothing of its end
+                return None  # it reported no final state
             asked = TaskStatusUpdateEvent(task_id=ctx.id, context_id=context_id, status=queue.current.status)
             answer = await ctx.ask(get_message_text(asked.status.message) or "?", packed(asked), name=f"turn {turn}")
             message = unpacked(answer) or _user(to_parts(answer))
 
 
 class _Queue(EventQueue):
-    """Where an executor puts its events: they go to all who follow the task."""
+    """Forwards an executor's events to all watchers of the task."""
 
     def __init__(self, ctx: TaskContext, context_id: str) -> None:
         self._ctx = ctx
@@ -107,7 +107,7 @@ class _Queue(EventQueue):
                 self._emit(event)
             case TaskStatusUpdateEvent():
                 self.current.status.CopyFrom(event.status)
-                if event.status.state not in ASKING:  # that one is asked when the turn has ended
+                if event.status.state not in ASKING:  # a question is asked only when the turn has ended
                     self._emit(event)
 
     def _emit(self, event: Any) -> None:

@@ -34,9 +34,9 @@ from mesh.gateway.mesh_access import Offer
 from mesh.transport.address import read_address
 
 AGENT, SKILL = "/agents/{agent}", "/agents/{agent}/skills/{skill}"
-RPC = re.compile(r"(/agents/[^/]+(/skills/[^/]+)?)?/?")  # paths of that binding
-CARD_S = 60  # clients may keep a card for so long
-PING_S = 3.0  # a stream without events: the SDK's client gives up after 5 s of silence, unless it is told otherwise
+RPC = re.compile(r"(/agents/[^/]+(/skills/[^/]+)?)?/?")  # the paths of the JSON-RPC binding
+CARD_S = 60  # how long clients may cache a card
+PING_S = 3.0  # on an idle stream: by default, the SDK's client gives up after 5 s of silence
 
 
 class A2AGateway(Endpoint):
@@ -82,14 +82,14 @@ class A2AGateway(Endpoint):
             yield Starlette(routes=routes)
 
     def _explain(self, path: str, status: int, text: str) -> Any:
-        """A refusal as the SDK's clients read it."""
+        """Return a refusal in the format that the SDK's clients expect."""
         error = ContentTypeNotSupportedError(text) if status == 415 else InvalidRequestError(text)
         if RPC.fullmatch(path):
             return build_error_response(None, error)
         return build_rest_error_payload(error)
 
     async def _card(self, request: Any) -> Any:
-        """How an agent is described. Who has to send a token and did not learns where to send it, and no more."""
+        """Serve an agent card. A client without a required token learns only where to send one."""
         agent, skill = (request.path_params.get(each, "") for each in ("agent", "skill"))
         info = RequestInfo(request.scope[CALLER], agent, base_of(request), self.is_known, skill)
         if info.caller is None:
@@ -112,7 +112,7 @@ class A2AGateway(Endpoint):
 
 
 def _never_silent(route: Any) -> Any:
-    """``route``, with a comment in its streams while nothing happens."""
+    """Wrap ``route``, so that its idle streams send a keep-alive comment."""
     if isinstance(route, Mount):
         return Mount(route.path, routes=[_never_silent(each) for each in route.routes])
 
@@ -126,7 +126,7 @@ def _never_silent(route: Any) -> Any:
 
 
 def _answer(made: Any, request: Any) -> Any:
-    """A card, or the word that the client has it already."""
+    """Return a card, or status 304 if the client already has it."""
     body = agent_card_to_dict(made)
     tag = f'"{sha256(json.dumps(body, sort_keys=True).encode()).hexdigest()}"'
     headers = {"ETag": tag, "Cache-Control": f"private, max-age={CARD_S}"}

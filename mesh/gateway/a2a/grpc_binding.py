@@ -22,7 +22,7 @@ from mesh.gateway.http.callers import Caller
 from mesh.gateway.http.tls import CLIENT, Tls, name_in
 from mesh.transport.address import split_address
 
-END_S = 2.0  # open streams go on for so long when the server ends
+END_S = 2.0  # how long open streams may continue when the server stops
 CODES = {
     401: grpc.StatusCode.UNAUTHENTICATED,
     403: grpc.StatusCode.PERMISSION_DENIED,
@@ -33,7 +33,7 @@ _caller: ContextVar[Caller | None] = ContextVar("gossamer.grpc_caller", default=
 
 
 class _Admission(grpc.aio.ServerInterceptor):
-    """Has the gate let each call in, or not, and count it for as long as it lasts."""
+    """Admits or refuses each call, and counts it while it runs."""
 
     def __init__(self, admission: Admission) -> None:
         self._admission = admission
@@ -60,13 +60,13 @@ class _Admission(grpc.aio.ServerInterceptor):
         return make(run, inner.request_deserializer, inner.response_serializer)
 
     async def _admitted(self, context: Any) -> Any:
-        """The block in which a call runs. One that is refused ends here."""
+        """Return the context manager in which a call runs, or abort a call that is refused."""
         headers = _headers(context)
         try:
             caller, who = await self._admission.admit(headers, _scope(context))
         except Refused as refused:
             await context.abort(CODES[refused.status], str(refused))
-        if (version := headers.get(VERSION_HEADER.lower(), VERSION)) != VERSION:  # the SDK looks at it for HTTP only
+        if (version := headers.get(VERSION_HEADER.lower(), VERSION)) != VERSION:  # the SDK checks it for HTTP only
             await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"A2A {version} is not spoken here, {VERSION} is")
         return self._under_way(caller, who)
 
@@ -82,7 +82,7 @@ def _headers(context: Any) -> dict[str, str]:
 
 
 def _scope(context: Any) -> dict[str, Any]:
-    """What ``Callers`` and the gate look at: from where the call came, and with which certificate."""
+    """Return the client's address and certificate, in the form that ``Callers`` and ``Admission`` expect."""
     scope: dict[str, Any] = {"client": (context.peer().rpartition(":")[0],), "state": {}}
     for raw in context.auth_context().get("x509_pem_cert", ())[:1]:
         scope["state"][CLIENT] = name_in(load_pem_x509_certificate(raw))
@@ -90,7 +90,7 @@ def _scope(context: Any) -> dict[str, Any]:
 
 
 class _Reception(GrpcServerCallContextBuilder):
-    """Makes the SDK's context of a call."""
+    """Builds the SDK's context of a call."""
 
     def __init__(self, *, is_known: bool) -> None:
         self._is_known = is_known
@@ -106,7 +106,7 @@ class _Reception(GrpcServerCallContextBuilder):
 
 
 def _credentials(tls: Tls) -> Any:
-    """Those of the files of ``tls``, as they are when a connection begins."""
+    """Return credentials that use the current files of ``tls`` for each new connection."""
 
     def now() -> Any:
         latest = tls.latest()
@@ -119,7 +119,7 @@ def _credentials(tls: Tls) -> Any:
 async def serving_grpc(
     handler: Any, admission: Admission, address: str, *, is_known: bool, tls: Tls | None = None
 ) -> AsyncIterator[str]:
-    """Answer calls at ``address`` while the block runs, which gets the address with its port. Raises ``OSError``."""
+    """Serve calls at ``address`` while the block runs. Yields the address with its port. Raises ``OSError``."""
     server = grpc.aio.server(
         interceptors=[_Admission(admission)], maximum_concurrent_rpcs=admission.limits.open_total_max,
         options=[("grpc.max_receive_message_length", admission.limits.body_bytes_max), ("grpc.so_reuseport", 0)],

@@ -39,8 +39,10 @@ from mesh.gateway.values import to_parts
 
 
 class Handler(RequestHandler):
-    """Answers for all agents of one node's mesh. ``context.state["info"]`` says who asks for what; ``card`` makes the
-    card that somebody may see."""
+    """Handles requests for all agents of the mesh.
+
+    ``context.state["info"]`` has the caller and the addressed agent. ``card`` returns the card that a caller may see.
+    """
 
     def __init__(
         self,
@@ -58,7 +60,7 @@ class Handler(RequestHandler):
 
     @validate_request_params
     async def on_message_send(self, params: Any, context: Any) -> Any:
-        """Answers when there is something to say: the task has ended, or asks. With ``return_immediately``: at once."""
+        """Answer when the task has ended or asks a question, or at once with ``return_immediately``."""
         info: RequestInfo = context.state["info"]
         offer = await self._wanted(info, params)
         if offer is None or offer.is_task:
@@ -104,7 +106,7 @@ class Handler(RequestHandler):
             yield await self.on_message_send(params, context)
 
     async def _wanted(self, info: RequestInfo, params: Any) -> Offer | None:
-        """What a message calls; None if it is for a task that there is."""
+        """Return the skill that a message calls, or None if the message is for an existing task."""
         return None if params.message.task_id else await wanted(info, self._node, params)
 
     def _read(self, info: RequestInfo, offer: Offer, message: Any) -> tuple[str, dict[str, Any]]:
@@ -114,8 +116,10 @@ class Handler(RequestHandler):
     async def _sent(
         self, info: RequestInfo, offer: Offer | None, params: Any, context: Any
     ) -> AsyncGenerator[tuple[Any, View, Any], None]:
-        """Give a task its first message, or another one. Each update until it has ended or asks something, and before
-        them the task as it is, unless the message goes on with one that its caller knows."""
+        """Send a message to a new or existing task, and yield its updates until it ends or asks a question.
+
+        The current task is yielded first, unless the message continues a task that its caller already knows.
+        """
         message = params.message
         held: list[Any] | None = None
         is_new = True
@@ -123,7 +127,7 @@ class Handler(RequestHandler):
             task, origin = await self._tasks.named(info, message.task_id)
             before = task.known.seq
             if await self._tasks.tell(info, task, origin, message):
-                before += 1  # what it asked is answered, even if it does not know that yet
+                before += 1  # its question is answered, even if the task has not seen that yet
                 is_new = False
         else:
             context_id, arguments = self._read(info, offer, message)
@@ -153,7 +157,7 @@ class Handler(RequestHandler):
     async def _stream(
         self, info: RequestInfo, offer: Offer, arguments: dict[str, Any], message: Any, context_id: str
     ) -> AsyncGenerator[Any, None]:
-        """What a function yields, as the artifact of a task that lives as long as the stream."""
+        """Yield the items of a function as the artifact of a task that lasts as long as the stream."""
         ids = {"task_id": info.name_for("stream", message.message_id), "context_id": context_id}
         items = NodeAccess(self._node, info.caller.namespace).stream(offer.name, arguments)
         async with aclosing(items):
@@ -189,8 +193,11 @@ class Handler(RequestHandler):
 
     @validate_request_params
     async def on_subscribe_to_task(self, params: Any, context: Any) -> AsyncGenerator[Any, None]:
-        """The task as it is now, then its updates until it ends. With the extension, and the header ``Last-Event-ID``
-        with a ``seq``: as it was then, and all updates since, also of one that has ended."""
+        """Yield the current task, then its updates until it ends.
+
+        With the extension and a ``seq`` in the header ``Last-Event-ID``, start from the task as it was at that event.
+        This also works for a task that has ended.
+        """
         task, origin = await self._tasks.named(context.state["info"], params.id)
         control = CONTROL in context.requested_extensions
         last = context.state["headers"].get("last-event-id", "") if control else ""
@@ -242,7 +249,7 @@ def _joined(items: list[Any]) -> Any:
 
 
 def _reply(info: RequestInfo, message: Any, context_id: str, value: Any) -> Any:
-    """The answer to a message; its id is the same whenever the message comes again."""
+    """Return the answer to a message. A repeated message gets the same id."""
     return Message(
         message_id=info.name_for("answer", message.message_id), context_id=context_id, role=Role.ROLE_AGENT,
         parts=[to_outside(each) for each in to_parts(value)],
@@ -250,7 +257,7 @@ def _reply(info: RequestInfo, message: Any, context_id: str, value: Any) -> Any:
 
 
 def _outside(failed: MeshError) -> Exception:
-    """What an A2A client gets of an error."""
+    """Convert an error of the mesh to an A2A error."""
     if isinstance(failed, BodyInvalid | NoProvider):
         return InvalidParamsError(str(failed))
     return InternalError(str(failed))

@@ -1,4 +1,4 @@
-"""``ListTasks``: pages of tasks, the last changed one first."""
+"""``ListTasks``: pages of tasks, the most recently changed one first."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from mesh import MeshError, Node
 from mesh.gateway.a2a.request_info import RequestInfo
 from mesh.gateway.a2a.tasks import Tasks
 
-LISTED_MAX = 1000  # the newest tasks of a caller that are looked at
+LISTED_MAX = 1000  # only this many of a caller's newest tasks are read
 AT_ONCE = 32  # tasks that are read at the same time
 
 

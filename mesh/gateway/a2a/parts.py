@@ -1,8 +1,8 @@
-"""``Part`` and the part of an A2A message: the same, but for values that JSON lacks.
+"""Converts between ``Part`` and the part of an A2A message. They differ only in values that JSON lacks.
 
-A2A carries data and metadata as JSON, where each number is a float, and there are no bytes. Where a value would come
-back as another one, it travels a second time as MessagePack, under a key of the metadata that others ignore. So
-each part comes back as it was, both ways.
+A2A carries data and metadata as JSON, where each number is a float and there are no bytes. A value that JSON would
+change is sent a second time as MessagePack, under a metadata key that other programs ignore. So each part survives a
+round trip in both directions.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ WHOLE_MAX = 1 << 53  # above it not every whole number is a float
 
 
 def to_outside(part: Part) -> Any:
-    """As it travels in A2A."""
+    """Convert a part to its A2A form."""
     made = OutsidePart(filename=part.filename, media_type=part.media_type)
     metadata = dict(part.metadata)
     if metadata.pop(NOTHING, False):
@@ -48,7 +48,7 @@ def to_outside(part: Part) -> Any:
 
 
 def from_outside(part: Any) -> Part:
-    """What came by A2A."""
+    """Convert an A2A part to a ``Part``."""
     kind = part.WhichOneof("content")
     metadata = from_value(part.metadata)
     data = from_value(part.data) if kind == "data" else None
@@ -56,7 +56,7 @@ def from_outside(part: Any) -> Part:
         try:
             data, metadata = msgpack.unpackb(base64.b64decode(packed), strict_map_key=False)
         except (binascii.Error, ValueError, TypeError):
-            pass  # somebody else's
+            pass  # another program wrote this key
     fields: dict[str, Any] = {"filename": part.filename, "media_type": part.media_type, "metadata": metadata}
     if kind == "data" and data is None:
         return Part(text="", **{**fields, "metadata": {**metadata, NOTHING: True}})
@@ -67,7 +67,7 @@ def from_outside(part: Any) -> Part:
 
 
 def to_value(value: Any) -> Any:
-    """As a JSON value of protobuf."""
+    """Convert ``value`` to a JSON value of protobuf."""
     return ParseDict(to_json(value), Value())
 
 

@@ -1,7 +1,7 @@
 """Sends push notifications. One gateway does it for each task, and another one continues when it crashes.
 
-A target that does not answer is tried again for ten minutes: a web server restarts meanwhile. After that each event is
-sent to it once, until it answers. Other targets of the task do not wait for it.
+A target that does not answer is retried for ten minutes, which is enough for a web server to restart. After that, each
+event is sent to it only once, until it answers. Other targets of the task do not wait for it.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ from mesh.gateway.http.outbound import NotAllowed, Outbound
 from mesh.transport.tasks import start_later
 
 GATEWAY = "gateway/"
-LOOK_S = 5.0  # how often the gateways that are alive are looked at again
+LOOK_S = 5.0  # how often the set of live gateways is checked
 TRIES_S = (1.0, 3.0, 9.0, 27.0, *(60.0,) * 9)  # pauses before a push that failed is sent again
-TIDY_S = 600.0  # how often notes of forgotten tasks are removed
+TIDY_S = 600.0  # how often the targets of expired tasks are removed
 
 log = logging.getLogger("gossamer.gateway")
 
 
 class Push:
-    """Of one gateway. ``run`` works until it is canceled."""
+    """Sends the push notifications of one gateway. ``run`` works until it is canceled."""
 
     def __init__(self, node: Node, tasks: Tasks, targets: PushTargets, outbound: Outbound) -> None:
         self._node, self._tasks, self._targets = node, tasks, targets
@@ -42,7 +42,7 @@ class Push:
         self._followed: dict[tuple[str, str], asyncio.Task[None]] = {}  # by task and target
 
     async def run(self) -> None:
-        """Follow the tasks that fall to this gateway."""
+        """Follow the tasks that are assigned to this gateway."""
         changes = aiter(self._space.watch())
         self._space.register(self._me).set(True)
         loop = asyncio.get_running_loop()
@@ -66,7 +66,7 @@ class Push:
                 self._space.delete(self._me)
 
     def _choose(self) -> None:
-        """Follow the tasks that are this gateway's now, for each of their targets, and no others."""
+        """Start and stop followers, so that one runs for each target of this gateway's tasks."""
         alive = {GATEWAY + str(each.id) for each in self._node.members() if each.state == "alive"}
         gateways = [each for each in self._space.live_keys() if each in alive]
         tasks = [id for id in self._targets.tasks() if _chosen(gateways, id) == self._me]
@@ -77,7 +77,7 @@ class Push:
             self._followed[id, name] = start_later(self._follow(id, name), f"push for {id}")
 
     async def _follow(self, id: str, name: str) -> None:
-        """Send what happens to a task to one target, until the task has ended."""
+        """Send the events of a task to one target, until the task has ended."""
         task, pauses = self._node.task(id), list(TRIES_S)
         _, first = self._targets.of(id).get(name, (None, 0))
         try:
@@ -97,10 +97,10 @@ class Push:
             log.info("the task %s is gone, so its push target %r hears no more of it", id, name)
         except (A2AError, MeshError) as failed:
             log.warning("the task %s cannot be followed; its push target %r is told later: %s", id, name, failed)
-            self._followed.pop((id, name), None)  # the next look begins again, after what was sent
+            self._followed.pop((id, name), None)  # the next round resumes after the last event sent
 
     async def _send(self, config: Any, update: Any, pauses: list[float]) -> bool:
-        """Whether it arrived, after so many pauses at most."""
+        """Send an update, and retry after each of ``pauses``. Returns whether it arrived."""
         headers = {"X-A2A-Notification-Token": config.token} if config.token else {}
         if config.authentication.scheme and config.authentication.credentials:
             headers["Authorization"] = f"{config.authentication.scheme} {config.authentication.credentials}"
@@ -117,16 +117,16 @@ class Push:
         return False
 
     async def _tidy(self) -> None:
-        """Remove the targets of tasks that are forgotten."""
+        """Remove the targets of expired tasks."""
         for id in self._targets.tasks():
             try:
                 await self._node.task(id).refresh()
             except UnknownTask:
                 self._targets.remove(id)
             except MeshError:
-                return  # its keepers are out of reach: next time
+                return  # its keepers are unreachable: retry in the next round
 
 
 def _chosen(gateways: list[str], id: str) -> str:
-    """Which one tells of a task: the first of a rendezvous hash."""
+    """Choose the gateway that sends a task's notifications, by rendezvous hashing."""
     return max(gateways, key=lambda each: blake2b(f"{each}/{id}".encode(), digest_size=8).digest(), default="")

@@ -19,20 +19,20 @@ KEY = "push/"
 
 
 class Target(msgspec.Struct, frozen=True):
-    """``sent``: up to which event of its task it was told."""
+    """One stored target. ``sent`` is the number of the last event that was sent to it."""
 
     config: bytes
     sent: int = 0
 
 
 class PushTargets:
-    """All of them. Raises errors of A2A."""
+    """The push targets of all tasks. Its methods raise A2A errors."""
 
     def __init__(self, node: Node) -> None:
         self._space = node.space(SPACE)
 
     def put(self, task_id: str, config: Any, sent: int) -> Any:
-        """Tell ``config`` of what happens to a task after its event ``sent``. Raises ``InvalidParamsError``."""
+        """Register ``config`` for the events of a task after number ``sent``. Raises ``InvalidParamsError``."""
         made = normalize_push_notification_config(task_id, config)
         raw = made.SerializeToString()
         held = self._space.map(KEY + task_id)
@@ -50,7 +50,7 @@ class PushTargets:
         return [*(self._space.get(KEY + task_id) or {})]
 
     def of(self, task_id: str) -> dict[str, tuple[Any, int]]:
-        """Each target of a task, and up to which event it was told."""
+        """Return each target of a task, with the number of the last event that was sent to it."""
         found = {}
         for id, value in (self._space.get(KEY + task_id) or {}).items():
             target = msgspec.convert(value, Target)
@@ -58,25 +58,25 @@ class PushTargets:
         return found
 
     def get(self, task_id: str, id: str) -> Any:
-        """One of them. Raises ``TaskNotFoundError``."""
+        """Return one target. Raises ``TaskNotFoundError``."""
         found = self.of(task_id).get(id)
         if found is None:
             raise TaskNotFoundError(f"the task {task_id} has no push target {id!r}")
         return found[0]
 
     def sent(self, task_id: str, id: str, seq: int) -> None:
-        """It was told up to ``seq``, so that another gateway can go on after that."""
+        """Record that the events up to ``seq`` were sent, so that another gateway can continue from there."""
         held = self._space.map(KEY + task_id)
         if id in held:
             held[id] = {**held[id], "sent": seq}
 
     def remove(self, task_id: str, id: str | None = None) -> None:
-        """One of a task, or all."""
+        """Remove one target of a task, or all of them."""
         if id is None:
             self._space.delete(KEY + task_id)
         elif id in (held := self._space.map(KEY + task_id)):
             del held[id]
 
     def tasks(self) -> list[str]:
-        """Those that have some."""
+        """Return the ids of the tasks that have targets."""
         return [each.removeprefix(KEY) for each in self._space.live_keys() if each.startswith(KEY)]

@@ -24,8 +24,11 @@ SKILL = "skill"  # in a message's metadata: which of the agent's skills is meant
 
 @dataclass(frozen=True, slots=True)
 class RequestInfo:
-    """``agent`` and ``skill``: those that the address names; "" for all of them. ``base``: the gateway's URL, as the
-    caller wrote it. ``is_known``: callers have names here."""
+    """The caller and the target of one request.
+
+    ``agent`` and ``skill`` come from the URL; "" means all. ``base`` is the gateway's URL, as the caller wrote it.
+    ``is_known`` is whether callers must authenticate.
+    """
 
     caller: Caller
     agent: str
@@ -34,7 +37,7 @@ class RequestInfo:
     skill: str = ""
 
     async def offers(self, node: Node) -> dict[str, Offer]:
-        """The skills that can be used there, by name."""
+        """Return the skills that are available at this URL, by name."""
         found = await NodeAccess(node, self.caller.namespace).offers()
         return {
             name: each
@@ -43,13 +46,13 @@ class RequestInfo:
         }
 
     def name_for(self, *parts: str) -> str:
-        """An id that this caller gets again for the same ``parts``, at any gateway, and nobody else."""
+        """Return an id for ``parts`` that is the same at any gateway, and unique to this caller."""
         told = "\0".join((self.caller.namespace, self.caller.name, self.agent, *parts))
         return blake2b(told.encode(), digest_size=16).hexdigest()
 
 
 class Reception(ServerCallContextBuilder):
-    """Makes the SDK's context of a request."""
+    """Builds the SDK's context of a request."""
 
     def __init__(self, *, is_known: bool) -> None:
         self._is_known = is_known
@@ -65,13 +68,13 @@ class Reception(ServerCallContextBuilder):
 
 
 def base_of(request: Any) -> str:
-    """Where the caller reached the gateway: behind a balancer that is another address, perhaps with TLS."""
+    """Return the URL that the caller used. Behind a load balancer it is another address, perhaps with TLS."""
     is_secure = "https" in (request.url.scheme, request.headers.get("x-forwarded-proto"))
     return f"{'https' if is_secure else 'http'}://{request.headers['host']}"
 
 
 class Visitor(User):
-    """A caller, as the SDK wants it."""
+    """A caller, in the form that the SDK expects."""
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
@@ -86,7 +89,7 @@ class Visitor(User):
 
 
 async def wanted(info: RequestInfo, node: Node, params: Any) -> Offer:
-    """Which skill a message is for: the one that it names, or the only one. Raises ``InvalidParamsError``."""
+    """Return the skill that a message names, or the only one. Raises ``InvalidParamsError``."""
     named = (each[SKILL] for each in (params.message.metadata, params.metadata) if SKILL in each)
     try:
         return the_one(await info.offers(node), str(next(named, "")))
@@ -95,12 +98,12 @@ async def wanted(info: RequestInfo, node: Node, params: Any) -> Offer:
 
 
 def takes_messages(offer: Offer) -> bool:
-    """Whether somebody's executor is behind it, which reads messages itself."""
+    """Whether the skill is implemented by an ``AgentExecutor``, which reads messages itself."""
     return MESSAGE in offer.arguments.get("properties", {})
 
 
 def arguments_for(offer: Offer, message: Any, parts: Any, context_id: str) -> dict[str, Any]:
-    """The arguments that a message has for a function. Raises ``InvalidParamsError``."""
+    """Convert a message to the arguments of a function. Raises ``InvalidParamsError``."""
     if takes_messages(offer):
         return {MESSAGE: message.SerializeToString(), "context_id": context_id}
     also = {"message_id": message.message_id, "context_id": context_id}

@@ -1,4 +1,4 @@
-"""What gateways keep with a task: who sent it from outside, and in which conversation."""
+"""The data that gateways store with a task: its external caller, and its conversation."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from mesh.gateway.http.callers import Caller
 if TYPE_CHECKING:
     from mesh.tasks.handle import TaskHandle
 
-SPACE = "mesh.a2a"  # what all gateways share beside that
-USED = "a2a/used"  # a note in a task's record: its caller has named it by its id, so the answer with it has arrived
+SPACE = "mesh.a2a"  # the other state that all gateways share
+USED = "a2a/used"  # a note in a task's record: its caller has used its id, so the answer with that id has arrived
 MESSAGE_BYTES_MAX = 16 << 10  # a longer one is left out of the task's history
 
 
 class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Of one task. ``message``: the one that began it, as protobuf."""
+    """The origin of one task. ``message`` is the message that started it, as protobuf."""
 
     caller: str
     namespace: str
@@ -32,14 +32,14 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def kept_origin(caller: Caller, context: str, message: Any) -> Any:
-    """What is kept with a task that this message begins."""
+    """Return the origin to store with the task that ``message`` starts."""
     raw = message.SerializeToString()
     origin = Origin(caller.name, caller.namespace, context, raw if len(raw) <= MESSAGE_BYTES_MAX else b"")
     return msgspec.to_builtins(origin, builtin_types=(bytes,))
 
 
 def origin_of(task: TaskHandle) -> Origin | None:
-    """Where a task came from; None if a member sent it."""
+    """Return the origin of a task, or None if a member submitted it."""
     with suppress(msgspec.ValidationError):
         return msgspec.convert(task.about, Origin)
     return None

@@ -31,21 +31,22 @@ STATES = {
     "failed": TaskState.TASK_STATE_FAILED,
     "canceled": TaskState.TASK_STATE_CANCELED,
     "rejected": TaskState.TASK_STATE_REJECTED,
-}  # all others are at work
+}  # all other states count as working
 ENDED = frozenset({STATES[each] for each in ("completed", "failed", "canceled", "rejected")})
 ASKING = frozenset({TaskState.TASK_STATE_INPUT_REQUIRED, TaskState.TASK_STATE_AUTH_REQUIRED})
-OUTPUT, RESULT = "output", "result"  # artifacts: what it emitted as text, and what it returned
+OUTPUT, RESULT = "output", "result"  # artifacts: the text that it emitted, and its result
 
 CONTROL = "urn:gossamer:task-control:1"
-"""An extension of the protocol: what it has no words for. With it, each event has in its metadata under this name:
-``seq`` (from 1, no holes), ``phase`` (the state in the mesh), ``progress`` (0 to 1), ``text``, ``attempt`` and
-``epoch``. A message to the task with ``{"do": "pause"}`` under this name (or ``resume``, ``retry``) is a command."""
+"""An extension for what A2A cannot express. With it, each event has these fields in its metadata under this name:
+``seq`` (from 1, without gaps), ``phase`` (the state in the mesh), ``progress`` (0 to 1), ``text``, ``attempt`` and
+``epoch``. A message to the task with ``{"do": "pause"}`` under this name (or ``resume``, ``retry``) is a command.
+"""
 
 
 class View:
-    """Takes in events, gives the updates that each one means, and the task as it is now.
+    """Converts each event to A2A updates, and keeps the current A2A task.
 
-    A task of A2A has one question at a time. Of several this shows the oldest, which is the one that a message answers.
+    An A2A task has one question at a time. If several are open, this shows the oldest, which a message answers.
     """
 
     def __init__(self, id: str, context_id: str, history: list[Any], *, control: bool = False) -> None:
@@ -57,7 +58,7 @@ class View:
         self._task = Task(id=id, context_id=context_id, history=history, status=TaskStatus(state=self.state))
         self._attempts = self._epoch = 0
         self._told: Any = None
-        self.has_spoken = self._is_told = False  # an executor said something; it said that the task has ended
+        self.has_spoken = self._is_told = False  # an executor sent an event; it sent a final state
         self.message: Any = None  # what an executor answered instead of a task
 
     @property
@@ -69,7 +70,7 @@ class View:
         return self.state in ASKING
 
     def task(self, at_ms: int | None = None) -> Any:
-        """The task as it is now. ``at_ms``: when it got so, if that is known."""
+        """Return the current task. ``at_ms`` is when it reached its state, if that is known."""
         found = Task()
         found.CopyFrom(self._task)
         if at_ms is not None:
@@ -77,7 +78,7 @@ class View:
         return found
 
     def take(self, event: Any) -> list[Any]:
-        """What clients are told of ``event``."""
+        """Apply ``event``, and return the updates for clients."""
         value, was_asking = self._fragments.join(event.value), self.is_asking
         if value is None and event.value is not None:
             updates = [self._status(None)] if self._control else []
@@ -96,7 +97,7 @@ class View:
         return updates
 
     def _executor(self, event: Any, raw: Any) -> list[Any]:
-        """An event of somebody's executor: it says itself how the task is."""
+        """Apply an event of an ``AgentExecutor``, which reports the task's state itself."""
         self.has_spoken = True
         if isinstance(raw, Message):
             if event.state != "completed":  # an answer of the user
@@ -116,7 +117,7 @@ class View:
         return [raw]
 
     def _mesh(self, event: Any) -> list[Any]:
-        """An event of a task that is written for the mesh; also the end of one with an executor."""
+        """Apply an event of a native task, or the end of a task with an executor."""
         if self._is_told:
             return []
         was_asking, before = self.is_asking, self.state
@@ -147,20 +148,21 @@ class View:
         return TaskStatusUpdateEvent(status=reached, **self._ids)
 
     def _words(self, event: Any) -> Any:
-        """What the task says with this event: its question, its error, or what it does."""
+        """Return the status message for this event: the task's question, its error, or its progress text."""
         if self.is_asking:
             history = self._task.history
             if event.text == self.question and history and history[-1].role == Role.ROLE_AGENT:
                 del history[-1]  # it had no answer, and is open again
             return self._message(Role.ROLE_AGENT, [Part(text=event.question or event.text), *to_parts(event.value)])
-        is_new = event.text not in ("", self._told) and event.epoch == self._epoch  # an owner begins with other words
+        # A new owner starts with its own text.
+        is_new = event.text not in ("", self._told) and event.epoch == self._epoch
         if event.state in ("failed", "rejected") or (is_new and event.state == "processing"):
             self._told = event.text
             return self._message(Role.ROLE_AGENT, [Part(text=event.text)])
         return None
 
     def _close_question(self, answer: Any) -> None:
-        """A question and its answer become history."""
+        """Move a question and its answer to the history."""
         self._task.history.append(self._task.status.message)
         if (raw := unpacked(answer)) is not None:
             self._task.history.append(raw)
@@ -172,7 +174,7 @@ class View:
         return Message(message_id=id, role=role, parts=map(to_outside, parts), **self._ids)
 
     def _artifacts(self, event: Any) -> list[Any]:
-        """What the task made: text goes on in one artifact, all else is one of its own."""
+        """Add the task's output: text is appended to one artifact, and any other value gets its own."""
         parts = to_parts(event.value)
         is_text = event.state != "completed" and all(each.text is not None and not each.filename for each in parts)
         id = OUTPUT if is_text else RESULT if event.state == "completed" else f"{OUTPUT}-{event.seq}"
@@ -194,7 +196,7 @@ class View:
 
 
 def status(state: Any, message: Any = None) -> Any:
-    """A state that was reached now."""
+    """Return a status with the current time."""
     now = Timestamp()
     now.GetCurrentTime()
     return TaskStatus(state=state, message=message, timestamp=now)

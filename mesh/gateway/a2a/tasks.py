@@ -30,13 +30,13 @@ from mesh.tasks.entries import Answered
 if TYPE_CHECKING:
     from mesh.tasks.handle import TaskHandle
 
-CANCEL_S = 5.0  # a task that is called off has ended after so long, or it is reported as it is
-SAME_MAX = 100  # tasks that one message may begin
+CANCEL_S = 5.0  # how long to wait for a canceled task to end; then its current state is reported
+SAME_MAX = 100  # tasks that one message may start
 COMMANDS = ("pause", "resume", "retry")
 
 
 class Tasks:
-    """Of one gateway. Errors are those of A2A."""
+    """One gateway's access to tasks. Its methods raise A2A errors."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -44,10 +44,10 @@ class Tasks:
     async def submit(
         self, info: RequestInfo, offer: Offer, arguments: dict[str, Any], message: Any, context: str
     ) -> tuple[TaskHandle, Origin]:
-        """Have a task done.
+        """Submit a task.
 
-        A message that comes again, here or at another gateway, is the same task. But not if its caller has used the id
-        of that one: then its answer has arrived, and whoever sends it again wants another task.
+        A repeated message, at this gateway or another, refers to the same task. The exception is a task whose id the
+        caller has used: that answer has arrived, so the caller wants a new task.
         """
         content = blake2b(message.SerializeToString(deterministic=True), digest_size=16).hexdigest()
         about = kept_origin(info.caller, context, message)
@@ -65,7 +65,7 @@ class Tasks:
         raise InvalidParamsError(f"{SAME_MAX} tasks were sent with this message: give the next one another id")
 
     async def named(self, info: RequestInfo, id: str) -> tuple[TaskHandle, Origin]:
-        """A task that a caller names by its id. Raises ``TaskNotFoundError``."""
+        """Return the task that a caller names, and note that its id was used. Raises ``TaskNotFoundError``."""
         task, origin = await self.find(info, id)
         if task.about is not None and USED not in task.notes:
             with suppress(MeshError):
@@ -73,7 +73,7 @@ class Tasks:
         return task, origin
 
     async def find(self, info: RequestInfo, id: str) -> tuple[TaskHandle, Origin]:
-        """A task that this caller may see. Raises ``TaskNotFoundError``."""
+        """Return a task that this caller may see. Raises ``TaskNotFoundError``."""
         task = self._node.task(id)
         try:
             status = await task.refresh()
@@ -82,14 +82,14 @@ class Tasks:
         except MeshError as failed:
             raise InternalError(str(failed)) from failed
         origin = origin_of(task)
-        if origin is None and not info.is_known:  # sent by a member; whoever reaches this gateway may see it
+        if origin is None and not info.is_known:  # submitted by a member; any client may see it
             origin = Origin(info.caller.name, status.task.namespace, id)
         if origin is None or (origin.caller, origin.namespace) != (info.caller.name, info.caller.namespace):
             raise TaskNotFoundError(f"there is no task {id!r}")
         return task, origin
 
     async def now(self, task: TaskHandle, origin: Origin, *, control: bool = False) -> Any:
-        """The task as it is now."""
+        """Return the current state of the task."""
         async with aclosing(self.follow(task, origin, control=control)) as events:
             async for _, found in events:
                 return found
@@ -99,8 +99,10 @@ class Tasks:
         self, task: TaskHandle, origin: Origin, *, control: bool = False, after: int | None = None, least: int = 0,
         is_new: bool = True,
     ) -> AsyncGenerator[tuple[View, Any], None]:  # fmt: skip
-        """The task as it is now (or was at the event ``after``), then each update until it has ended. It begins at the
-        event ``least`` at the earliest. Unless it ``is_new`` to the caller, all are updates."""
+        """Yield the task as it is now or was at the event ``after``, then each update until it has ended.
+
+        It starts no earlier than the event ``least``. If the task is not new to the caller, only updates are yielded.
+        """
         found = self.events(task, origin, control=control, after=after, least=least, is_new=is_new)
         async with aclosing(found) as events:
             async for view, updates in events:
@@ -111,7 +113,7 @@ class Tasks:
         self, task: TaskHandle, origin: Origin, *, control: bool = False, after: int | None = None, least: int = 0,
         is_new: bool = True,
     ) -> AsyncGenerator[tuple[View, list[Any]], None]:  # fmt: skip
-        """As ``follow``, with all updates of one event together."""
+        """Like ``follow``, but yield all updates of one event together."""
         view = View(task.id, origin.context, origin.history, control=control)
         status = task.known if task.known.seq else await task.refresh()
         first = max(1, least, status.seq if after is None else min(after, status.seq)) if is_new else least
@@ -129,7 +131,7 @@ class Tasks:
             raise InternalError(str(failed)) from failed
 
     async def cancel(self, info: RequestInfo, id: str) -> Any:
-        """Call a task off, wherever it runs; it as it is then."""
+        """Cancel a task, wherever it runs, and return its state afterwards."""
         task, origin = await self.named(info, id)
         with _refusals(task, TaskNotCancelableError):
             await task.cancel(by=info.caller.name)
@@ -139,12 +141,14 @@ class Tasks:
         return await self.now(task, origin)
 
     async def tell(self, info: RequestInfo, task: TaskHandle, origin: Origin, message: Any) -> bool:
-        """Give a task a message: the answer to its question, or a command of the extension. Whether it did not have
-        that one before."""
+        """Deliver a message to a task: the answer to its question, or a command of the extension.
+
+        Returns False if the task already had this message.
+        """
         if message.context_id and message.context_id != origin.context:
             raise InvalidParamsError(f"the task {task.id} belongs to another context than {message.context_id!r}")
         content = blake2b(message.SerializeToString(deterministic=True), digest_size=4).hexdigest()
-        by = f"{info.caller.name} (message {content})"  # the same one, sent again, is no second answer
+        by = f"{info.caller.name} (message {content})"  # a repeated message is not a second answer
         with _refusals(task, UnsupportedOperationError):
             command = from_value(message.metadata).get(CONTROL)
             if isinstance(command, dict) and command.get("do") in COMMANDS:
@@ -167,7 +171,7 @@ class Tasks:
 
 @contextmanager
 def _refusals(task: TaskHandle, refused: type[A2AError]) -> Iterator[None]:
-    """Raise errors of A2A for those of a command. ``refused``: for one that the task does not accept now."""
+    """Convert the errors of a command to A2A errors. ``refused`` is for one that the task does not accept now."""
     try:
         yield
     except NoQuorum as failed:
@@ -184,13 +188,13 @@ def _refusals(task: TaskHandle, refused: type[A2AError]) -> Iterator[None]:
 
 
 def snapshot(view: View, task: TaskHandle) -> Any:
-    """The task as ``view`` has it, with the time at which it got so."""
+    """Return the task of ``view``, with the time at which it reached its state."""
     known = task.known
     return view.task(known.ended_ms or known.began_ms or known.task.at_ms)
 
 
 def _answer(message: Any, returns: Any) -> Any:
-    """What a message says to a question: data as it is, text as text, or as what the question wants."""
+    """Convert a message to an answer: data unchanged, and text as text or as the type that the question expects."""
     parts = [from_outside(each) for each in message.parts]
     if len(parts) == 1 and parts[0].data is not None:
         return parts[0].data

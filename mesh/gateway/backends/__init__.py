@@ -1,7 +1,7 @@
 """Ways to reach an agent, all with the same six methods: on the mesh, in this process, or by A2A.
 
-``base`` says what they have in common, ``remote`` is a conversation over any of them, and ``suite`` has the tests that
-each one passes; a further one may live anywhere.
+``base`` defines their interface, ``remote`` is a conversation over any of them, and ``suite`` has the tests that each
+one passes. Further backends may be defined in any package.
 """
 
 __all__ = ["base", "local", "on_mesh", "remote", "suite"]

@@ -1,4 +1,4 @@
-"""What every backend takes and gives."""
+"""The interface of backends, and the types of their arguments and results."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from mesh import MeshError, Part
 Message: TypeAlias = str | Part | dict[str, Any] | Sequence[str | Part | dict[str, Any]]
 Kept = TypeVar("Kept")
 
-CONTEXTS_MAX = 1000  # conversations that a backend remembers; past it the one that spoke longest ago is forgotten
+CONTEXTS_MAX = 1000  # conversations that a backend tracks; beyond it, the least recently used one is dropped
 
 
 class NoEndpoint(MeshError):
@@ -95,7 +95,7 @@ class Backend(Protocol):
 
 
 def parts_of(message: Message) -> tuple[Part, ...]:
-    """A message as parts. Raises ``NotAMessage``."""
+    """Convert a message to parts. Raises ``NotAMessage``."""
     if isinstance(message, str):
         return (Part(text=message),)
     if isinstance(message, Part):
@@ -108,7 +108,7 @@ def parts_of(message: Message) -> tuple[Part, ...]:
 
 
 def remember(known: dict[tuple[str, str], Kept], key: tuple[str, str], what: Kept) -> None:
-    """Keep ``what`` as the newest of the ``known``."""
+    """Store ``what`` in ``known`` as its newest item, and drop the oldest if there are too many."""
     known.pop(key, None)
     known[key] = what
     if len(known) > CONTEXTS_MAX:

@@ -72,7 +72,7 @@ class MeshBackend:
         return Reply.of(to_parts(value), value)
 
     async def _follow(self, task: TaskHandle, turn: Turn, key: tuple[str, str], *, after: int) -> Reply:
-        """Pass on what a task emits, until it has ended or asks."""
+        """Forward what a task emits, until it has ended or asks a question."""
         parts: list[Part] = []
         async with aclosing(task.events(after)) as events:
             was_asking = False
@@ -103,7 +103,7 @@ async def _each(parts: list[Part]) -> AsyncIterator[Part]:
 
 
 async def _passed_on(items: AsyncIterator[Any], on_part: Callable[[Part], None] | None) -> list[Part]:
-    """What comes, as parts; each is shown at once."""
+    """Collect the items as parts, and pass each to ``on_part`` as it arrives."""
     parts = []
     async for item in items:
         for part in [item] if isinstance(item, Part) else to_parts(item):

@@ -9,7 +9,7 @@ from typing import Any
 from mesh import Part
 from mesh.gateway.backends.base import Backend, Message, NotSupported, Reply, Turn, parts_of
 
-UNREAD_MAX = 1000  # parts of a stream; what was read is always the beginning of the reply
+UNREAD_MAX = 1000  # unread parts of a stream; the parts that are read are always a prefix of the reply
 INTERRUPTED = Part(text="(The user interrupted the last answer.)", metadata={"interrupted": True})
 
 

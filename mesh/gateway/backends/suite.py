@@ -28,7 +28,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.fixture
 async def backend(request: pytest.FixtureRequest) -> AsyncIterator[Backend]:
-    """The one that was named."""
+    """The backend that ``--backend`` names."""
     module, _, name = (request.config.getoption("--backend", default=None) or "").partition(":")
     if not name:
         pytest.skip("needs --backend package:Class")
@@ -38,7 +38,7 @@ async def backend(request: pytest.FixtureRequest) -> AsyncIterator[Backend]:
 
 
 def partner() -> Agent:
-    """Says what it heard, and in which conversation; fails and hangs if it is told to."""
+    """An agent that echoes its input and its conversation. It fails on "fail", and hangs on "hang"."""
     agent = Agent(PARTNER)
 
     @agent.capability("talk")
@@ -49,7 +49,7 @@ def partner() -> Agent:
 
 
 async def heard(parts: Any, context: str) -> str:
-    """What the partner answers."""
+    """Return the partner's answer."""
     said = [each.text or "" for each in parts]
     if "fail" in said:
         raise ValueError("out of tea")
@@ -60,7 +60,7 @@ async def heard(parts: Any, context: str) -> str:
 
 @pytest.fixture
 async def talk(backend: Any) -> Any:
-    """Begins a conversation with the partner."""
+    """Return a function that starts a conversation with the partner."""
     if hasattr(backend, "spawn_local_agent"):
         await backend.spawn_local_agent(partner())
     else:

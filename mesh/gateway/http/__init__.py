@@ -1,4 +1,4 @@
-"""What both protocols need of HTTP: a server on the node's loop, who may call, limits, and which addresses are safe.
+"""The HTTP layer of both protocols: a server on the node's loop, authentication, limits, and checks of addresses.
 
 ``endpoint`` is one gateway, and ``server`` listens. ``request_checks`` and ``admission`` run before every request.
 ``callers``, ``oidc`` and ``tls`` identify the caller. ``outbound`` checks the addresses that a gateway connects to.

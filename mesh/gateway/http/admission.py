@@ -12,7 +12,7 @@ from typing import Any
 from mesh.gateway.http.callers import Caller, Callers
 from mesh.gateway.http.tls import Certificates
 
-BUCKETS_MAX = 10_000  # callers whose rate is known; the one that called longest ago is forgotten first
+BUCKETS_MAX = 10_000  # callers whose rate is tracked; the least recent one is dropped first
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,7 +31,7 @@ class Limits:
 
 
 class Refused(Exception):
-    """A request is not let in. ``status`` is that of HTTP."""
+    """A request was not admitted. ``status`` is the HTTP status code."""
 
     def __init__(self, status: int, text: str, headers: Mapping[str, str] | None = None) -> None:
         super().__init__(text)
@@ -39,17 +39,20 @@ class Refused(Exception):
 
 
 class Admission:
-    """Lets callers in, and counts what they do."""
+    """Authenticates callers, and enforces their limits."""
 
     def __init__(self, callers: Callers, limits: Limits | None = None) -> None:
         self.callers, self.limits = callers, limits or Limits()
         self._open: Counter[str] = Counter()
-        self._buckets: OrderedDict[str, tuple[float, float]] = OrderedDict()  # tokens left, and when that was so
+        self._buckets: OrderedDict[str, tuple[float, float]] = OrderedDict()  # tokens left, and the time of that count
 
     async def admit(
         self, headers: Mapping[str, str], scope: Mapping[str, Any], *, is_public: bool = False
     ) -> tuple[Caller | None, str]:
-        """Who calls, and under which name that was counted. Raises ``Refused``: no known token, or too much."""
+        """Return the caller, and the key under which its requests are counted.
+
+        Raises ``Refused`` if the caller is not authenticated, or exceeds a limit.
+        """
         caller = await self.callers.identify(headers, scope)
         if caller is None and not is_public:
             if self.callers.scheme == Certificates.scheme:
@@ -64,7 +67,7 @@ class Admission:
 
     @contextmanager
     def opened(self, who: str) -> Iterator[None]:
-        """A request of ``who`` is under way."""
+        """Count a request of ``who`` as open during the block."""
         self._open[who] += 1
         try:
             yield
@@ -74,7 +77,7 @@ class Admission:
                 del self._open[who]
 
     def _count(self, who: str) -> None:
-        """Count a request of ``who``, if it may send one now."""
+        """Charge a request to the rate of ``who``. Raises ``Refused`` if it exceeds a limit."""
         now, limits = asyncio.get_running_loop().time(), self.limits
         left, then = self._buckets.pop(who, (float(limits.burst), now))
         left = min(float(limits.burst), left + (now - then) * limits.requests_per_s)

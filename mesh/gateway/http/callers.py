@@ -34,7 +34,7 @@ class Callers(Protocol):
 
 
 class Anyone:
-    """All who reach the gateway may call."""
+    """Admits every client that reaches the gateway."""
 
     scheme = ""
 
@@ -65,7 +65,7 @@ class Tokens:
         kind, _, token = headers.get("authorization", "").partition(" ")
         given = _digest(token.strip())
         found = None
-        for digest, caller in self._callers.items():  # all of them: how long it takes tells nothing
+        for digest, caller in self._callers.items():  # no early exit, so that the timing reveals nothing
             if hmac.compare_digest(digest, given):
                 found = caller
         return found if kind.lower() == "bearer" else None

@@ -51,7 +51,7 @@ class Endpoint(ABC):
         self._hosts = (*LOOPBACK_HOSTS, f"[{host}]" if ":" in host else host, *hosts)
         self._outbound = outbound or Outbound()
         self._opened: AsyncExitStack | None = None
-        self.address = ""  # where it listens, once it does
+        self.address = ""  # set once it listens
 
     @property
     def is_known(self) -> bool:
@@ -65,10 +65,10 @@ class Endpoint(ABC):
 
     @abstractmethod
     def _application(self) -> AbstractAsyncContextManager[App]:
-        """What answers behind the guard."""
+        """Return the application that handles requests after their checks."""
 
     def _explain(self, path: str, status: int, text: str) -> Any:
-        """What clients get of a request that the guard refuses, as JSON."""
+        """Return the JSON body for a request that is refused."""
         return {"error": text}
 
     def _before_close(self) -> None:  # noqa: B027 - a hook
@@ -97,7 +97,10 @@ def callers_of(
     tokens: str | PathLike[str] | Mapping[str, Caller] | Callers | None, address: str, *, no_auth: bool,
     tls: Tls | None = None,
 ) -> Callers:  # fmt: skip
-    """Who may call at ``address``. Raises ``ValueError`` where all others would be let in and nobody said so."""
+    """Return the authentication for ``address``.
+
+    Raises ``ValueError`` if other machines could call without credentials, unless ``no_auth`` allows that.
+    """
     if tokens is not None:
         if no_auth:
             raise ValueError("tokens and no_auth exclude each other")

@@ -27,7 +27,7 @@ ALGORITHMS = [
     "RS384",
     "RS512",
 ]  # no shared keys
-AGAIN_S = 60.0  # keys are asked for at most so often: a caller may name keys that do not exist
+AGAIN_S = 60.0  # the shortest time between two fetches of the keys: a caller may name keys that do not exist
 ANSWER_S = 10.0
 ANSWER_BYTES_MAX = 1 << 20
 
@@ -76,7 +76,7 @@ class Oidc:
         return Caller(name, self._namespaces.get(name, "default"))
 
     async def _key(self, id: str) -> Any:
-        """The provider's key of that id."""
+        """Return the provider's key with this id, or None."""
         async with self._asking:
             now = asyncio.get_running_loop().time()
             if id not in self._keys and now - self._asked_at >= AGAIN_S:
@@ -98,7 +98,7 @@ class Oidc:
 
 
 async def _read(answer: aiohttp.ClientResponse) -> Any:
-    """The JSON in it. Raises ``ValueError``."""
+    """Decode the JSON body of a response. Raises ``ValueError``."""
     body = bytearray()
     async for chunk in answer.content.iter_any():
         body += chunk

@@ -1,8 +1,7 @@
 """Checks addresses that clients name before the gateway connects to them: never this machine or its network, unless
 they are allowed by name.
 
-A name is resolved once, every address that it has is checked, and only those are dialled. So a name that leads
-elsewhere a moment later gains nothing.
+A name is resolved once, all of its addresses are checked, and only those are dialled. This prevents DNS rebinding.
 """
 
 from __future__ import annotations
@@ -79,7 +78,7 @@ class Outbound:
 
         ``tls`` sets the trusted authorities and the client certificate. The default trusts the public authorities.
         """
-        limits = http.Limits(max_keepalive_connections=0)  # one that is kept was opened for another name, perhaps
+        limits = http.Limits(max_keepalive_connections=0)  # a pooled one may have been opened for another name
         inner = http.AsyncHTTPTransport(verify=tls or True, limits=limits, trust_env=False)
         outbound = self
 
@@ -107,8 +106,10 @@ class Outbound:
 
 
 def own_machine(url: str) -> tuple[str, ...]:
-    """The host of a URL that the user of this machine wrote, if it can only mean what it says: an address, or
-    localhost. Any other name may lead elsewhere than its user thinks."""
+    """Return the host of a URL that the local user gave, if it is an IP address or localhost.
+
+    Any other name may resolve to an address that the user does not expect.
+    """
     host = urlsplit(url).hostname or ""
     try:
         return (str(ip_address(host)),)
@@ -117,7 +118,7 @@ def own_machine(url: str) -> tuple[str, ...]:
 
 
 def is_public(address: Address) -> bool:
-    """Whether anybody on the internet may be reached there; an address inside another one counts too."""
+    """Whether the address is on the public internet. An IPv4 address that is embedded in it must be public too."""
     if isinstance(address, IPv6Address):
         inner = [address.ipv4_mapped, address.sixtofour, *(address.teredo or ())]
         if address in NAT64:

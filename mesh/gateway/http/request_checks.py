@@ -17,10 +17,10 @@ Send: TypeAlias = Callable[[MutableMapping[str, Any]], Awaitable[None]]
 App: TypeAlias = Callable[[Scope, Receive, Send], Awaitable[None]]
 Explain: TypeAlias = Callable[[str, int, str], Any]
 
-CALLER = "gossamer.caller"  # under which the request's scope has its ``Caller``
+CALLER = "gossamer.caller"  # the key of the ``Caller`` in a request's scope
 LOOPBACK_HOSTS = ("127.0.0.1", "localhost", "[::1]")
 JSON = ("application/json", "application/a2a+json")
-BODY_S = 30.0  # a body that takes longer to arrive is given up
+BODY_S = 30.0  # time limit for a body to arrive
 CLOSE = {"connection": "close"}  # the rest of the body is not read
 
 
@@ -30,13 +30,12 @@ def plain(_path: str, _status: int, text: str) -> Any:
 
 
 class RequestChecks:
-    """An ASGI application around another one.
+    """ASGI middleware that checks each request, and answers a refused one with the reason.
 
-    A request that is refused is answered here, with a text that says why. ``hosts``: the names under which the gateway
-    is reached. Where nobody has to say who they are, a request for another name is refused, and one that a web page of
-    another site sent: else each page that a user of this machine opens could call agents. ``public``: paths that may be
-    read without a token; there the scope has no caller. ``explain`` makes the JSON of a refusal out of path, status and
-    text.
+    ``hosts`` are the names under which the gateway is reached. If callers need no token, a request for another name is
+    refused, and so is one from a web page of another site. Otherwise any page that a user of this machine opens could
+    call agents. ``public`` are the paths that may be read without a token; their scope then has no caller. ``explain``
+    builds the JSON of a refusal from the path, status and text.
     """
 
     def __init__(
@@ -69,12 +68,12 @@ class RequestChecks:
                 await self._app(scope, _again(body, receive), send)
 
     def _check_place(self, headers: dict[str, str]) -> None:
-        """Whether the request is meant for this gateway, and was sent by no foreign web page."""
+        """Refuse a request that is for another host, or that a web page of another site sent."""
         scheme, host, hosts = self._admission.callers.scheme, _name(headers.get("host", "")), self._hosts
         if scheme == Certificates.scheme:
             hosts = frozenset((host,))  # browsers send certificates by themselves; TLS has checked the host
         elif scheme:
-            return  # a page knows no token
+            return  # a web page does not have the token
         if host not in hosts:
             raise Refused(421, "this gateway is not reached under that name")
         if (origin := headers.get("origin")) and _name(urlsplit(origin).netloc) not in hosts:
@@ -106,14 +105,14 @@ class RequestChecks:
 
 
 def _check_kind(headers: dict[str, str]) -> None:
-    """A web page can send text anywhere, and JSON only where it was allowed to."""
+    """Require JSON: a web page can send text to any site, but JSON only where CORS allows it."""
     has_body = headers.get("content-length", "0") != "0" or "transfer-encoding" in headers
     if has_body and headers.get("content-type", "").partition(";")[0].strip().lower() not in JSON:
         raise Refused(415, "send JSON, with Content-Type: application/json")
 
 
 def _again(body: bytes, receive: Receive) -> Receive:
-    """What the application reads: the body that is here already, then what follows."""
+    """Return a ``receive`` that replays the body that was already read, and then passes on further messages."""
     is_read = False
 
     async def read() -> MutableMapping[str, Any]:

@@ -16,11 +16,11 @@ from mesh.gateway.http.request_checks import App
 from mesh.gateway.http.tls import CLIENT, Tls, name_in
 from mesh.transport.address import split_address
 
-OPEN_S = 2  # open streams go on for so long when the server ends
+OPEN_S = 2  # how long open streams may continue when the server stops
 
 
 class _Protocol(AutoHTTPProtocol):
-    """Also says whom the client's certificate names."""
+    """Adds the name in the client's certificate to the connection's state."""
 
     app_state: dict[str, Any]
 
@@ -32,7 +32,7 @@ class _Protocol(AutoHTTPProtocol):
 
 
 class _Server(uvicorn.Server):
-    """uvicorn's own takes SIGINT and SIGTERM from the program, and does not say when it answers."""
+    """A uvicorn server that leaves SIGINT and SIGTERM to the program, and reports when it is ready."""
 
     def __init__(self, config: uvicorn.Config) -> None:
         super().__init__(config)
@@ -64,7 +64,7 @@ def listen(address: str) -> socket.socket:
 
 
 def address_of(listening: socket.socket) -> str:
-    """Where it listens, as ``HOST:PORT``."""
+    """Return the socket's address, as ``HOST:PORT``."""
     host, port = listening.getsockname()[:2]
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
@@ -95,7 +95,7 @@ async def serving(app: App, listening: socket.socket, tls: Tls | None = None) ->
 
 @contextlib.asynccontextmanager
 async def beside(work: Coroutine[Any, Any, None]) -> AsyncIterator[None]:
-    """Run ``work`` while the block does; it is canceled at its end."""
+    """Run ``work`` in the background, and cancel it at the end of the block."""
     running = asyncio.create_task(work)
     try:
         yield

@@ -20,7 +20,7 @@ from mesh.gateway.http.callers import Caller
 log = logging.getLogger("gossamer.gateway")
 
 FILE_BYTES_MAX = 1 << 20
-CLIENT = "gossamer.client"  # under which the state of a connection has the name in the client's certificate
+CLIENT = "gossamer.client"  # the key in a connection's state for the name in the client's certificate
 KEY = re.compile(rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.+?-----END \1-----", re.DOTALL)
 
 File = str | PathLike[str]
@@ -114,10 +114,10 @@ class Tls:
 
 
 class Certificates:
-    """Callers known by their certificates, which ``Tls(clients=…)`` has checked.
+    """Identifies callers by their client certificates, which ``Tls(clients=…)`` has verified.
 
-    The name is the common name, or the first alternative name (a URI, a host or a mail address) if there is none.
-    ``namespaces``: by caller; all others use ``default``.
+    The name is the common name or, without one, the first alternative name (a URI, a host or a mail address).
+    ``namespaces`` maps callers to namespaces; all others use ``default``.
     """
 
     scheme = "mtls"
@@ -126,13 +126,13 @@ class Certificates:
         self._namespaces = dict(namespaces or {})
 
     async def identify(self, headers: Mapping[str, str], scope: Mapping[str, Any]) -> Caller | None:
-        """Who sent this request; None if its certificate has no name."""
+        """Return the caller that sent this request, or None if its certificate has no name."""
         name = scope.get("state", {}).get(CLIENT, "")
         return Caller(name, self._namespaces.get(name, "default")) if name else None
 
 
 def name_in(certificate: x509.Certificate) -> str:
-    """Whom it names; "" if nobody."""
+    """Return the name in a certificate, or "" if it has none."""
     for each in certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME):
         return str(each.value)
     try:
@@ -151,7 +151,7 @@ def _read(path: File) -> bytes:
 
 
 def _certificates(raw: bytes, path: File) -> list[x509.Certificate]:
-    """Those in a file, all of them valid now."""
+    """Return the certificates in a file. Raises ``ValueError`` unless all of them are valid now."""
     try:
         found = x509.load_pem_x509_certificates(raw)
     except ValueError:

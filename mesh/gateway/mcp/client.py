@@ -19,13 +19,13 @@ from mesh.gateway.http.outbound import Outbound, own_machine
 from mesh.gateway.mcp.content import WRAPPED, from_result
 
 CONNECT_S = 60.0  # a command may have to install the server first
-PAUSE_S = 1.0  # before a server that went away is connected again; it grows while that fails
+PAUSE_S = 1.0  # before reconnecting to a server; the pause grows while that fails
 
 log = logging.getLogger("gossamer.gateway")
 
 
 class Server:
-    """One MCP server: the URL of one over HTTP, or the command of one that is started here, as a list of words."""
+    """One MCP server: an HTTP URL, or a command that starts a local one, as a list of words."""
 
     def __init__(
         self, address: str | Sequence[str], *, token: str = "", allow: Iterable[str] = (), tls: SSLContext | None = None
@@ -35,7 +35,7 @@ class Server:
 
     @asynccontextmanager
     async def connected(self) -> AsyncIterator[Client]:
-        """A connection of its own."""
+        """Open a separate connection for the duration of the block."""
         if not isinstance(self._address, str):
             command, *arguments = self._address
             async with Client(StdioServerParameters(command=command, args=arguments)) as client:
@@ -52,7 +52,7 @@ class Server:
             yield client
 
     async def stay(self) -> None:
-        """Hold the connection that ``client`` gives, until it ends."""
+        """Open the connection that ``client`` returns, and hold it until it ends."""
         self._client = self._client or asyncio.get_running_loop().create_future()
         try:
             async with self.connected() as client:
@@ -62,7 +62,7 @@ class Server:
             self._client = None
 
     async def client(self) -> Client:
-        """The connection, once there is one. Raises ``TimeoutError``."""
+        """Wait for the connection, and return it. Raises ``TimeoutError``."""
         if self._client is None:
             self._client = asyncio.get_running_loop().create_future()
         async with asyncio.timeout(CONNECT_S):
@@ -73,8 +73,10 @@ async def import_mcp(
     node: Node, server: str | Sequence[str], *, name: str | None = None, namespace: str = "default", prefix: str = "",
     token: str = "", allow: Iterable[str] = (), tls: SSLContext | None = None,
 ) -> Agent:  # fmt: skip
-    """Offer the tools that an MCP server has now as capabilities, their names after ``prefix``. ``tls``: for https,
-    with an authority or a client certificate of your own."""
+    """Offer the current tools of an MCP server as capabilities, with ``prefix`` in front of their names.
+
+    ``tls`` is an SSL context for https, with your own certificate authority or client certificate.
+    """
     there = Server(server, token=token, allow=allow, tls=tls)
     tools, cursor = [], None
     async with there.connected() as client:
@@ -107,7 +109,7 @@ async def import_mcp(
 
 
 def _result(schema: dict[str, Any] | None) -> dict[str, Any]:
-    """The schema of what the function returns, for the one of the tool's result."""
+    """Convert the schema of a tool's result to that of the function's return value."""
     properties = (schema or {}).get("properties", {})
     if {*properties} != {WRAPPED}:
         return schema or {}

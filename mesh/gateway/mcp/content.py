@@ -11,12 +11,14 @@ import mcp_types as types
 from mesh import Part
 from mesh.gateway.values import as_parts, to_json
 
-WRAPPED = "result"  # a tool returns an object; what a capability returns and is none is its only field
+WRAPPED = "result"  # a tool must return an object, so any other value is wrapped in this field
 
 
 def output_schema(result: dict[str, Any], streams: bool) -> dict[str, Any] | None:
-    """The schema of a tool's result, for a capability's; None if nothing is known of it, or if it returns parts: their
-    content says it all."""
+    """Convert the schema of a capability's result to that of a tool's result.
+
+    Returns None if the result has no schema, or consists of parts, which need only the content.
+    """
     if not result or result.get("title") == Part.__name__:
         return None
     if not streams and result.get("type") == "object":
@@ -29,7 +31,7 @@ def output_schema(result: dict[str, Any], streams: bool) -> dict[str, Any] | Non
 
 
 def to_result(value: Any, schema: dict[str, Any] | None) -> types.CallToolResult:
-    """What a capability returned, as a tool's result: as content for a model, and as data where it has a schema."""
+    """Convert a return value to a tool's result: content for a model, and also data if it has a schema."""
     plain = to_json(value)
     structured = None
     if schema is not None:
@@ -45,7 +47,7 @@ def to_result(value: Any, schema: dict[str, Any] | None) -> types.CallToolResult
 
 
 def _is_whole(plain: Any, schema: dict[str, Any]) -> bool:
-    """Whether the object itself has the field that others are wrapped in."""
+    """Whether ``plain`` is an object that has the wrapper field itself, and so is not wrapped."""
     return isinstance(plain, dict) and {*schema["properties"]} == {*plain}
 
 
@@ -91,7 +93,7 @@ def _file(uri: Any) -> str:
 
 
 def from_result(result: types.CallToolResult, schema: dict[str, Any] | None) -> Any:
-    """What a tool returned, as a value: its data if it has a schema, else its text, else its parts."""
+    """Convert a tool's result to a value: its data if it has a schema, else its text, else its parts."""
     if result.structured_content is not None:
         data = result.structured_content
         is_wrapped = schema is not None and {*schema.get("properties", ())} == {WRAPPED} == {*data}

@@ -24,17 +24,17 @@ from mesh.gateway.mcp.task_tools import ANSWER, TaskTools
 from mesh.gateway.mesh_access import MeshAccess, NodeAccess, Offer
 
 TOOL_CHARS_MAX = 128
-GUARDED = TransportSecuritySettings(enable_dns_rebinding_protection=False)  # ``RequestChecks`` has looked at the host
-MESSAGE_CHARS_MAX = 1000  # of what a stream yields, as it is shown beside the progress
+GUARDED = TransportSecuritySettings(enable_dns_rebinding_protection=False)  # ``RequestChecks`` has checked the host
+MESSAGE_CHARS_MAX = 1000  # of a streamed item, in a progress notification
 INSTRUCTIONS = (
     "Each tool is a function of an agent somewhere in a mesh; another agent that offers it answers if one fails."
 )
 
-Opened = Callable[[Any], MeshAccess]  # for the HTTP request that a call came with, None on stdio
+Opened = Callable[[Any], MeshAccess]  # takes the HTTP request of a call, or None on stdio
 
 
 class ToolServer:
-    """What an MCP client sees. ``access`` gives the mesh to who calls."""
+    """The MCP server that lists and runs the tools. ``access`` returns a caller's view of the mesh."""
 
     def __init__(self, access: Opened, *, name: str) -> None:
         self._access = access
@@ -70,7 +70,7 @@ class ToolServer:
         return to_result(value, output_schema(offer.result, offer.streams))
 
     async def _collect(self, ctx: Any, access: MeshAccess, offer: Offer, arguments: dict[str, Any]) -> list[Any]:
-        """All that a stream yields; each item is reported as progress when it comes."""
+        """Collect the items of a stream, and report each as progress when it arrives."""
         items: list[Any] = []
         async with aclosing(access.stream(offer.name, arguments)) as stream:
             async for item in stream:
@@ -79,7 +79,7 @@ class ToolServer:
         return items
 
     async def follow(self, access: MeshAccess) -> None:
-        """Tell clients when the list of tools changes, for as long as this runs."""
+        """Notify clients when the list of tools changes, until this is cancelled."""
         known = await access.offers()
         async for _ in access.changes():
             if (now := await access.offers()) != known:
@@ -87,7 +87,7 @@ class ToolServer:
                 await self._bus.publish(ToolsListChanged())
 
     def close(self) -> None:
-        """End the streams of those who follow the list, and the calls that wait for tasks. The tasks continue."""
+        """End the subscriptions to the list, and the calls that wait for tasks. The tasks continue."""
         self._tasks.close()
         self._listeners.close()
 
@@ -135,8 +135,7 @@ def _version() -> str:
 
 
 def tool_name(capability: str) -> str:
-    """``capability`` as a tool may be called. One that has other characters ends in a part of its hash, so that no two
-    become the same."""
+    """Convert ``capability`` to a valid tool name. A changed name ends in part of its hash, so that it is unique."""
     plain = re.sub(r"[^A-Za-z0-9_.-]", "_", capability)
     if plain == capability:
         return plain
