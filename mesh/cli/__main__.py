@@ -1,6 +1,6 @@
 """The entry point: ``gossamer``, or ``python -m mesh.cli``.
 
-Nothing of weight is imported up here, so that signals mean what they should from the first moment on.
+This module has no slow top-level imports, so that signals are handled correctly from the start.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ import sys
 from contextlib import suppress
 
 OK, FAILED, USAGE, INTERRUPTED = 0, 1, 2, 130  # and 3: no node (``errors.NoNode``)
-# What writing to standard output can end in, beside a reader that is gone. Other errors of the system name a file.
+# Errors of writing to standard output, apart from a broken pipe. Other system errors name a file.
 UNWRITABLE = frozenset((errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF))
 
 
 def run(arguments: list[str] | None = None) -> int:
-    """Run one command. The exit code: 0 done, 1 failed, 2 used wrongly, 3 no node, 130 interrupted."""
+    """Run one command and return its exit code: 0 success, 1 failure, 2 wrong usage, 3 no node, 130 interrupted."""
     from mesh.cli.output import complain
 
     stdout = sys.stdout
@@ -26,11 +26,11 @@ def run(arguments: list[str] | None = None) -> int:
         sys.stdout.flush()
         return code
     except KeyboardInterrupt:
-        return INTERRUPTED  # what is meant to be ended by Ctrl-C (up, watch) catches it and returns 0
+        return INTERRUPTED  # commands that normally end by Ctrl-C (up, watch) catch it and return 0
     except (BrokenPipeError, SystemExit) as ended:
         if isinstance(ended, SystemExit) and sys.stdout is stdout:
             raise
-        _let_go_of_output()  # the reader (head, less) has what it wanted; click replaces stdout then, and exits with 1
+        _let_go_of_output()  # the reader (head, less) closed the pipe; click then replaces stdout, and exits with 1
         return OK
     except OSError as failed:
         if failed.errno in UNWRITABLE and failed.filename is None:
@@ -65,7 +65,7 @@ def _run(arguments: list[str] | None) -> int:
     except ControlError as failed:
         complain(failed.text, failed.remedy)
         return failed.exit_code
-    except click.exceptions.Abort:  # what click makes of Ctrl-C
+    except click.exceptions.Abort:  # click converts Ctrl-C to this
         return INTERRUPTED
 
 

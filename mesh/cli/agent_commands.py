@@ -1,4 +1,4 @@
-"""Commands that run agents and call them. Nothing heavy is imported up here: help must answer at once."""
+"""Commands that run agents and call them. Slow imports are deferred, so that help answers at once."""
 
 from __future__ import annotations
 

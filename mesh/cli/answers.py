@@ -20,18 +20,20 @@ from mesh.diagnosis import Finding, diagnose
 from mesh.protocol.facts import ClockAhead, Fact, PeerMisbehaved, PeerRefused
 from mesh.transport.identity import NodeId
 
-KEYS_MAX = 1000  # offered to a shell that completes
-NOTICED_MAX = 64  # of what doctor is told of the past; the oldest goes
+KEYS_MAX = 1000  # for shell completion
+NOTICED_MAX = 64  # past events that are kept for `gossamer doctor`; the oldest is dropped
 _NOTHING = object()  # not a value: None is one
 
 
 class NotSo(Exception):
-    """The request is well formed, and this node will not do it."""
+    """The request is well formed, but this node cannot fulfil it."""
 
 
 class Answers:
-    """Of one node. ``chaos`` allows the requests that break things on purpose; ``invitation`` says how to join as this
-    node did."""
+    """Handles the control requests of one node.
+
+    ``chaos`` allows the requests that inject faults. ``invitation`` has the settings to join as this node did.
+    """
 
     def __init__(
         self, node: Node, data: Path, *, version: str, chaos: bool, invitation: Mapping[str, Any] | None = None
@@ -41,7 +43,7 @@ class Answers:
         self._noticed: deque[dict[str, Any]] = deque(maxlen=NOTICED_MAX)
 
     def notice(self, fact: Fact) -> None:
-        """Remember what ``gossamer doctor`` will want to know: who was turned away, whose clock is off."""
+        """Record the events that ``gossamer doctor`` needs, such as refused peers and clocks that are ahead."""
         match fact:
             case PeerRefused():
                 peer = None if fact.peer is None else str(fact.peer)
@@ -52,12 +54,12 @@ class Answers:
                 self._noticed.append({"kind": "misbehaved", "member": fact.peer.short, "rule": fact.rule})
 
     async def diagnosis(self) -> list[Finding]:
-        """What ``gossamer doctor`` would say now."""
+        """Return the current findings of ``gossamer doctor``."""
         told, listed, explained = [await self.answer(each) for each in (ask.Status(), ask.Members(), ask.Explain())]
         return diagnose(told, listed, explained)
 
     async def answer(self, request: ask.AnyRequest) -> Any:
-        """The answer to all but the streams. Raises what the node raises, and ``NotSo``."""
+        """Answer a request that is not a stream. Raises the node's errors, and ``NotSo``."""
         match request:
             case ask.Status():
                 return self._status()
@@ -197,7 +199,7 @@ class Answers:
         return answer
 
     def stream(self, request: ask.AnyStream) -> AsyncGenerator[Any, None]:
-        """Items as they come, from the first step of the iteration on."""
+        """Return the items of a stream. It starts at the first step of the iteration."""
         match request:
             case ask.Watch():
                 return self._watch(request)

@@ -1,4 +1,4 @@
-"""The command for large values. Nothing heavy is imported up here: help must answer at once."""
+"""The command for large values. Slow imports are deferred, so that help answers at once."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def _put(client: Client, file: Path, copies: int, keep: float | None, out: Outpu
 
     spool: Path | None = None
     try:
-        if file == STDIN:  # the node reads files, and sends what it has read twice
+        if file == STDIN:  # the node needs a file, because it reads the data twice
             handle, name = tempfile.mkstemp(prefix="gossamer-")
             spool = file = Path(name)
             with os.fdopen(handle, "wb") as target:

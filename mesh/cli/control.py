@@ -1,4 +1,4 @@
-"""The control socket, at the end of the command: connects to the running node, and sends requests.
+"""The client side of the control socket: connects to the running node, and sends requests.
 
 A unix socket in the data directory, for the owner alone. Each message is four bytes of length and MessagePack; a
 connection carries any number of requests, one after the other:
@@ -36,14 +36,14 @@ if TYPE_CHECKING:
 
 REQUEST_BYTES_MAX = 2 << 20  # above the largest value that may be replicated
 ANSWER_BYTES_MAX = 256 << 20  # a whole space, dumped
-ID_LETTERS = 51  # that are the node's alone: in the text of an actor the 52nd has a bit of its log
+ID_LETTERS = 51  # that identify the node: in the text of an actor, the 52nd includes a bit of its log id
 LENGTH = struct.Struct(">I")
 READS = frozenset((
     "status", "members", "explain", "invite", "get", "keys", "text", "dump", "digest", "dead-letters",
     "pending-letters", "agents", "pools", "explain-call", "task-list", "task-show",
 ))  # fmt: skip
-"""Requests that change nothing: asked again, on a new connection, when the first one ended before the answer."""
-ANSWER_WAIT_S = 30.0  # for a node that is busy; beyond it the node hangs, and the user is told
+"""Read-only requests. They are retried on a new connection if the first one ended before the answer."""
+ANSWER_WAIT_S = 30.0  # enough for a busy node; after it, the command reports that the node hangs
 # The node itself waits for members first: 10 s after its start, 10 s for a command, and up to three times 15 s for a
 # new task. Its error names the members that are missing, so it has to come first.
 TASK_WAIT_S = 120.0
@@ -55,7 +55,7 @@ _LOOK = "the command may or may not have taken effect; check the node's output, 
 
 
 def pack(message: Any, bytes_max: int) -> bytes:
-    """One message as it goes over the socket. Raises ``ControlError`` where it is no MessagePack or too large."""
+    """Encode one message for the socket. Raises ``ControlError`` if it is not MessagePack, or is too large."""
     try:
         body: bytes = msgpack.packb(message, use_bin_type=True)
     except (TypeError, ValueError, OverflowError) as wrong:
@@ -66,7 +66,7 @@ def pack(message: Any, bytes_max: int) -> bytes:
 
 
 def unpack(body: bytes) -> Any:
-    """The message in ``body``. Raises ``Unanswered`` where it is none."""
+    """Decode the message in ``body``. Raises ``Unanswered`` if it is invalid."""
     try:
         with suppress(TypeError):  # a key is an array: the values of tasks may have tuples as keys
             return msgpack.unpackb(body, raw=False, strict_map_key=False)
@@ -84,7 +84,7 @@ def _hashable(key: Any) -> Any:
 
 
 def result(answer: Any) -> Any:
-    """What was asked for. Raises ``Refused`` when the node said no."""
+    """Return the value of an answer. Raises ``Refused`` if the node answered with an error."""
     match answer:
         case {"ok": value}:
             return value
@@ -106,9 +106,9 @@ def unknown_to_node(answer: Any) -> str | None:
 
 
 class Client:
-    """A conversation with the node that has this data directory. Blocking: for commands, not for event loops.
+    """A blocking connection to the node with this data directory. Use it in commands, not on an event loop.
 
-    Raises ``NoNode`` when nobody listens there.
+    Raises ``NoNode`` if no node listens there.
     """
 
     def __init__(self, data: Path, *, timeout: float = ANSWER_WAIT_S) -> None:
@@ -128,10 +128,11 @@ class Client:
         return new
 
     def ask(self, do: str, /, *, wait: float = ANSWER_WAIT_S, **fields: Any) -> Any:
-        """Ask, and return the answer. Raises ``Refused``, ``Unanswered``; ``wait`` is how long, in seconds.
+        """Send a request, and wait up to ``wait`` seconds for its answer. Raises ``Refused`` and ``Unanswered``.
 
-        What only looks is asked once more when the connection ends before its answer; what changes something never
-        is, for it may have happened."""
+        A read-only request is retried once if the connection ends before its answer. Other requests are never retried,
+        since they may have taken effect.
+        """
         try:
             return self._ask_once(do, fields, wait)
         except WentAway as first:
@@ -165,7 +166,7 @@ class Client:
         return None
 
     def stream(self, do: str, /, **fields: Any) -> Iterator[Any]:
-        """Ask for a stream; returns once it has begun. Its items follow, however long they take."""
+        """Request a stream, and return once it has started. Its items have no time limit."""
         self._send({"do": do, **fields})
         first = self._receive()
         if not (isinstance(first, dict) and first.get("started")):
@@ -191,7 +192,7 @@ class Client:
         try:
             self._socket.sendall(pack(message, REQUEST_BYTES_MAX))
         except OSError as failed:
-            # a node that is full answers before it reads; what it said may still be there
+            # an overloaded node answers before it reads, and that answer may still be readable
             if not isinstance(failed, BrokenPipeError | ConnectionResetError):
                 raise Unanswered(f"the node does not listen ({failed})", "try gossamer doctor") from None
 
@@ -224,10 +225,10 @@ class Client:
         except TimeoutError:
             raise Unanswered("the node has not stopped yet", "it may hang or be overloaded; check its output") from None
         except OSError:
-            pass  # ended, only less politely
+            pass  # a reset also ends the connection
 
     def close(self) -> None:
-        """End the conversation; a stream with it."""
+        """Close the connection, which also ends a stream."""
         self._socket.close()
 
     def __enter__(self) -> Self:
@@ -240,14 +241,14 @@ class Client:
 
 
 class Names:
-    """What the members of ``client``'s node are called, by id; asked for when an unknown one turns up."""
+    """The names of the members, by id. They are fetched from the node when an unknown id appears."""
 
     def __init__(self, client: Client) -> None:
         self._data = client.data
         self._known: dict[str, str] = {}
 
     def of(self, who: str) -> str:
-        """Of a node's id, or of an actor, which begins with one; a stranger by the first letters. Safe to show."""
+        """Return the escaped name for a node id or an actor, or the first letters of an id that is not a member's."""
         node = who[:ID_LETTERS]
         if node not in self._known:
             with suppress(ControlError), Client(self._data) as client:
@@ -256,8 +257,10 @@ class Names:
 
 
 def running(mesh: str | None = None) -> list[dict[str, Any]]:
-    """Status of every node of this user that runs now and answers, of ``mesh`` only if given. Raises ``Unanswered``
-    when the only ones there do not answer."""
+    """Return the status of each of this user's running nodes; with ``mesh``, only those of that mesh.
+
+    Raises ``Unanswered`` if the only nodes that were found do not answer.
+    """
     found, silent = [], None
     for data in data_directories.data_directories():
         try:
@@ -278,8 +281,7 @@ def running(mesh: str | None = None) -> list[dict[str, Any]]:
 
 
 def connect(node: Path | None, mesh: str | None = None) -> Client:
-    """A conversation with the node that has this data directory, or this name; else with the only one that runs. Raises
-    ``NoNode``."""
+    """Connect to the node with this data directory or name, or else to the only running one. Raises ``NoNode``."""
     if node is not None:
         try:
             return Client(node)

@@ -23,7 +23,7 @@ from mesh.cli.output import complain
 from mesh.cli.stopping import handle_signals, stop_timeout_s
 from mesh.cli.values import escape
 
-ENVIRONMENT = "GOSSAMER_AGENT"  # how a process learns what the crew's file says of its agent
+ENVIRONMENT = "GOSSAMER_AGENT"  # passes an agent's settings from the crew's file to its process
 RESTART_MIN_S, RESTART_MAX_S = 1.0, 30.0  # wait before a restart, doubled each time; a run of RESTART_MAX_S resets it
 LAST_LINES_S = 1.0  # for the output of a process that has ended: a child of it may keep the pipe open
 LINE_BYTES_MAX = 1 << 20  # of what a process prints
@@ -43,8 +43,12 @@ class Role(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Crew(msgspec.Struct, forbid_unknown_fields=True):
-    """``topology``: who may call whom. "mesh": everybody; "star": only to and from ``center``; "layers": within a layer
-    and to the next ones, and if the crew has gateways, then only through these."""
+    """The content of a crew's file.
+
+    ``topology`` decides which agents may call each other. "mesh" allows all calls, and "star" only those to and from
+    ``center``. "layers" allows calls within a layer and to adjacent ones. If the crew has gateways, calls between
+    layers must go through them.
+    """
 
     agents: Annotated[dict[str, Role], Meta(min_length=1)]
     namespace: str = "default"
@@ -52,7 +56,7 @@ class Crew(msgspec.Struct, forbid_unknown_fields=True):
     center: str | None = None
 
     def callers(self, name: str) -> list[str] | None:
-        """Which agents may call ``name``; None: all."""
+        """Return the agents that may call ``name``, or None for all."""
         if self.topology == "mesh":
             return None
         if self.topology == "star":
@@ -67,7 +71,7 @@ class Crew(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def read_crew(path: Path) -> Crew:
-    """The crew that the file describes. Raises ``Misused``, which names the place."""
+    """Read a crew's file. Raises ``Misused``, which names the location of the error."""
     try:
         crew = msgspec.convert(tomllib.loads(path.read_text(encoding="utf-8-sig")), Crew)
     except (tomllib.TOMLDecodeError, UnicodeDecodeError, msgspec.ValidationError) as wrong:
@@ -100,7 +104,7 @@ class Member:
         self._process: asyncio.subprocess.Process | None = None
 
     async def run(self) -> None:
-        """Start it, and again as its role says. When this is cancelled, it stops the process gracefully."""
+        """Start the process, and restart it according to its role. Cancelling this stops it gracefully."""
         wait, loop = RESTART_MIN_S, asyncio.get_running_loop()
         while True:
             began = loop.time()
@@ -152,7 +156,7 @@ class Member:
             await process.wait()
 
     def kill(self) -> None:
-        """End it at once, with all that it started."""
+        """Kill the process and all of its children."""
         if self._process is not None and self._process.returncode is None:
             with suppress(ProcessLookupError):
                 os.killpg(self._process.pid, signal.SIGKILL)

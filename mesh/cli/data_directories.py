@@ -19,7 +19,7 @@ _SAFE = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ012345678
 def state_folder() -> Path:
     """``gossamer`` in the folder this platform has for the state of a user's programs."""
     chosen = Path(os.environ.get("XDG_STATE_HOME", ""))
-    if chosen.is_absolute():  # a relative one is not valid, says its specification: each folder would have its own
+    if chosen.is_absolute():  # the specification forbids a relative one: it would depend on the working directory
         return chosen / "gossamer"
     try:
         home = Path.home()
@@ -33,12 +33,12 @@ def state_folder() -> Path:
 
 
 def data_directory(mesh: str, name: str) -> Path:
-    """The data directory of node ``name`` of ``mesh``, unless it is told another."""
+    """Return the default data directory of the node ``name`` of ``mesh``."""
     return state_folder() / folder_name(mesh) / folder_name(name)
 
 
 def folder_name(name: str) -> str:
-    """``name`` as one folder: what could leave the folder or hide in it is percent-encoded. Different names differ."""
+    """Convert ``name`` to a unique folder name. Characters that could escape or hide it are percent-encoded."""
     quoted = "".join(
         each if each in _SAFE else "".join(f"%{byte:02x}" for byte in each.encode("utf-8", "surrogatepass"))
         for each in name
@@ -55,8 +55,7 @@ def names_after(host_name: str) -> Iterator[str]:
 
 
 def socket_of(data: Path) -> Path:
-    """The control socket of the node with this data directory. It may be elsewhere: then a link is in its place, or a
-    file that names it, as ``refer`` made it."""
+    """Return the control socket of the node with this data directory, following the link or file of ``refer``."""
     path = data / SOCKET
     if path.is_symlink():
         return Path(os.path.realpath(path))
@@ -64,7 +63,7 @@ def socket_of(data: Path) -> Path:
 
 
 def refer(data: Path, socket: Path) -> None:
-    """Have the node with this data directory found at ``socket``, also where a file system has no links."""
+    """Point this data directory to ``socket``: by a link or, if the file system has none, by a file."""
     path = data / SOCKET
     try:
         path.symlink_to(socket)
@@ -73,7 +72,7 @@ def refer(data: Path, socket: Path) -> None:
 
 
 def announce(data: Path) -> Path | None:
-    """Make a node found whose data directory is not in the state folder. The link made, to be removed at the end."""
+    """Register a data directory outside the state folder. Returns the link, to be removed when the node stops."""
     resolved = data.resolve()
     try:
         folder = state_folder()
@@ -87,12 +86,12 @@ def announce(data: Path) -> Path | None:
         link.unlink(missing_ok=True)
         link.symlink_to(resolved)
     except (OSError, ControlError):
-        return None  # a convenience only: with --data the node is found all the same
+        return None  # only a convenience: --data still finds the node
     return link
 
 
 def _is_alive(pid: int) -> bool:
-    if IS_WINDOWS:  # there ``os.kill`` does not look but sends Ctrl-C
+    if IS_WINDOWS:  # there ``os.kill`` sends Ctrl-C instead of probing
         return True
     try:
         os.kill(pid, 0)
@@ -104,7 +103,7 @@ def _is_alive(pid: int) -> bool:
 
 
 def lived_in(mesh: str | None = None) -> list[Path]:
-    """Data directories of the state folder in which a node has lived, running or not; of ``mesh`` only if given."""
+    """Return the data directories in the state folder that a node has used; with ``mesh``, only those of that mesh."""
     from mesh.transport.keyfile import KEY_FILE
 
     return sorted(key.parent for key in state_folder().glob(f"{folder_name(mesh) if mesh else '*'}/*/{KEY_FILE}"))

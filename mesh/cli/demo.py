@@ -1,4 +1,4 @@
-"""``gossamer demo``: three real processes on this machine, and a story in which every claim is checked."""
+"""``gossamer demo``: runs three real processes on this machine through a scenario, and checks every step."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ from mesh.cli.group import Command
 from mesh.cli.output import Output, complain
 from mesh.cli.values import escape
 
-WAIT_S = 60.0  # for anything that has to become true: a fraction of a second, but 7 s were seen on a busy machine
-WRITES_BEFORE_KILL = 60  # acknowledged increments before the axe falls
+WAIT_S = 60.0  # time limit of a condition: it usually takes under a second, but 7 s on a busy machine
+WRITES_BEFORE_KILL = 60  # acknowledged increments before the process is killed
 
 
 class NotHeld(ControlError):
-    """A step of the story did not hold. What the nodes answered instead is in the text."""
+    """A step of the demo failed. The message has what the nodes answered."""
 
 
 class Story:
-    """Prints chapters and steps with their times; the first claim that fails ends it."""
+    """Prints chapters, and steps with their durations. The first step that fails ends the demo."""
 
     def __init__(self, out: Output) -> None:
         self._out = out
@@ -40,18 +40,18 @@ class Story:
         self.steps = 0
 
     def say(self, text: str) -> None:
-        """A line for people."""
+        """Print a line, unless the output is JSON."""
         self._out.note(text)
 
     def chapter(self, name: str, text: str) -> None:
-        """What comes now."""
+        """Start a chapter."""
         self._chapter = name
         if self._out.json:
             self._out.value({"event": "chapter", "name": name, "text": text})
         self.say(f"\n{click.style(name, bold=True) if sys.stdout.isatty() else name}  {text}")
 
     async def step(self, text: str, claim: Callable[[], Awaitable[Any]]) -> Any:
-        """Do ``claim`` and print how long it took. It raises ``NotHeld`` where ``text`` turned out untrue."""
+        """Run ``claim`` and print how long it took. It raises ``StepFailed`` if ``text`` is not true."""
         began = self._loop.time()
         found = await claim()
         took = self._loop.time() - began
@@ -63,7 +63,7 @@ class Story:
         return found
 
     def end(self) -> None:
-        """All of it held."""
+        """Report that all steps passed."""
         took = self._loop.time() - self._began
         if self._out.json:
             self._out.value({"event": "done", "ok": True, "steps": self.steps, "seconds": round(took, 3)})
@@ -71,7 +71,7 @@ class Story:
 
 
 def _as_typed() -> str:
-    """This command as it can be typed here: ``make demo`` has it in a folder that is not searched."""
+    """Return the command to type on this machine: ``make demo`` installs it in a folder that is not on the PATH."""
     program = Path(sys.argv[0])
     found = shutil.which("gossamer")
     if program.name != "gossamer" or (found and program.exists() and Path(found).samefile(program)):
@@ -80,7 +80,7 @@ def _as_typed() -> str:
 
 
 async def tell(story: Story, stage: Stage) -> None:
-    """All chapters."""
+    """Run all chapters."""
     ann, ben, cal = everyone = [stage.player(name) for name in ("ann", "ben", "cal")]
 
     story.chapter("discover", "Three processes start with nothing in common but a secret file.")
@@ -128,7 +128,7 @@ async def tell(story: Story, stage: Stage) -> None:
     await story.step("told to end, each says goodbye and exits with 0", lambda: _goodbye(everyone))
 
 
-# -- the claims: each asks the nodes, and raises ``NotHeld`` with what they answered ---------------------------------
+# -- the checks: each queries the nodes, and raises ``StepFailed`` with their answers ----------------------------------
 
 
 async def _started(players: Sequence[Player]) -> None:
@@ -200,7 +200,7 @@ async def _cut(one: Sequence[Player], other: Sequence[Player]) -> None:
 
 
 async def _gone(one: Sequence[Player], other: Sequence[Player], *, seen_by_gone: bool = True) -> None:
-    """``other`` sees all of ``one`` down, and the reverse unless those are dead."""
+    """Wait until ``other`` sees all of ``one`` as down, and the reverse unless those were killed."""
     pairs = [(here, away) for here in other for away in one]
     if seen_by_gone:
         pairs += [(here, away) for here in one for away in other]
@@ -238,7 +238,7 @@ async def _heal(players: Sequence[Player]) -> None:
 
 
 async def _kill_while_writing(player: Player) -> int:
-    """Increment until the node is killed. How many increments it acknowledged."""
+    """Increment until the node is killed. Returns how many increments it acknowledged."""
     acknowledged = 0
     ripe = asyncio.Event()
 
@@ -266,7 +266,7 @@ async def _kill_while_writing(player: Player) -> int:
 
 
 async def _recovered(players: Sequence[Player], acknowledged: int) -> int:
-    """The count on all nodes: what was acknowledged, or one more that was durable before its answer got out."""
+    """Return the count on all nodes: the acknowledged increments, or one more that was durable but not answered."""
 
     async def holds() -> int | None:
         kept = {dump["value"].get("kept", 0) for dump in await _dumps(players)}
@@ -294,7 +294,7 @@ async def _goodbye(players: Sequence[Player]) -> None:
 
 
 async def play(out: Output) -> None:
-    """Tell the story on a stage of its own. Raises ``ControlError`` where something did not hold."""
+    """Run the demo on a temporary cluster. Raises ``ControlError`` if a step fails."""
     task = asyncio.current_task()
     assert task is not None
     with contextlib.suppress(NotImplementedError):

@@ -1,4 +1,4 @@
-"""The demo's last chapter: a task that goes on when the process that runs it is killed."""
+"""The demo's last chapter: a task that continues when its process is killed."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ STEPS = 20
 
 
 class Teller(Protocol):
-    """What prints the story."""
+    """Prints the chapters and steps of the demo."""
 
     def chapter(self, name: str, text: str) -> None: ...
     async def step(self, text: str, claim: Callable[[], Awaitable[Any]]) -> Any: ...

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 ANSWER_WAIT_S = 60.0  # a healthy node needs milliseconds; on a busy machine all takes a hundred times longer
 LEAVE_WAIT_S = stop_timeout_s(GRACE_S)
-LINES_MAX = 20  # of a node's standard error that are shown when something did not hold
+LINES_MAX = 20  # of a node's standard error that are shown when a step fails
 
 
 class Conversation:
@@ -38,12 +38,13 @@ class Conversation:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader, self._writer = reader, writer
         self.is_closed = False
-        self._turn = asyncio.Lock()  # one question at a time; others wait for theirs
+        self._turn = asyncio.Lock()  # one request at a time
 
     async def ask(self, do: str, /, **fields: Any) -> Any:
-        """Ask, and return the answer. Raises ``Refused``; ``WentAway`` when the connection ended meanwhile.
+        """Send a request, and return the answer. Raises ``Refused``, or ``ConnectionLost`` if the connection ended.
 
-        Without its answer the conversation is over: a late one would be taken for that of the next question."""
+        A missing answer closes the connection, since a late one would be mistaken for that of the next request.
+        """
         request = pack({"do": do, **fields}, REQUEST_BYTES_MAX)
         async with self._turn:
             if self.is_closed:
@@ -71,13 +72,13 @@ class Conversation:
         return unpack(await self._reader.readexactly(size))
 
     def close(self) -> None:
-        """End it."""
+        """Close the connection."""
         self.is_closed = True
         self._writer.close()
 
 
 class Player:
-    """One node: a process of its own, its data directory, and what it said."""
+    """One node in its own process, with its data directory and its output."""
 
     def __init__(self, name: str, stage: Stage, program: Path | None = None, options: tuple[str, ...] = ()) -> None:
         self.name, self.data, self.id, self.program, self._options = name, stage.folder / name, "", program, options
@@ -87,7 +88,7 @@ class Player:
         self._reading: asyncio.Task[None] | None = None
 
     async def start(self) -> dict[str, Any]:
-        """Start the process; its ready event, once it came. Raises ``Unanswered`` when the process ended instead."""
+        """Start the process, and return its ready event. Raises ``Unanswered`` if the process ends instead."""
         command = ["up"] if self.program is None else ["run", str(self.program)]
         with (self._stage.folder / f"{self.name}.err").open("ab") as errors:
             self._process = await asyncio.create_subprocess_exec(
@@ -111,7 +112,7 @@ class Player:
         return ready
 
     async def ask(self, do: str, /, **fields: Any) -> Any:
-        """Ask the node over a connection that is kept. What only looks is asked once more when that ends meanwhile."""
+        """Send a request over a persistent connection. A read-only one is retried once if the connection ends."""
         try:
             return await self._ask_once(do, fields)
         except WentAway:
@@ -140,7 +141,7 @@ class Player:
         return await self._ended()
 
     async def leave(self) -> int:
-        """End it politely, as SIGTERM does. The return code; -9 when it had to be forced."""
+        """Stop the process with SIGTERM. Returns its return code, which is -9 if it had to be killed."""
         if self._process is None:
             return 0
         if self._process.returncode is None:
@@ -162,20 +163,20 @@ class Player:
         return code
 
     def last_words(self) -> str:
-        """The end of what it wrote to standard error."""
+        """Return the last lines of its standard error."""
         path = self._stage.folder / f"{self.name}.err"
         lines = path.read_text(errors="replace").splitlines() if path.exists() else []
         return "\n".join(lines[-LINES_MAX:])
 
 
 async def _read_on(stream: asyncio.StreamReader) -> None:
-    """Take what the process prints, so that it never waits for us."""
+    """Discard the output of the process, so that it never blocks on a full pipe."""
     while await stream.read(1 << 16):
         pass
 
 
 class Stage:
-    """A temporary directory with a secret file, a mesh of a name nobody else has, and the players on it.
+    """The nodes of the demo, with a temporary directory, a secret file and a unique mesh name.
 
     Leaving the block ends every process and removes every file, whatever happened.
     """
@@ -210,7 +211,7 @@ class Stage:
         ending = asyncio.gather(*(each.leave() for each in self.players), return_exceptions=True)
         try:
             await asyncio.shield(ending)
-        except asyncio.CancelledError:  # a second Ctrl-C: no more politeness
+        except asyncio.CancelledError:  # a second Ctrl-C: kill the processes
             for each in self.players:
                 if each._process is not None and each._process.returncode is None:
                     each._process.kill()
@@ -221,13 +222,13 @@ class Stage:
 
 
 async def eventually(holds: Callable[[], Any], within_s: float, step_s: float = 0.005) -> Any:
-    """What the coroutine function ``holds`` returns as soon as it is true; ``None`` if not within ``within_s``."""
+    """Poll the coroutine function ``holds``, and return its first true result, or None after ``within_s``."""
     loop = asyncio.get_running_loop()
     until = loop.time() + within_s
     while True:
         found = await holds()
         if loop.time() >= until:
-            return None  # also when it held at last: the bound is what was asked for
+            return None  # even if it is true by now: it was too late
         if found:
             return found
         await asyncio.sleep(step_s)

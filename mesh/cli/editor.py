@@ -16,10 +16,10 @@ BOM = "\ufeff"  # some editors begin a file with one
 
 @contextmanager
 def edited(base: str) -> Iterator[str]:
-    """``base`` as the user left it in $VISUAL or $EDITOR; what fails in the block leaves the file where it is.
+    """Yield ``base`` as the user edited it in $VISUAL or $EDITOR. If the block fails, the file is kept.
 
-    Line ends stay as they are; a newline at the end that ``base`` did not have does not count, since editors add one.
-    Raises ``ControlError``: the editor failed, took the file away, or left something that is no text. Nothing was sent.
+    Line ends are preserved. A final newline that ``base`` did not have is removed, since editors add one. Raises
+    ``ControlError`` if the editor failed, deleted the file, or saved something that is not text. Nothing was sent then.
     """
     folder = Path(tempfile.mkdtemp(prefix="gossamer-"))  # the user's alone
     file = folder / "text.txt"
@@ -47,7 +47,7 @@ def edited(base: str) -> Iterator[str]:
 
 
 def _kept(file: Path, base: str, text: str) -> ControlError:
-    """The error, with where the text is; if the user changed nothing there is nothing to keep."""
+    """Return an error that names the file with the user's text. An unchanged file is removed instead."""
     if not file.exists() or file.read_bytes() == base.encode():
         _remove(file)
         return ControlError(text)

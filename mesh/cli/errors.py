@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-COMMANDS = {  # for the calls that an error of a node names: whoever reads it here has a shell
+COMMANDS = {  # replacements for the Python calls that a node's errors name: the reader here has a shell
     "`node.agents()`": "`gossamer agents`",
     "`node.dead_letters()`": "`gossamer dead-letters`",
     "`node.discard_letters()`": "`gossamer pending-letters discard`",
@@ -14,7 +14,7 @@ COMMANDS = {  # for the calls that an error of a node names: whoever reads it he
 
 
 class ControlError(Exception):
-    """A command could not do what it was asked. ``exit_code`` is the command's, ``remedy`` what to do now."""
+    """A command failed. ``exit_code`` is the command's exit code, and ``remedy`` is what the user should do."""
 
     exit_code = 1
 
@@ -24,13 +24,13 @@ class ControlError(Exception):
 
 
 class Misused(ControlError):
-    """What was asked makes no sense, whatever runs."""
+    """The command's arguments are invalid, whether or not a node runs."""
 
     exit_code = 2
 
 
 class NoNode(ControlError):
-    """No running node was found, or more than one and none was named. Nothing was asked."""
+    """No running node was found, or several were and none was named. No request was sent."""
 
     exit_code = 3
 
@@ -58,8 +58,8 @@ class UnknownRequest(Refused):
 
 
 class Unanswered(ControlError):
-    """The connection ended, or nothing came in time: what was asked may have happened, or not."""
+    """The connection ended, or no answer came in time. The request may or may not have taken effect."""
 
 
 class WentAway(Unanswered):
-    """The connection ended before the answer. What only looks may be asked again."""
+    """The connection ended before the answer. A read-only request can be retried."""

@@ -28,25 +28,25 @@ from mesh.protocol.facts import (
 )
 from mesh.transport.identity import NodeId, Origin
 
-ALONE_S = 5.0  # who has found nobody by then is told why; on a LAN it takes a fraction of a second
+ALONE_S = 5.0  # a node that has found no peer by then prints why; on a LAN it takes a fraction of a second
 PASSING = frozenset(
     ("selfie", "unexpected-peer", "declined", "closed", "handshake-timeout")
-)  # refusals nobody has to act on
+)  # refusals that need no action
 NAMES_MAX = 4096  # as many as a node remembers members
-REFUSED_MAX = 256  # of those whose refusal was shown once
+REFUSED_MAX = 256  # of the peers whose refusal was shown once
 
 
 class News:
-    """The lines of ``gossamer up`` after the first."""
+    """Prints the lines of ``gossamer up`` that follow the ready line."""
 
     def __init__(self, node: Node, lines: EventLines, server: ControlServer) -> None:
         self._node, self._lines, self._server = node, lines, server
         self._members: dict[NodeId, tuple[str, int]] = {}  # state and incarnation as shown
-        self._names: dict[NodeId, str] = {}  # asking the node goes over all its members, for each line
+        self._names: dict[NodeId, str] = {}  # a cache: asking the node would scan all members for each line
         self._refused: set[tuple[str, str]] = set()
 
     async def tell(self, facts: AsyncIterator[Fact]) -> None:
-        """Print what happens: first whom the node already knows, then each fact, nothing twice."""
+        """Print the members that the node already knows, then each event, without duplicates."""
         for member in self._node.members():
             self._names[member.id] = member.name
             if member.id != self._node.id:
@@ -65,9 +65,8 @@ class News:
                     continue
                 self._members[fact.member] = "alive", fact.incarnation
                 if shown and shown[0] == "suspect":
-                    text = (
-                        None  # people heard nothing of the doubt either: seconds later it is over, or the member down
-                    )
+                    # The suspicion was not printed either: within seconds it is refuted, or the member is down.
+                    text = None
             elif isinstance(fact, MemberSuspect):
                 self._members[fact.member] = "suspect", 0
                 text = None
@@ -76,7 +75,7 @@ class News:
             self._lines.event(fields, text)
 
     async def explain_if_alone(self) -> None:
-        """Tell people who wait for others in vain why, once. The node goes on looking."""
+        """Print once why no other node was found. The node continues to search."""
         await asyncio.sleep(ALONE_S)
         if self._refused or any(each.state == "alive" and each.id != self._node.id for each in self._node.members()):
             return
@@ -85,7 +84,7 @@ class News:
             self._lines.say(f"no other node found yet: {escape(causes[0].text)} — {escape(causes[0].remedy)}")
 
     def _described(self, fact: Fact) -> tuple[dict[str, Any], str | None]:
-        """A fact as an event line: its fields, and the text for people (``None``: of no interest to them)."""
+        """Return the JSON fields of an event, and its text, which is None if the event is not shown as text."""
         match fact:
             case MemberUp():
                 return _member(fact.member, fact.member_name, "alive", None)
@@ -113,7 +112,7 @@ class News:
                 return escape(str(value))
 
     def called(self, node: NodeId) -> str:
-        """Its name, as far as it is known."""
+        """Return the node's name, or its short id if the name is not known."""
         return escape(self._names.get(node, node.short))
 
     def _words(self, fact: Fact) -> str | None:
@@ -138,7 +137,7 @@ class News:
                 return f"{fact.name}: {words}"
 
     def _refusal(self, fact: PeerRefused, peer: str | None) -> str | None:
-        """In words, with the remedy; the first time only, for it is tried again and again."""
+        """Describe a refusal and its remedy, but only the first time, since the peer keeps retrying."""
         host = host_of(fact.address)
         shown = peer or host, fact.reason
         if fact.reason in PASSING or shown in self._refused or len(self._refused) >= REFUSED_MAX:

@@ -22,7 +22,7 @@ JOIN_S = 30.0
 
 
 def main(invitation: dict[str, Any], secret_file: Path | None, *, as_json: bool, **gateways: Any) -> None:
-    """Run one that joins as the node that gave the invitation did."""
+    """Run a gateway node that joins with the settings of the node that gave the invitation."""
     wanted = Gateways(**gateways)
     if wanted.a2a is wanted.mcp is None:
         raise Misused("no gateway was named", "add --a2a HOST:PORT or --mcp HOST:PORT")
@@ -37,13 +37,13 @@ def main(invitation: dict[str, Any], secret_file: Path | None, *, as_json: bool,
 
 
 def _place(invitation: dict[str, Any]) -> str | None:
-    """Where members reach it: on the interface on which they reach the other one, if that is a single one."""
+    """Return the address to listen on: the other node's interface, if it has only one."""
     hosts = {host_of(each) for each in invitation["addresses"]}
     return f"{hosts.pop()}:0" if len(hosts) == 1 else None
 
 
 async def _run(options: UpOptions, lines: EventLines, *, beside: str) -> None:
-    """Answer clients until it is told to end; then the members see it leave."""
+    """Serve clients until a signal arrives, then leave the mesh."""
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(surface)
     logging.getLogger("gossamer.facts").disabled = True  # the other node shows them

@@ -1,4 +1,4 @@
-"""Commands for programs outside of the mesh. Nothing heavy is imported up here: help must answer at once."""
+"""Commands for programs outside of the mesh. Slow imports are deferred, so that help answers at once."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def gateway_options(function: F) -> F:
-    """Where a node lets programs in that are no members, and who they are."""
+    """Add the options for the addresses of gateways, and for the authentication of their clients."""
     for option in (
         click.option("--no-auth", is_flag=True, help="Let in all who reach a gateway at another address."),
         click.option(

@@ -31,7 +31,7 @@ AS_TYPED = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Gateways:
-    """Which gateways are wanted, by address, and who may call there."""
+    """The gateways to open, by address, and their authentication."""
 
     a2a: str | None = None
     mcp: str | None = None
@@ -45,7 +45,7 @@ class Gateways:
 
     @property
     def callers(self) -> Any:
-        """Who may call, but for certificates. Raises ``Misused``."""
+        """The authentication by tokens, if any. Raises ``Misused``."""
         if self.oidc is None:
             return self.tokens
         if self.tokens is not None:
@@ -59,7 +59,7 @@ class Gateways:
 
     @property
     def tls(self) -> Tls | None:
-        """How they answer over TLS. Raises ``ControlError`` and ``Misused``."""
+        """The TLS settings, if any. Raises ``ControlError`` and ``Misused``."""
         if self.tls_cert is None:
             if self.tls_key or self.client_ca:
                 raise Misused("--tls-key and --client-ca need --tls-cert", "see gossamer up --help")
@@ -75,9 +75,10 @@ class Gateways:
 
 
 def prepare(options: Gateways) -> Callable[[Node], AbstractAsyncContextManager[dict[str, str]]]:
-    """Load what the wanted gateways need, before the node starts: it takes a second in which no node could answer.
+    """Import the requested gateways before the node starts, since that would block its loop for a second.
 
-    What is returned opens them for a node, and gives their URLs by kind. Raises ``ControlError``."""
+    Returns a function that opens them for a node, and yields their URLs by kind. Raises ``ControlError``.
+    """
     kinds = {kind: load(kind) for kind in KINDS if getattr(options, kind) is not None}
     if not kinds and options != Gateways():
         raise Misused("these options are for a gateway", "add --a2a HOST:PORT or --mcp HOST:PORT")

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import click
 
-# What people type who know another tool, and what it is here.
+# Commands and options of other tools, and their equivalents here.
 MEANT = {
     "start": "up", "join": "up", "serve": "up", "stop": "leave", "down": "leave", "quit": "leave",
     "ls": "members", "list": "members", "ps": "members", "peers": "members", "nodes": "members", "info": "status",
@@ -32,7 +32,7 @@ class Command(click.Command):
 
     def __init__(self, *positional: object, **named: object) -> None:
         super().__init__(*positional, **named)  # type: ignore[arg-type]
-        self.ignore_unknown_options = True  # click hands them on; ``parse_args`` has judged them before
+        self.ignore_unknown_options = True  # click passes them on; ``parse_args`` has checked them
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         known = {name for each in self.get_params(ctx) for name in (*each.opts, *each.secondary_opts)}

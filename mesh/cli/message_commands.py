@@ -1,4 +1,4 @@
-"""Commands that send and read messages. Nothing heavy is imported up here: help must answer at once."""
+"""Commands that send and read messages. Slow imports are deferred, so that help answers at once."""
 
 from __future__ import annotations
 
@@ -172,7 +172,7 @@ def dead_letters(
 
 
 def _show_letters(out: Output, letters: list[dict[str, Any]], field: str, words: str) -> None:
-    """One a line, with what is to be said of it."""
+    """Print one durable message per line, with its ``field`` formatted by ``words``."""
     from mesh.cli.values import show
 
     if out.json:

@@ -23,7 +23,7 @@ from mesh.gateway.mesh_access import CALL_S, Described, Event, Offer, offers_of
 
 
 class ControlAccess:
-    """What ``NodeAccess`` is in the node's own process. Each request has a connection, and ends with it."""
+    """Implements ``MeshAccess`` over the control socket. Each request uses its own connection."""
 
     def __init__(self, data: Path, namespace: str = "default") -> None:
         self._data, self._namespace = data, namespace
@@ -77,7 +77,7 @@ class ControlAccess:
                         result(other)
 
     async def _answers(self, do: str, fields: dict[str, Any]) -> AsyncGenerator[Any, None]:
-        """Ask once, and yield what comes. Raises ``ControlError``."""
+        """Send one request, and yield its answers. Raises ``ControlError``."""
         try:
             reader, writer = await asyncio.open_unix_connection(os.fspath(data_directories.socket_of(self._data)))
         except OSError:

@@ -1,4 +1,4 @@
-"""Commands about the node itself, and what it sees. Nothing heavy is imported up here: help must answer at once."""
+"""Commands about the node and its members. Slow imports are deferred, so that help answers at once."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def up(
     """
     if secret_file is not None and is_open:
         raise click.UsageError("--secret-file and --open cannot be combined")
-    gc.disable()  # nothing of what is imported now is garbage: 50 ms less until the node is ready, which turns it on
+    gc.disable()  # imports create no garbage, so this saves 50 ms; it is enabled again when the node is ready
     from mesh.transport.system import fetch_ahead
 
     fetch_ahead()
@@ -139,7 +139,7 @@ def members(data: Path | None, mesh: str | None, as_json: bool) -> None:
 
 
 def _brief(rtt_ms: float | None) -> str | None:
-    """0.0 is this node's own, and nobody else's."""
+    """Format a round-trip time. Only this node has 0.0."""
     return "this node" if rtt_ms == 0 else None if rtt_ms is None else f"{rtt_ms:.1f}"
 
 
@@ -187,7 +187,7 @@ def doctor(data: Path | None, mesh: str | None, as_json: bool) -> int:
     if as_json:
         out.value(full)
     marks = {"ok": "ok  ", "note": "note", "bad": "BAD "}
-    if is_first := all(each["id"] == told["id"] for each in listed):  # or the only one: nothing need be wrong with that
+    if is_first := all(each["id"] == told["id"] for each in listed):  # or the only one, which need not be a problem
         text = "no other member was found yet, which is normal for the first node of a mesh"
         findings[0] = Finding("note", text, findings[0].remedy)
     for number, each in enumerate(findings):

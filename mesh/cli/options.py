@@ -22,7 +22,7 @@ command = partial(click.command, cls=Command)
 
 
 class PathName(click.Path):
-    """A path. ``~`` is the home folder: no shell says so in ``--data=~/node``, or in an environment variable."""
+    """A path in which ``~`` is expanded. No shell does that in ``--data=~/node``, or in an environment variable."""
 
     def __init__(self, **named: Any) -> None:
         super().__init__(path_type=Path, **named)
@@ -49,7 +49,7 @@ class Seconds(click.FloatRange):
 
 
 def node_options(function: F) -> F:
-    """Which running node is meant, and for whom to print."""
+    """Add the options that select a running node and the output format."""
     function = click.option("--json", "as_json", is_flag=True, help="Print JSON.")(function)
     function = click.option("--mesh", default=None, help="Only a node of this mesh.")(function)
     return click.option(
@@ -63,12 +63,12 @@ def node_options(function: F) -> F:
 
 
 def space_option(function: F) -> F:
-    """In which space a key lives."""
+    """Add the option that selects a space."""
     return click.option("--space", default="main", show_default=True, help="Space that contains the key.")(function)
 
 
 def write_options(function: F) -> F:
-    """Which node, which space, and when a write is done."""
+    """Add the options of a write: the node, the space, and the confirmation to wait for."""
     function = click.option(
         "--timeout", type=click.FloatRange(min=0.001, max=86_400), default=10.0, show_default=True,
         help="Seconds to wait for --confirm.",
@@ -87,7 +87,7 @@ def client_of(data: Path | None, mesh: str | None) -> Any:
 
 
 def complete_key(ctx: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
-    """Keys of the running node, for a shell that completes. Silent when there is none."""
+    """Return keys of the running node for shell completion, or none if no node runs."""
     from mesh.cli.errors import ControlError
 
     try:

@@ -14,28 +14,27 @@ STYLES = {"alive": "green", "suspect": "yellow", "down": "red", "left": "dim"}  
 
 
 class Output:
-    """Standard output of one command. ``json``: whether programs read it."""
+    """The standard output of one command. With ``json``, it prints JSON instead of text."""
 
     def __init__(self, *, json: bool = False) -> None:
         self.json = json
 
     def value(self, value: Any, text: str | None = None) -> None:
-        """Print one value: JSON as it is; for people ``text``, or the value itself."""
+        """Print one value as JSON or, in text mode, print ``text`` or else the value."""
         self._line(to_json(value) if self.json else show(value) if text is None else text)
 
     def piece(self, text: str) -> None:
-        """Print a part of a longer text, which goes on where it ends. Line ends are kept, other control characters are
-        escaped."""
+        """Print part of a longer text, without a final newline. Control characters other than line ends are escaped."""
         sys.stdout.write("\n".join(escape(line) for line in text.split("\n")))
         sys.stdout.flush()
 
     def note(self, text: str, hang: int | None = None) -> None:
-        """Print for people only, as it is or ``folded``. ``text`` is ours; escape what peers made before here."""
+        """Print a line in text mode only, wrapped if ``hang`` is given. Escape text from peers before this call."""
         if not self.json:
             self._line(text if hang is None else folded(text, sys.stdout, hang))
 
     def table(self, rows: Sequence[Mapping[str, Any]], columns: Sequence[str], full: Any = None) -> None:
-        """Print rows: as JSON all of them whole (or ``full`` instead), for people the ``columns`` they want."""
+        """Print the whole rows (or ``full`` instead) as JSON or, in text mode, a table of ``columns``."""
         if self.json:
             self._line(to_json(rows if full is None else full))
             return
@@ -66,8 +65,7 @@ class Output:
 
 
 def folded(text: str, screen: TextIO, hang: int = 2) -> str:
-    """``text`` as it is for a file or a pipe; on a terminal that is narrower, broken between words and indented by
-    ``hang`` from its second line on."""
+    """Wrap ``text`` to the width of a terminal, with a hanging indent of ``hang``. Files and pipes get it as is."""
     if len(text) < 40 or not screen.isatty():
         return text
     width = shutil.get_terminal_size().columns
@@ -81,7 +79,7 @@ def folded(text: str, screen: TextIO, hang: int = 2) -> str:
 
 
 def say(text: str, *, err: bool = False) -> None:
-    """Print lines for people, of whoever made them: none plays tricks on a terminal."""
+    """Print lines from any source, with terminal control characters escaped."""
     print(escape_lines(text), file=sys.stderr if err else sys.stdout, flush=True)
 
 
@@ -92,14 +90,14 @@ def complain(text: str, remedy: str = "") -> None:
         sys.stderr.write(line + "\n")
         sys.stderr.flush()
     except (OSError, ValueError):
-        pass  # nobody reads errors any more, or the disk is full; the exit code still tells
+        pass  # standard error is closed, or the disk is full; the exit code still reports the failure
 
 
 class EventLines:
     """Event lines of a running node, and all that goes to standard error meanwhile.
 
-    Whoever reads them must never stop the node, so a ``Writer`` writes: lines that nobody takes are dropped and
-    counted, and ``{"event": "dropped", "count": n}`` is the next one printed.
+    A slow reader must never block the node, so a ``Writer`` writes them. Lines that are not read in time are dropped
+    and counted, and ``{"event": "dropped", "count": n}`` is printed next.
     """
 
     def __init__(self, *, json: bool) -> None:
@@ -120,19 +118,19 @@ class EventLines:
         return f"({counted(count, 'line', 'lines')} not shown)\n"
 
     def event(self, fields: Mapping[str, Any], text: str | None) -> None:
-        """Print one event; for people ``text``, and nothing at all when that is ``None``."""
+        """Print one event: ``fields`` as JSON or, in text mode, ``text`` unless it is None."""
         if self.json:
             self._out.put(to_json(fields) + "\n")
         elif text is not None:
             self.say(text)
 
     def say(self, text: str) -> None:
-        """Print what is for people only."""
+        """Print a line in text mode only."""
         if not self.json:
             self._out.put(folded(text, sys.stdout) + "\n")
 
     def close(self) -> None:
-        """Write what is taken soon, and give standard error back."""
+        """Wait briefly for the remaining lines, and restore standard error."""
         sys.stderr = self._stderr
         for each in {self._out, self._errors}:
             each.close()

@@ -14,15 +14,15 @@ from typing import TextIO
 from mesh.cli.values import escape_lines
 from mesh.transport.system import aside
 
-BACKLOG_BYTES_MAX = 1 << 20  # of lines that wait for a reader that does not read
-LAST_WORDS_S = 1.0  # how long the end of the process waits for what is still to be written
+BACKLOG_BYTES_MAX = 1 << 20  # of lines that wait for a slow reader
+LAST_WORDS_S = 1.0  # how long the exit waits for the remaining output
 
 
-Lines = tuple[bytes, int]  # what is to be written, and how many lines are missing if it cannot be
+Lines = tuple[bytes, int]  # the data, and how many lines are lost if it cannot be written
 
 
 class _Backlog(queue.Queue[Lines]):
-    """As large as its lines are long, and full at ``BACKLOG_BYTES_MAX``."""
+    """A queue whose size is the bytes of its lines. It is full at ``BACKLOG_BYTES_MAX``."""
 
     def _init(self, maxsize: int) -> None:
         self.queue: deque[Lines] = deque()
@@ -44,8 +44,8 @@ class _Backlog(queue.Queue[Lines]):
 class Writer:
     """Writes to the open file of ``stream``, in order, on a daemon thread; ``put`` never waits.
 
-    Lines beyond ``BACKLOG_BYTES_MAX`` are dropped, and so is what the system refuses (a full disk, a terminal that is
-    gone). In their place stands ``note(count)``, the line that says how many are missing.
+    Lines beyond ``BACKLOG_BYTES_MAX`` are dropped, and so are those whose write fails (a full disk, a closed terminal).
+    They are replaced by ``note(count)``, a line that reports how many are missing.
     """
 
     def __init__(self, stream: TextIO, note: Callable[[int], str]) -> None:
@@ -57,7 +57,7 @@ class Writer:
         self._wait = aside(self._run)
 
     def put(self, text: str) -> None:
-        """Have ``text`` written, whole lines as a rule. What the encoding lacks is escaped."""
+        """Queue ``text``, which normally consists of whole lines. Characters that the encoding lacks are escaped."""
         missing = self._take_missing()
         data = self._encoded(self._note(missing) + text if missing else text)
         try:
@@ -68,7 +68,7 @@ class Writer:
     def close(self, within_s: float = LAST_WORDS_S) -> None:
         """Wait until all is written, but no longer than ``within_s``. The file stays open: it is not ours."""
         self._is_over = True
-        with suppress(queue.Full):  # then the thread is at work, and looks by itself
+        with suppress(queue.Full):  # then the thread is busy, and sees the flag by itself
             self._waiting.put_nowait((b"", 0))
         self._wait(within_s)
 
@@ -80,7 +80,7 @@ class Writer:
             self._missing += count
 
     def _take_missing(self) -> int:
-        """How many are missing that no note was made of yet."""
+        """Return and reset the number of lost lines that were not reported yet."""
         with self._waiting.mutex:
             count, self._missing = self._missing, 0
         return count
@@ -97,26 +97,27 @@ class Writer:
         return self._write(self._encoded(self._note(count)))
 
     def _write(self, data: bytes) -> bool:
-        """Whether all of it was taken."""
+        """Write ``data``, and return whether all of it was written."""
         rest = b"\n" + data if self._is_torn else data
         while rest:
             try:
                 taken = os.write(self._fd, rest)
-            except BlockingIOError:  # somebody else who has this file open asked for that
+            except BlockingIOError:  # another process that shares this open file made it non-blocking
                 select.select((), (self._fd,), ())
                 continue
             except OSError:
                 return False
             self._is_torn = rest[taken - 1 : taken] != b"\n"
             rest = rest[taken:]
-        self._is_torn = False  # what was whole may well end without a line end
+        self._is_torn = False  # a complete write need not end with a newline
         return True
 
 
 class Errors(io.TextIOBase):
-    """In the place of ``sys.stderr`` while a node runs: warnings, logs and tracebacks, by way of a ``Writer``.
+    """Replaces ``sys.stderr`` while a node runs, and sends warnings, logs and tracebacks through a ``Writer``.
 
-    They may quote what a peer sent, so what could play tricks on a terminal is escaped."""
+    They may quote what a peer sent, so terminal control characters are escaped.
+    """
 
     def __init__(self, stream: TextIO, writer: Writer) -> None:
         self._stream, self._writer = stream, writer

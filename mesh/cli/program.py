@@ -15,9 +15,12 @@ from mesh.cli.errors import ControlError
 
 
 def agents_in(path: Path) -> tuple[Agent, ...]:
-    """The agents that the file defines, in its order. What lies beside it can be imported too. Unlike beside a script,
-    Python's own modules and installed ones come first: the file may be called ``queue.py`` or ``openai.py``. Raises
-    ``ControlError``; what the file itself raises surfaces with its traceback."""
+    """Run the file, and return the agents that it defines, in order.
+
+    Modules in its folder can be imported. Unlike for a script, standard and installed modules come first, so the file
+    may be called ``queue.py`` or ``openai.py``. Raises ``ControlError``. An exception in the file itself propagates
+    with its traceback.
+    """
     name = f"agent_{path.stem}"
     spec = importlib.util.spec_from_file_location(name, path) if path.suffix == ".py" else None
     if spec is None or spec.loader is None:
@@ -36,7 +39,7 @@ def agents_in(path: Path) -> tuple[Agent, ...]:
 
 
 def _appoint(path: Path, agents: tuple[Agent, ...], told: dict[str, Any]) -> None:
-    """Give the file's agent the name, namespace, callers and configuration that its crew's file says."""
+    """Apply the name, namespace, callers and configuration from the crew's file to the file's agent."""
     if len(agents) > 1:
         raise ControlError(f"{path} defines {len(agents)} agents", "in a crew, each agent has a file of its own")
     agent = agents[0]

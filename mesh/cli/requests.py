@@ -16,19 +16,19 @@ Level: TypeAlias = Literal["one", "quorum", "all"]
 
 
 class Request(msgspec.Struct, frozen=True, tag_field="do", kw_only=True):
-    """Root of them all; ``do`` on the wire is the name of the request."""
+    """The base class of requests. The field ``do`` on the wire names the request."""
 
 
 class Status(Request, frozen=True, tag="status"):
-    """Who the node is, and how it fares."""
+    """The identity and state of the node."""
 
 
 class Members(Request, frozen=True, tag="members"):
-    """Everybody it knows, itself included."""
+    """All members that the node knows, itself included."""
 
 
 class Explain(Request, frozen=True, tag="explain"):
-    """Why it reached whom, or did not."""
+    """Why the node did or did not reach each peer."""
 
 
 class Invite(Request, frozen=True, tag="invite"):
@@ -36,11 +36,11 @@ class Invite(Request, frozen=True, tag="invite"):
 
 
 class Leave(Request, frozen=True, tag="leave"):
-    """Tell the others, then end the process."""
+    """Leave the mesh, then end the process."""
 
 
 class Retire(Request, frozen=True, tag="retire"):
-    """A member does not come back: close what it wrote."""
+    """Declare that a member will not return, and close its logs."""
 
     member: Name
 
@@ -53,7 +53,7 @@ class Get(Request, frozen=True, tag="get"):
 
 
 class Keys(Request, frozen=True, tag="keys"):
-    """The keys of a space that begin with ``prefix``, at most a thousand: for a shell that completes."""
+    """The keys of a space that begin with ``prefix``, at most a thousand, for shell completion."""
 
     prefix: Annotated[str, Meta(max_length=512)] = ""
     space: Name = "main"
@@ -75,19 +75,19 @@ class Put(Write, frozen=True, tag="put"):
 
 
 class Increment(Write, frozen=True, tag="incr"):
-    """Add to a counter; a negative amount is taken from it."""
+    """Add to a counter; a negative amount is subtracted."""
 
     amount: Amount = 1
 
 
 class Add(Write, frozen=True, tag="add"):
-    """Put into a set."""
+    """Add a value to a set."""
 
     value: Any
 
 
 class Remove(Write, frozen=True, tag="remove"):
-    """Take out of a set."""
+    """Remove a value from a set."""
 
     value: Any
 
@@ -156,7 +156,7 @@ class Send(Request, frozen=True, tag="send"):
 
 
 class Ask(Request, frozen=True, tag="request"):
-    """A question to a handler of one node, and its answer."""
+    """A request to a handler of one node."""
 
     to: Name
     name: Name
@@ -167,7 +167,7 @@ class Ask(Request, frozen=True, tag="request"):
 
 
 class Publish(Request, frozen=True, tag="publish"):
-    """A message to whoever subscribed."""
+    """A message to all subscribers of a topic."""
 
     topic: Name
     body: Any
@@ -180,11 +180,11 @@ class Subscribe(Request, frozen=True, tag="subscribe"):
 
 
 class DeadLetters(Request, frozen=True, tag="dead-letters"):
-    """Durable messages that were given up."""
+    """Durable messages that could not be delivered."""
 
 
 class Redeliver(Request, frozen=True, tag="redeliver"):
-    """Send one of them again, or to another member; answered with its new id."""
+    """Send a dead letter again, or to another member; answered with its new id."""
 
     letter: Name
     to: Name | None = None
@@ -197,13 +197,13 @@ class PendingLetters(Request, frozen=True, tag="pending-letters"):
 
 
 class DiscardLetters(Request, frozen=True, tag="discard-letters"):
-    """Forget those that wait for one member; answered with how many there were."""
+    """Discard the pending messages to one member; answered with their number."""
 
     to: Name
 
 
 class Agents(Request, frozen=True, tag="agents"):
-    """Agents of all nodes; each of these narrows the list."""
+    """The agents of all nodes. Each field is a filter."""
 
     capability: Name | None = None
     type: Name | None = None
@@ -218,7 +218,7 @@ class Pools(Request, frozen=True, tag="pools"):
 
 
 class Wanted(Request, frozen=True):
-    """Which function of an agent is called, and with what."""
+    """The base class of calls: the function of an agent, and its arguments."""
 
     capability: Name
     arguments: Any = None
@@ -239,11 +239,11 @@ class ExplainCall(Wanted, frozen=True, tag="explain-call"):
 
 
 class CallStream(Wanted, frozen=True, tag="call-stream"):
-    """What such an agent yields: a stream."""
+    """The items that an agent yields: a stream."""
 
 
 class Drain(Request, frozen=True, tag="drain"):
-    """Let the agents of a node (this one) finish their calls and take no others; ``end``: take calls again."""
+    """Let the agents of a node (default: this one) finish their calls and refuse new ones. ``end`` undoes this."""
 
     member: Name | None = None
     end: bool = False
@@ -251,14 +251,14 @@ class Drain(Request, frozen=True, tag="drain"):
 
 
 class TaskRequest(Request, frozen=True):
-    """Root of what is asked about tasks."""
+    """The base class of requests about tasks."""
 
 
 TaskId: TypeAlias = Annotated[str, Meta(min_length=1, max_length=256)]
 
 
 class TaskSubmit(TaskRequest, frozen=True, tag="task-submit"):
-    """Have a task done; answered once it is on disk."""
+    """Submit a task; answered once it is on disk."""
 
     name: Name
     arguments: Any = None
@@ -280,7 +280,7 @@ class TaskShow(TaskRequest, frozen=True, tag="task-show"):
 
 
 class TaskCommand(TaskRequest, frozen=True, tag="task-wish"):
-    """Pause, resume, cancel or retry it."""
+    """Pause, resume, cancel or retry a task."""
 
     id: TaskId
     want: Literal["pause", "resume", "cancel", "retry"]
@@ -288,7 +288,7 @@ class TaskCommand(TaskRequest, frozen=True, tag="task-wish"):
 
 
 class TaskAnswer(TaskRequest, frozen=True, tag="task-answer"):
-    """Answer what it asks."""
+    """Answer a question of a task."""
 
     id: TaskId
     value: Any
@@ -307,8 +307,10 @@ class TaskResolve(TaskRequest, frozen=True, tag="task-resolve"):
 
 
 class TaskWatch(Request, frozen=True, tag="task-watch"):
-    """Its events, from the one after that number until it ends: a stream. With ``reasons``, items
-    ``{"reason": TEXT}`` between them say why it waits."""
+    """The events of a task after number ``after``, until it ends: a stream.
+
+    With ``reasons``, items ``{"reason": TEXT}`` between them explain why it waits.
+    """
 
     id: TaskId
     after: Annotated[int, Meta(ge=0)] = 0
@@ -316,17 +318,17 @@ class TaskWatch(Request, frozen=True, tag="task-watch"):
 
 
 class Cut(Request, frozen=True, tag="cut"):
-    """Hear and tell these nodes nothing more (``up --chaos`` only)."""
+    """Block all traffic to and from these nodes (``up --chaos`` only)."""
 
     nodes: Annotated[list[Name], Meta(max_length=1024)]
 
 
 class Heal(Request, frozen=True, tag="heal"):
-    """End what ``Cut`` began (``up --chaos`` only)."""
+    """Undo ``Cut`` (``up --chaos`` only)."""
 
 
 class BlobPut(Request, frozen=True, tag="blob-put"):
-    """Keep a file that the node can read; answered with its reference."""
+    """Store a file that the node can read; answered with its reference."""
 
     path: Annotated[str, Meta(min_length=1, max_length=4096)]
     copies: Annotated[int, Meta(ge=1, le=16)] = 2
@@ -334,7 +336,7 @@ class BlobPut(Request, frozen=True, tag="blob-put"):
 
 
 class BlobGet(Request, frozen=True, tag="blob-get"):
-    """What is kept: a stream of bytes."""
+    """The content of a blob: a stream of bytes."""
 
     ref: Name
 
@@ -358,5 +360,5 @@ _decoder: msgspec.msgpack.Decoder[AnyRequest] = msgspec.msgpack.Decoder(AnyReque
 
 
 def decode(raw: bytes) -> AnyRequest:
-    """The request in ``raw``. Raises ``msgspec.MsgspecError`` when it is none."""
+    """Decode the request in ``raw``. Raises ``msgspec.MsgspecError`` if it is invalid."""
     return _decoder.decode(raw)

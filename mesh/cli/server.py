@@ -1,4 +1,4 @@
-"""The control socket, at the end of the node."""
+"""The server side of the control socket, inside the node."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from mesh.cli.control import ANSWER_BYTES_MAX, LENGTH, REQUEST_BYTES_MAX, pack
 from mesh.cli.data_directories import SOCKET, SOCKET_PATH_BYTES_MAX, refer
 from mesh.cli.errors import ControlError
 
-CLIENTS_MAX = 512  # connections at once: a shell loop with & fits; beyond it the newest is told to come again
-HEARD_OUT_S = 1.0  # how long one that is turned away may go on speaking
-STOPPING_S = 1.0  # between signs of life to a `leave` that waits, so that its timeout does not run out
-THERE_S = 0.5  # how often it is looked whether a command that waits is still there
+CLIENTS_MAX = 512  # concurrent connections: enough for a shell loop with &; further ones are answered with Busy
+HEARD_OUT_S = 1.0  # how long the input of a refused client is still read
+STOPPING_S = 1.0  # between heartbeats to a `leave` that waits, so that its timeout does not run out
+THERE_S = 0.5  # how often to check that a waiting command is still connected
 
-# What a request can rightly end in, beside the roots of the packages, which the caller names. Anything else is a bug
-# of ours: the client is told, and it surfaces.
+# The errors that a request may normally raise, apart from the packages' root errors, which the caller names. Any
+# other error is a bug: it is reported to the client, and raised again.
 EXPECTED: tuple[type[Exception], ...] = (TimeoutError, OSError, ValueError, TypeError, LookupError)
 
 
@@ -41,9 +41,9 @@ AS_TYPED = {
 class ControlServer:
     """Answers the commands of this user for one node.
 
-    ``leave`` is called when a command asks the node to end; ``chaos`` allows the requests that break things on
-    purpose; ``invitation`` says how to join as this node did; ``errors`` are the roots of what the node's packages
-    raise. Requests of one connection are answered in order, connections beside each other.
+    ``leave`` is called when a command asks the node to stop. ``chaos`` allows the requests that inject faults.
+    ``invitation`` has the settings to join as this node did. ``errors`` are the root errors of the node's packages.
+    Requests of one connection are answered in order, and connections are served concurrently.
     """
 
     def __init__(
@@ -52,7 +52,7 @@ class ControlServer:
     ) -> None:  # fmt: skip
         self._data, self._leave, self._version = data, leave, version
         self._answers = Answers(node, data, version=version, chaos=chaos, invitation=invitation)
-        self.notice = self._answers.notice  # what the node tells, for those who ask later
+        self.notice = self._answers.notice  # records the node's events for later requests
         self.diagnosis = self._answers.diagnosis
         self._expected: tuple[type[Exception], ...] = (*EXPECTED, *errors, NotSo, ControlError)
         self._server: asyncio.Server | None = None
@@ -76,7 +76,7 @@ class ControlServer:
         refer(self._data, self._elsewhere / SOCKET)
 
     async def _listen(self, path: Path) -> None:
-        before = os.umask(0o177)  # so that nobody else can connect, not even for a moment
+        before = os.umask(0o177)  # so that no other user can connect, not even for a moment
         try:
             self._server = await asyncio.start_unix_server(self._accept, path=path, backlog=CLIENTS_MAX)
         finally:
@@ -90,7 +90,7 @@ class ControlServer:
         await _cancel([each for each in self._clients if each not in self._leave_requests])
         (self._data / SOCKET).unlink(missing_ok=True)
         if self._elsewhere is not None:
-            shutil.rmtree(self._elsewhere, ignore_errors=True)  # whoever tidies /tmp may have come before
+            shutil.rmtree(self._elsewhere, ignore_errors=True)  # a clean-up of /tmp may have removed it
         self._server = None
 
     async def end_leave_requests(self) -> None:
@@ -109,15 +109,15 @@ class ControlServer:
             while await self._serve_one(reader, writer):
                 pass
         except (ConnectionError, asyncio.IncompleteReadError):
-            pass  # the command went away: its business
+            pass  # the command disconnected
         except asyncio.CancelledError:
-            pass  # the node ends; the client sees the connection close
+            pass  # the node stops; the client sees the connection close
         finally:
             del self._clients[task]
             writer.close()
 
     async def _serve_one(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bool:
-        """Read a request and answer it. Whether another may follow."""
+        """Read a request and answer it. Returns whether another may follow."""
         size = LENGTH.unpack(await reader.readexactly(LENGTH.size))[0]
         if size > REQUEST_BYTES_MAX:
             await self._tell(writer, _error("TooLarge", f"a request has at most {REQUEST_BYTES_MAX} bytes, got {size}"))
@@ -134,7 +134,7 @@ class ControlServer:
                 return False
             answer = pack({"ok": await self._answer(request, reader)}, ANSWER_BYTES_MAX)
         except ConnectionError:
-            raise  # the command went away while it was told
+            raise  # the command disconnected during the answer
         except self._expected as failed:
             answer = pack(_error(type(failed).__name__, _words(failed)), ANSWER_BYTES_MAX)
         except Exception as bug:
@@ -164,7 +164,7 @@ class ControlServer:
         return f"the request is not valid: {wrong}"
 
     async def _answer(self, request: ask.AnyRequest, reader: asyncio.StreamReader) -> Any:
-        """What the node answers. A command that goes away calls it off: a question may take a day."""
+        """Return the node's answer. It is cancelled if the command disconnects, since a request may take a day."""
         answering = asyncio.ensure_future(self._answers.answer(request))
         try:
             while not (await asyncio.wait((answering,), timeout=THERE_S))[0]:
@@ -185,8 +185,7 @@ class ControlServer:
         await writer.drain()
 
     async def _hear_out(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Take what the command still says, for a moment: closed over unread bytes the connection would be reset, and
-        what it was told might be lost with it."""
+        """Briefly discard further input. Closing with unread bytes resets the connection, which may lose the answer."""
         if len(self._clients) > 2 * CLIENTS_MAX:
             return
         writer.write_eof()
@@ -198,11 +197,11 @@ class ControlServer:
     async def _stream(
         self, items: AsyncGenerator[Any, None], reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        """Send items as they come, until they end or the client closes; it may not ask again meanwhile."""
+        """Send items until they end or the client disconnects. It must not send another request meanwhile."""
         first = asyncio.ensure_future(anext(items))
         tasks: list[asyncio.Future[Any]] = [first]
         try:
-            await asyncio.sleep(0)  # by now it listens: whatever happens after "started" is seen
+            await asyncio.sleep(0)  # the stream has subscribed by now, so it misses nothing after "started"
             await self._tell(writer, {"started": True})
             sending = asyncio.ensure_future(self._send_all(first, items, writer))
             tasks += (asyncio.ensure_future(reader.read(1)), sending)
@@ -236,8 +235,10 @@ def _error(kind: str, text: str) -> dict[str, str]:
 
 
 def _words(failed: BaseException) -> str:
-    """What an exception says, in one line. A ``KeyError`` says its key's repr and a ``TimeoutError`` often nothing;
-    what a program would call is named as what a user types."""
+    """Format an exception as one line, with Python calls replaced by their commands.
+
+    The text of a ``KeyError`` is only its key's repr, and that of a ``TimeoutError`` is often empty.
+    """
     if isinstance(failed, KeyError) and len(failed.args) == 1:
         return f"not found: {failed.args[0]}"
     text = " ".join(str(failed).split()) or type(failed).__name__

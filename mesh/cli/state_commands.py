@@ -1,4 +1,4 @@
-"""Commands that read and write shared state. Nothing heavy is imported up here: help must answer at once."""
+"""Commands that read and write shared state. Slow imports are deferred, so that help answers at once."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def get(key: str, space: str, data: Path | None, mesh: str | None, as_json: bool
 
 
 class Done(TypedDict):
-    """What every write takes: in which space of which node, and when it is done."""
+    """The options of every write: the node, the space, and the confirmation to wait for."""
 
     space: str
     data: Path | None
@@ -43,7 +43,7 @@ def _write(do: str, key: str, done: Done, **fields: Any) -> Any:
 
 
 def _wrote(key: str, done: Done, value: Any = None, *, tell: bool = False) -> None:
-    """A write that is done is told to programs; ``tell``: to people too, since it has a result."""
+    """Report a finished write as JSON. In text mode, print only its value, and only if it ``has_result``."""
     out = Output(json=done["as_json"])
     if done["as_json"]:
         out.value({"key": key, "value": value, "durable": True, "confirmed": done["confirm"]})

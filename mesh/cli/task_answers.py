@@ -1,4 +1,4 @@
-"""What a node answers to ``gossamer task``."""
+"""Answers the requests of ``gossamer task``, inside the running node."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from typing import Any
 from mesh import Node, TaskEvent, TaskHandle, UnknownTask
 from mesh.cli import requests as ask
 
-ID_CHARS = 20  # of a whole id; the beginning is enough where only one task has it
-REASON_S = 2.0  # a watcher is told why a task waits when it has had no event for this long
+ID_CHARS = 20  # of a whole id; a unique prefix is enough
+REASON_S = 2.0  # a watcher receives the reason why a task waits after this long without an event
 
 
 async def answer_task(node: Node, request: ask.TaskRequest) -> Any:
-    """The answer to all but the stream. Raises what the node raises."""
+    """Answer a request that is not a stream. Raises the node's errors."""
     match request:
         case ask.TaskSubmit():
             task = await node.submit(
@@ -82,7 +82,7 @@ def _event_fields(node: Node, task: TaskHandle, event: TaskEvent) -> dict[str, A
 
 
 async def _found(node: Node, id: str) -> TaskHandle:
-    """The task of that id, or whose id begins so. Raises ``UnknownTask``."""
+    """Return the task with this id or prefix. Raises ``UnknownTask``."""
     if len(id) < ID_CHARS:
         ids = [each.id for each in await node.tasks() if each.id.startswith(id)]
         if len(ids) != 1:
@@ -115,5 +115,5 @@ def task_fields(node: Node, task: TaskHandle) -> dict[str, Any]:
 
 
 def _name(node: Node, id: str) -> str:
-    """What people call the node of that id."""
+    """Return the name of the node with this id, or the start of the id."""
     return next((each.name for each in node.members() if str(each.id) == id), id[:8])

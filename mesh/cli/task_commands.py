@@ -1,4 +1,4 @@
-"""``gossamer task``: long work that ends, whatever dies meanwhile. Nothing heavy is imported up here."""
+"""``gossamer task``: commands for durable tasks. Slow imports are deferred, so that help answers at once."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ _SHOWN_APART = ("question", "data", "questions", "provisional", "unresolved")
 
 
 def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None:
-    """``options``: those that choose the node, for the suggested commands."""
+    """Print a task. ``options`` select the node in the suggested commands."""
     for field, value in task.items():
         if field.endswith("_ms") or field in _SHOWN_APART or value in (None, "", [], {}):
             continue
@@ -42,7 +42,7 @@ def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None
 
 
 def open_questions(task: dict[str, Any]) -> list[dict[str, Any]]:
-    """Of the answer to ``task-show``. A node of an older version reports only one."""
+    """Return the open questions in an answer to ``task-show``. A node of an older version reports only one."""
     only = [] if task["question"] is None else [{"name": task["question"], "data": task["data"]}]
     return list(task.get("questions", only))
 

@@ -1,4 +1,4 @@
-"""A task that is watched: one line an event, and on a terminal a bar that moves below them."""
+"""Shows a watched task: one line per event and, on a terminal, a progress bar below them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class TaskView:
-    """Where progress is shown. What the task emits is printed as it comes."""
+    """Shows the progress of a task, and prints what it emits as it arrives."""
 
     def __init__(self, out: Output) -> None:
         self._out, self._shown = out, ("", "", "")
@@ -33,7 +33,7 @@ class TaskView:
         return self
 
     def event(self, event: dict[str, Any]) -> None:
-        """Show one."""
+        """Show one event."""
         if self._out.json:
             self._out.value(event)
             return

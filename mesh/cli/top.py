@@ -34,7 +34,7 @@ def top(every: float, once: bool, data: Path | None, mesh: str | None, as_json: 
 
 
 def views(client: Any, every: float) -> Iterator[dict[str, Any]]:
-    """What there is, every so often. ``ended_per_s``: tasks that ended since the last look."""
+    """Yield a snapshot every ``every`` seconds. ``ended_per_s`` is the rate of tasks that ended since the last one."""
     ended: set[str] | None = None
     while True:
         members, agents, tasks = client.ask("members"), client.ask("agents"), client.ask("task-list")["tasks"]
@@ -57,7 +57,7 @@ def views(client: Any, every: float) -> Iterator[dict[str, Any]]:
 
 
 def show(out: Output, seen: dict[str, Any]) -> None:
-    """Print one look."""
+    """Print one snapshot."""
     if out.json:
         out.value(seen)
         return

@@ -39,16 +39,16 @@ from mesh.transport.keyfile import KEY_FILE
 from mesh.transport.mesh_keys import spelled, text_of
 
 SECRET_BYTES_MAX = 4096
-SECRET_CHARS_LEAST = 12  # below it people are warned; what a phrase is worth nobody can tell by its length
+SECRET_CHARS_LEAST = 12  # a shorter secret causes a warning; length alone cannot show that a phrase is strong
 STOP_NOTICE_S = 1.0  # a stop that takes longer prints what it waits for
 
-ROOTS = (CrdtError, MeshError, TransportError, StorageFault)  # of what a node's packages raise
+ROOTS = (CrdtError, MeshError, TransportError, StorageFault)  # the root errors of a node's packages
 
 REACH_OTHERS = (
     "only programs on this machine can reach this node. For others: gossamer secret > mesh.secret, copy that file to "
     "each machine, and start with --secret-file mesh.secret"
 )
-# Up to 0.22 a dial that was called off closed its file twice: the second time another's, perhaps the database's
+# Up to 0.22 a cancelled dial closed its descriptor twice, which could close another file, such as the database
 # (github.com/MagicStack/uvloop/issues/738).
 UVLOOP_LEAST = (0, 23)
 HINT = "try in another terminal: gossamer members, gossamer watch. Ctrl-C stops this node"
@@ -62,7 +62,7 @@ OPEN_WARNING = "--open: anyone who can reach this node can join, and read and wr
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UpOptions:
-    """What ``up`` was asked for."""
+    """The options of ``gossamer up``."""
 
     name: str | None
     mesh: str
@@ -115,8 +115,10 @@ def read_secret(path: Path | None) -> str | None:
 
 
 def candidates(options: UpOptions) -> Iterator[tuple[str, Path]]:
-    """Names and data directories to try: the one that was named, else that of the host (or of the node beside), -2, -3
-    …"""
+    """Yield the names and data directories to try.
+
+    That is the named one, or else the name of the host (or of the node ``beside``), then with -2, -3 and so on.
+    """
     if options.name is not None or options.data is not None:
         name = options.name or next(data_directories.names_after(socket.gethostname()))
         yield name, options.data or data_directories.data_directory(options.mesh, name)
@@ -157,7 +159,7 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
             raise ControlError(
                 f"data directory {data}: {failed}", "free disk space, correct its owner, or use --data"
             ) from failed
-        except CrdtError as failed:  # whole, as its digest says, and still not to be read
+        except CrdtError as failed:  # the data is intact according to its digest, but cannot be decoded
             raise ControlError(
                 f"data directory {data}: {failed}",
                 "another version of gossamer wrote it: use that version, or an empty --data; members send the state",
@@ -176,7 +178,7 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
 
 
 def _os_words(failed: OSError, options: UpOptions, data: Path) -> tuple[str, str]:
-    """What the system refused, and what to do."""
+    """Return the message and the remedy for a system error."""
     if failed.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.EACCES) and failed.filename is None:
         what = "the port is in use" if failed.errno == errno.EADDRINUSE else os.strerror(failed.errno)
         return f"cannot listen at {options.listen}: {what}", "choose another with --listen HOST:PORT (port 0: any)"
@@ -188,7 +190,7 @@ def _os_words(failed: OSError, options: UpOptions, data: Path) -> tuple[str, str
 
 
 def _resting(mesh: str, own: Path) -> list[str]:
-    """Other nodes of a mesh that have been on this machine and do not run: its host may have been renamed."""
+    """Return the other nodes of a mesh that ran on this machine and are stopped: its host may have been renamed."""
     return [each.name for each in data_directories.lived_in(mesh) if each != own and not _runs(each)]
 
 
@@ -218,10 +220,10 @@ async def stop_node(node: Node, options: UpOptions, lines: EventLines) -> None:
 
 
 async def run(options: UpOptions, lines: EventLines) -> None:
-    """Run a node until it is told to end; then the others see it leave."""
+    """Run a node until a signal or ``gossamer leave`` arrives, then leave the mesh."""
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(surface)
-    logging.getLogger("gossamer.facts").disabled = True  # ``News`` shows them
+    logging.getLogger("gossamer.facts").disabled = True  # ``EventPrinter`` shows them
     over = asyncio.Event()
     handle_signals(over.set)
     if options.open:
@@ -268,7 +270,7 @@ async def run(options: UpOptions, lines: EventLines) -> None:
         beside += [telling, waiting := asyncio.create_task(over.wait())]
         await asyncio.wait((telling, waiting), return_when=asyncio.FIRST_COMPLETED)
         if telling.done():
-            telling.result()  # what went wrong there surfaces here
+            telling.result()  # raises its error, if it failed
             await over.wait()
         over_ctrl_c = "\r" if sys.stdout.isatty() else ""
         lines.say(f"{over_ctrl_c}stopping; its state stays in {escape(str(data))}")
@@ -285,11 +287,11 @@ async def run(options: UpOptions, lines: EventLines) -> None:
 
 
 def surface(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """Show what no task caught, but for one slip of uvloop (seen with 0.23) that is nobody's loss.
+    """Report uncaught errors, except for one harmless error of uvloop (seen with 0.23).
 
-    A dial that is called off in the turn in which its TLS handshake ends is closed, and then uvloop writes the last
-    words of that handshake all the same, and calls it fatal. Whoever called the
-    dial off knows; one start in four showed it.
+    If a dial is cancelled in the loop iteration in which its TLS handshake ends, its transport is closed. uvloop still
+    writes the last message of the handshake, and reports the failure as fatal. The code that cancelled the dial needs
+    no report. One start in four showed this error.
     """
     if context.get("message") == "Fatal error on SSL protocol":
         slip = context.get("exception")

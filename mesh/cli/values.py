@@ -15,11 +15,11 @@ DEPTH_MAX = 64  # of what is read or shown here; replicated values are bounded t
 
 
 class ValueUnreadable(ValueError):
-    """VALUE looks like a tagged value and is none. Nothing was sent."""
+    """VALUE looks like a tagged value, but is invalid. Nothing was sent."""
 
 
 def parse(text: str) -> Any:
-    """The value ``text`` stands for: JSON, or the text itself where it is none.
+    """Parse ``text`` as JSON, or return it unchanged if it is not JSON.
 
     ``{"$bytes": BASE64}`` is bytes. NaN and Infinity are no JSON, hence plain strings. Raises ``ValueUnreadable``
     for a ``$bytes`` whose base64 is broken, and for JSON nested too deeply to be meant.
@@ -56,7 +56,7 @@ def _tagged(fields: dict[str, Any]) -> Any:
 
 
 def plain(value: Any, depth: int = 0) -> Any:
-    """``value`` made of what JSON knows: bytes as ``{"$bytes": base64}``, infinity as ``{"$float": "inf"}``."""
+    """Convert ``value`` to JSON types: bytes as ``{"$bytes": base64}``, infinity as ``{"$float": "inf"}``."""
     if depth > DEPTH_MAX:
         return "…"
     if isinstance(value, bytes | bytearray | memoryview):
@@ -101,5 +101,5 @@ def _shown(character: str) -> str:
 
 
 def show(value: Any) -> str:
-    """``value`` for people: text bare and escaped, everything else as JSON."""
+    """Format ``value`` for display: text escaped and without quotes, everything else as JSON."""
     return escape(value) if isinstance(value, str) else to_json(value)
