@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from mesh.gateway.backends.remote import Remote
 
 
-class Outside:
-    """What a node does with agents that are no members, and how it talks to any."""
+class ExternalAgents:
+    """The methods of a node that import external agents, and start a conversation with any agent."""
 
     @abstractmethod
     def _running(self, what: str) -> Runtime:

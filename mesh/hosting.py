@@ -18,13 +18,13 @@ from mesh.runtime import Runtime
 
 if TYPE_CHECKING:
     from mesh.agents.agent import Agent
-    from mesh.agents.caller import Answers, Wish
+    from mesh.agents.caller import Answers, Selector
     from mesh.agents.conversation import Conversation
     from mesh.agents.host import Host
     from mesh.agents.namespace import Namespace
     from mesh.agents.records import AgentRecord
     from mesh.keepers.blobs import Blobs
-    from mesh.keepers.lazy import Keeping
+    from mesh.keepers.lazy import Archives
     from mesh.node import Node
     from mesh.records.records import Records
     from mesh.tasks.entries import Priority
@@ -38,7 +38,7 @@ RECORDS, RECORDS_STORE = "mesh/records/3", "mesh.records.3"  # as in ``mesh.reco
 ARCHIVES = ("records", "blobs")  # what some members keep for all
 
 
-class Hosting(SharedState):
+class AgentsApi(SharedState):
     """Agents of this node, and calls by capability."""
 
     _runtime: Runtime | None
@@ -49,7 +49,7 @@ class Hosting(SharedState):
     def __init__(self) -> None:
         self._added: builtins.list[Agent] = []
         self._host: Host | None = None
-        self._keepers: Keeping | None = None
+        self._keepers: Archives | None = None
         self._records: Records | None = None
 
     def add(self, agent: Agent) -> Agent:
@@ -120,10 +120,10 @@ class Hosting(SharedState):
         ``RequestTimeout`` and ``AnswerLost``.
         """
         caller = self._hosting("node.call()").caller
-        wish = _wish(capability, namespace, version, tags, conversation, agent)
+        selector = _selector(capability, namespace, version, tags, conversation, agent)
         if stream:
-            return caller.stream(wish, arguments)
-        return caller.call(wish, arguments, timeout=timeout, retries=retries, key=key)
+            return caller.stream(selector, arguments)
+        return caller.call(selector, arguments, timeout=timeout, retries=retries, key=key)
 
     @overload
     def map(self, key: str) -> Map: ...
@@ -163,11 +163,13 @@ class Hosting(SharedState):
 
         Raises the same errors as ``call``.
         """
-        from mesh.agents.parallel_map import Spread
+        from mesh.agents.parallel_map import ParallelMap
 
-        wish = _wish(capability, namespace, None, (), None)
+        selector = _selector(capability, namespace, None, (), None)
         caller = self._hosting("node.call_each()").caller
-        work = Spread(caller, wish, list(items), batch=batch, timeout=timeout, retries=retries, progress=progress)
+        work = ParallelMap(
+            caller, selector, list(items), batch=batch, timeout=timeout, retries=retries, progress=progress
+        )
         return work.run()
 
     async def submit(
@@ -215,8 +217,8 @@ class Hosting(SharedState):
     ) -> builtins.list[dict[str, Any]]:
         """Return the providers that ``call`` would try, the best first. Each row has the parts of the provider's score,
         or the reason why it would be skipped."""
-        wish = _wish(capability, namespace, version, tags, None)
-        return self._hosting("node.explain_call()").caller.explain(wish)
+        selector = _selector(capability, namespace, version, tags, None)
+        return self._hosting("node.explain_call()").caller.explain(selector)
 
     def _hosting(self, what: str) -> Host:
         self._running(what)
@@ -227,7 +229,7 @@ class Hosting(SharedState):
             node, context = cast("Node", self), self._context
             host = self._host = Host(node, context)
             host.tasks = self._task_engine = Tasks(
-                node, context, self._recording(what), host.directory, lambda: self._keeping(what).records
+                node, context, self._recording(what), host.directory, lambda: self._archives(what).records
             )
         return self._host
 
@@ -242,21 +244,21 @@ class Hosting(SharedState):
             self._records.on_change.add(self._on_task)
         return self._records
 
-    def _keeping(self, what: str) -> Keeping:
-        """Records and blobs that some members keep for all."""
+    def _archives(self, what: str) -> Archives:
+        """Return the archives of records and blobs, and create them at first use."""
         self._running(what)
         if self._keepers is None:
-            from mesh.keepers.lazy import Keeping
+            from mesh.keepers.lazy import Archives
 
             node = cast("Node", self)
-            self._keepers = Keeping(node, self._context, node._config.state.blob_bytes_max)
+            self._keepers = Archives(node, self._context, node._config.state.blob_bytes_max)
             self._keepers.records.on_first("task", self._on_old_task)
         return self._keepers
 
     @property
     def blobs(self) -> Blobs:
         """Storage for large data, which a few members keep and all can read: ``ref = await node.blobs.put(data)``."""
-        return self._keeping("node.blobs").blobs
+        return self._archives("node.blobs").blobs
 
     def _on_task(self, _: str) -> None:
         """This node keeps a task: it may have to find an agent for it."""
@@ -266,7 +268,7 @@ class Hosting(SharedState):
     def _on_old_task(self) -> None:
         """The same for a task in a record of format 2."""
         if self._runtime is not None:
-            self._tasks("a task").assigner.watch_old(self._keeping("a task").records)
+            self._tasks("a task").assigner.watch_old(self._archives("a task").records)
 
     def _begin_hosting(self, context: Context) -> None:
         """The node runs: its agents start, and it keeps what it kept before."""
@@ -275,7 +277,7 @@ class Hosting(SharedState):
         for name in ARCHIVES:
             cast("Node", self).on(f"mesh/{name}")(self._keeper_of(name))
             if not self.store(f"mesh.{name}").is_empty:
-                self._keeping("node.start()").archive(name)
+                self._archives("node.start()").archive(name)
         cast("Node", self).on(RECORDS)(self._answer_for_records)
         if not self.store(RECORDS_STORE).is_empty:
             self._recording("node.start()")
@@ -288,11 +290,11 @@ class Hosting(SharedState):
         return b""  # this node stops, as the asker sees soon
 
     def _keeper_of(self, name: str) -> Callable[[Request[bytes]], Awaitable[bytes]]:
-        """What answers others about what is kept here. It loads the rest when somebody asks."""
+        """Return the handler of requests to an archive. It imports the archive at the first request."""
 
         async def answer(request: Request[bytes]) -> bytes:
             with suppress(Closed):
-                return await self._keeping(name).answer(name, request)
+                return await self._archives(name).answer(name, request)
             return b""  # this node ends, as the asker sees soon
 
         return answer
@@ -326,12 +328,12 @@ class Hosting(SharedState):
             keepers.close()
 
 
-def _wish(
+def _selector(
     capability: str, namespace: str, version: str | None, tags: Sequence[str], conversation: Conversation | None,
     agent: str | None = None,
-) -> Wish:  # fmt: skip
-    from mesh.agents.caller import Wish
+) -> Selector:  # fmt: skip
+    from mesh.agents.caller import Selector
 
-    return Wish(
+    return Selector(
         capability=capability, agent=agent, namespace=namespace, version=version, tags=tags, conversation=conversation
     )  # fmt: skip

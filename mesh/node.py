@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING, Any
 from mesh.config import DEFAULT, NodeConfig
 from mesh.errors import AnotherLoop, Closed
 from mesh.extension import Context
-from mesh.external_agents import Outside
+from mesh.external_agents import ExternalAgents
 from mesh.handles import SharedState
-from mesh.hosting import Hosting
+from mesh.hosting import AgentsApi
 from mesh.listening import listen
 from mesh.membership import Membership
 from mesh.messaging.content.received import Message, at_work, handling
@@ -50,7 +50,7 @@ SLEPT_NS = 5 * SECOND  # wall time that passed beside monotonic time: the machin
 KNOWN_MAX = 256  # peers remembered for the next start
 
 
-class Node(Hosting, Outside, SharedState, Messenger, Membership):
+class Node(AgentsApi, ExternalAgents, SharedState, Messenger, Membership):
     """One node of a mesh. It finds the other nodes, proves its identity, and shares state with them.
 
     Run it with ``async with Node(…) as node``, or without asyncio with ``with Node(…) as node``.
@@ -117,7 +117,7 @@ class Node(Hosting, Outside, SharedState, Messenger, Membership):
         self._data = None if data is None else str(Path(data).expanduser())
         self._config = config or DEFAULT
         Messenger.__init__(self)
-        Hosting.__init__(self)
+        AgentsApi.__init__(self)
         Membership.__init__(self, self._config.events_max)
         self._given_env = env
         self._env: Env | None = None  # while it runs, and before and after that as long as it is under way

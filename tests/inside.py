@@ -153,7 +153,7 @@ users = attrgetter("_users")
 # Kept records
 def records(node: Any) -> Any:
     """The kept records of a node: ``mesh.keepers.base.Records``."""
-    return node._keeping("a test").records
+    return node._archives("a test").records
 
 
 def keepers_of(node: Any, id: str) -> tuple[bytes, ...]:
@@ -173,7 +173,7 @@ def watched_records(node: Any) -> list[str]:
 
 def record_readers(node: Any) -> Any:
     """Who waits for changes of kept records, by record."""
-    return node._keeping("a test").archive("records")._following._readers
+    return node._archives("a test").archive("records")._watches._readers
 
 
 def announce(node: Any, status: str) -> None:
@@ -182,10 +182,10 @@ def announce(node: Any, status: str) -> None:
 
 
 def keeping(node: Any) -> Any:
-    """The archives of a node: ``mesh.keepers.lazy.Keeping``."""
-    return node._keeping("a test")
+    """The archives of a node: ``mesh.keepers.lazy.Archives``."""
+    return node._archives("a test")
 
 
 def record_store(node: Any, archive: str = "records") -> Any:
     """What a node keeps of all records, or "blobs"."""
-    return node._keeping("a test").archive(archive).store
+    return node._archives("a test").archive(archive).store

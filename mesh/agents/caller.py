@@ -43,7 +43,7 @@ SAFE = (NotReached, Busy, NoHandler, UnknownMember)  # the function did not run
 Key = tuple[NodeId, str]  # a provider: its node, and the agent there
 
 
-class Wish(msgspec.Struct, frozen=True, kw_only=True):
+class Selector(msgspec.Struct, frozen=True, kw_only=True):
     """Selects providers. ``version``, ``namespace`` and ``agent`` must match; ``tags`` as far as possible."""
 
     capability: str
@@ -64,7 +64,7 @@ class Wish(msgspec.Struct, frozen=True, kw_only=True):
 
 
 @dataclass(slots=True)
-class _Tries:
+class _Attempts:
     """The attempts of one call so far."""
 
     asked: set[Key] = field(default_factory=set)
@@ -82,17 +82,17 @@ class Caller:
         self.scheduler = Scheduler[Key]()
 
     async def call(
-        self, wish: Wish, arguments: Any, *, timeout: float | None, retries: int | None, key: str = ""
+        self, selector: Selector, arguments: Any, *, timeout: float | None, retries: int | None, key: str = ""
     ) -> Any:
         """Return the answer of one provider.
 
         Raises ``NoProvider``, ``ProvidersBusy``, ``BodyInvalid``, and the errors of ``request``.
         """
         deadline = None if timeout is None else self._clock() + timeout
-        tries, wait = _Tries(), WAIT_S
+        tries, wait = _Attempts(), WAIT_S
         while True:
             try:
-                offer = self._next(wish, tries)
+                offer = self._next(selector, tries)
             except MeshError:
                 is_late = deadline is not None and self._clock() + wait >= deadline
                 if is_late or not tries.repeated or not tries.full:
@@ -104,38 +104,40 @@ class Caller:
                 continue
             node, entry, capability = offer
             left = None if deadline is None else max(0.001, deadline - self._clock())
-            began = self._began(offer)
+            started_ns = self._record_start(offer)
             try:
                 raw = await self._node.request(
-                    node, handler_name(entry.namespace, entry.name, capability.name), self._body(wish, arguments),
+                    node, handler_name(entry.namespace, entry.name, capability.name), self._body(selector, arguments),
                     timeout=left, key=key,
                 )  # fmt: skip
                 answer = msgspec.convert(raw, Answer)
             except (MeshError, msgspec.ValidationError) as failed:
-                self._ended(offer, began, failed)
-                self._judge(offer, tries, failed, retries)
+                self._record_end(offer, started_ns, failed)
+                self._check_retry(offer, tries, failed, retries)
             except BaseException:
-                self._ended(offer, began, None)
-                if wish.conversation is not None:
-                    wish.conversation.interrupted = True
+                self._record_end(offer, started_ns, None)
+                if selector.conversation is not None:
+                    selector.conversation.interrupted = True
                 raise
             else:
-                self._ended(offer, began, answer)
+                self._record_end(offer, started_ns, answer)
                 if answer.code == FULL:
                     tries.full.add(_key(offer))
                     tries.refusals.append(str(answer.value))
                     continue
-                return self._value(offer, wish, answer)
+                return self._value(offer, selector, answer)
 
-    def stream(self, wish: Wish, arguments: Any) -> Answers:
+    def stream(self, selector: Selector, arguments: Any) -> Answers:
         """Return the items that one provider yields."""
-        return Answers(self, wish, arguments)
+        return Answers(self, selector, arguments)
 
-    def explain(self, wish: Wish) -> list[dict[str, Any]]:
+    def explain(self, selector: Selector) -> list[dict[str, Any]]:
         """List each provider with the parts of its score, the best one first."""
-        offers = {_key(each): each for each in self._directory.offers(wish.namespace, wish.capability, wish.agent)}
-        usable = {_key(each): each for each in self._usable(wish)}
-        scores = self.scheduler.scores(self._providers(usable, wish), self._now())
+        offers = {
+            _key(each): each for each in self._directory.offers(selector.namespace, selector.capability, selector.agent)
+        }
+        usable = {_key(each): each for each in self._usable(selector)}
+        scores = self.scheduler.scores(self._providers(usable, selector), self._now())
         rows = [
             {"agent": each.provider.key[1], "node": str(each.provider.key[0]), "score": round(each.total, 3),
              "performance": round(each.performance, 3), "match": round(each.match, 3), "free": round(each.free, 3),
@@ -146,47 +148,47 @@ class Caller:
             if key not in usable:
                 rows.append({
                     "agent": key[1], "node": str(key[0]), "score": 0.0, "performance": 0.0, "match": 0.0, "free": 0.0,
-                    "reason": self._why_not(wish, offer),
+                    "reason": self._reason_unusable(selector, offer),
                 })  # fmt: skip
         return rows
 
-    def capacity(self, wish: Wish) -> int:
+    def capacity(self, selector: Selector) -> int:
         """Return how many concurrent calls the providers accept, at least one."""
-        return max(1, sum(entry.limit or LIMIT_USUAL for _, entry, _ in self._usable(wish)))
+        return max(1, sum(entry.limit or LIMIT_USUAL for _, entry, _ in self._usable(selector)))
 
     # -- choosing ----------------------------------------------------------------------------------------------------
 
-    def _next(self, wish: Wish, tries: _Tries) -> Offer:
+    def _next(self, selector: Selector, tries: _Attempts) -> Offer:
         """Choose the next provider. Raises an error if none is left."""
-        left = {key: each for each in self._usable(wish) if (key := _key(each)) not in tries.asked}
+        left = {key: each for each in self._usable(selector) if (key := _key(each)) not in tries.asked}
         if not left or len(tries.asked) >= ASKED_MAX:
             if tries.failed is not None:
                 raise tries.failed
-            offers = self._directory.offers(wish.namespace, wish.capability, wish.agent)
+            offers = self._directory.offers(selector.namespace, selector.capability, selector.agent)
             if not offers:
-                raise NoProvider(wish.capability, wish.namespace, wish.agent)
-            reasons = tries.refusals or [self._why_not(wish, each) for each in offers]
-            raise ProvidersBusy(wish.capability, reasons)
-        if wish.conversation is not None and wish.conversation.provider in left:
-            key = wish.conversation.provider
+                raise NoProvider(selector.capability, selector.namespace, selector.agent)
+            reasons = tries.refusals or [self._reason_unusable(selector, each) for each in offers]
+            raise ProvidersBusy(selector.capability, reasons)
+        if selector.conversation is not None and selector.conversation.provider in left:
+            key = selector.conversation.provider
         elif len(left) == 1:
             (key,) = left
         else:
-            providers = self._providers(left, wish)
+            providers = self._providers(left, selector)
             if len(providers) > COMPARED_MAX:  # the best matches; ties are broken at random
                 providers = nlargest(COMPARED_MAX, providers, key=lambda each: (each.match, self._rng.random()))
             key = self.scheduler.order(providers, self._now(), self._rng)[0].provider.key
         tries.asked.add(key)
         return left[key]
 
-    def _usable(self, wish: Wish) -> list[Offer]:
+    def _usable(self, selector: Selector) -> list[Offer]:
         """Return the matching offers of agents that accept calls: on live nodes, or else on suspected ones."""
         offers: dict[str, list[Offer]] = {"alive": [], "suspect": []}
-        for each in self._directory.offers(wish.namespace, wish.capability, wish.agent):
+        for each in self._directory.offers(selector.namespace, selector.capability, selector.agent):
             node, entry, _ = each
             member = self._directory.member(node)
             is_open = entry.is_ready and entry.state == "active" and may_call(self._own(), entry)
-            if is_open and member is not None and member.state in offers and wish.match(each) is not None:
+            if is_open and member is not None and member.state in offers and selector.match(each) is not None:
                 offers[member.state].append(each)
         return offers["alive"] or offers["suspect"]
 
@@ -194,7 +196,7 @@ class Caller:
         """Return the agents of this node, on whose behalf it calls."""
         return self._directory.on_node(self._node.id)
 
-    def _why_not(self, wish: Wish, offer: Offer) -> str:
+    def _reason_unusable(self, selector: Selector, offer: Offer) -> str:
         node, entry, capability = offer
         member = self._directory.member(node)
         if member is None or member.state not in ("alive", "suspect"):
@@ -205,36 +207,44 @@ class Caller:
             return f"the agent {entry.name!r} may be called by {', '.join(entry.callers or ())} only"
         if not entry.is_ready:
             return f"the agent {entry.name!r} is not ready"
-        if wish.match(offer) is None:
+        if selector.match(offer) is None:
             return f"the agent {entry.name!r} offers version {capability.version}"
         return "a node that is suspected to be down is asked last"
 
-    def _providers(self, offers: dict[Key, Offer], wish: Wish) -> list[Provider[Key]]:
-        return [Provider(key, wish.match(each) or 0.0, each[1].limit) for key, each in offers.items()]
+    def _providers(self, offers: dict[Key, Offer], selector: Selector) -> list[Provider[Key]]:
+        return [Provider(key, selector.match(each) or 0.0, each[1].limit) for key, each in offers.items()]
 
     # -- asking ------------------------------------------------------------------------------------------------------
 
-    def _body(self, wish: Wish, arguments: Any) -> list[Any]:
-        talk = wish.conversation
-        if talk is not None and not talk.id:
-            talk.id = f"{self._rng.getrandbits(128):032x}"
-        if talk is None:
+    def _body(self, selector: Selector, arguments: Any) -> list[Any]:
+        conversation = selector.conversation
+        if conversation is not None and not conversation.id:
+            conversation.id = f"{self._rng.getrandbits(128):032x}"
+        if conversation is None:
             return as_body(Ask(plain(arguments)))
-        talk.sent = len(talk.observed)
-        return as_body(Ask(plain(arguments), talk.id, talk.saved, plain(talk.observed), talk.interrupted))
+        conversation.sent = len(conversation.observed)
+        return as_body(
+            Ask(
+                plain(arguments),
+                conversation.id,
+                conversation.saved,
+                plain(conversation.observed),
+                conversation.interrupted,
+            )
+        )
 
-    def _value(self, offer: Offer, wish: Wish, answer: Answer) -> Any:
+    def _value(self, offer: Offer, selector: Selector, answer: Answer) -> Any:
         """Return the function's result. Raises ``BodyInvalid``."""
         if answer.code == INVALID:
             raise BodyInvalid(offer[0], offer[2].name, str(answer.value))
-        if (talk := wish.conversation) is not None:
-            talk.provider = _key(offer)
-            talk.answered()
+        if (conversation := selector.conversation) is not None:
+            conversation.provider = _key(offer)
+            conversation.answered()
             if answer.saved:
-                talk.saved = answer.saved[0]
+                conversation.saved = answer.saved[0]
         return answer.value
 
-    def _judge(self, offer: Offer, tries: _Tries, failed: Exception, retries: int | None) -> None:
+    def _check_retry(self, offer: Offer, tries: _Attempts, failed: Exception, retries: int | None) -> None:
         """Return if another provider may be asked after ``failed``; else raise it."""
         if isinstance(failed, msgspec.ValidationError):
             raise HandlerFailed(offer[0], offer[2].name, f"its answer cannot be read: {failed}") from None
@@ -250,18 +260,18 @@ class Caller:
             return
         raise failed
 
-    def _began(self, offer: Offer) -> int:
+    def _record_start(self, offer: Offer) -> int:
         self.scheduler.began(_key(offer))
         return self._now()
 
-    def _ended(self, offer: Offer, began: int, outcome: Answer | Exception | None) -> None:
+    def _record_end(self, offer: Offer, started_ns: int, outcome: Answer | Exception | None) -> None:
         """Record the outcome for the provider: an ``Answer``, an error, or None if the caller gave up."""
         now, running = self._now(), outcome.running if isinstance(outcome, Answer) else None
-        has_worked = isinstance(outcome, AnswerLost | RequestTimeout | HandlerFailed) or (
+        has_run = isinstance(outcome, AnswerLost | RequestTimeout | HandlerFailed) or (
             isinstance(outcome, Answer) and outcome.code != FULL
         )
         self.scheduler.ended(
-            _key(offer), now, took_ns=now - began if has_worked else None, is_well=isinstance(outcome, Answer),
+            _key(offer), now, took_ns=now - started_ns if has_run else None, succeeded=isinstance(outcome, Answer),
             running=running,
         )  # fmt: skip
 
@@ -276,9 +286,9 @@ class Answers:
     no item. Awaiting this object returns the object itself.
     """
 
-    def __init__(self, caller: Caller, wish: Wish, arguments: Any) -> None:
-        self._caller, self._wish, self._arguments = caller, wish, arguments
-        self._tries = _Tries()
+    def __init__(self, caller: Caller, selector: Selector, arguments: Any) -> None:
+        self._caller, self._selector, self._arguments = caller, selector, arguments
+        self._tries = _Attempts()
         self._items: AsyncGenerator[Any, None] | None = None  # of the current provider
         self._answer: Answer | None = None  # its first item, which confirms that it accepted the call
         self._is_over = False
@@ -297,13 +307,13 @@ class Answers:
             while self._answer is None or self._items is None:
                 await self._ask()
             item = await anext(self._items)
-            if (talk := self._wish.conversation) is None:
+            if (conversation := self._selector.conversation) is None:
                 return item
             match item:
                 case [item]:
                     return item
                 case [None, saved]:
-                    talk.saved = saved
+                    conversation.saved = saved
                 case _:
                     raise HandlerFailed(self._offer[0], self._offer[2].name, "an item of its answer cannot be read")
             return await anext(self._items)  # there is none
@@ -311,49 +321,49 @@ class Answers:
             raise  # another read is in progress, and continues
         except Exception as ended:
             self._is_over = True
-            self._leave(self._answer if isinstance(ended, StopAsyncIteration) else ended)
+            self._release(self._answer if isinstance(ended, StopAsyncIteration) else ended)
             raise
 
     async def _ask(self) -> None:
         """Wait until a provider accepts or refuses the call. Raises an error if no other one may be tried."""
         caller, tries = self._caller, self._tries
         if self._items is None:
-            self._offer = node, entry, capability = caller._next(self._wish, tries)
+            self._offer = node, entry, capability = caller._next(self._selector, tries)
             name = handler_name(entry.namespace, entry.name, capability.name)
-            self._items = caller._node.stream(node, name, caller._body(self._wish, self._arguments))
-            self._began, self._loop = caller._began(self._offer), asyncio.get_running_loop()
+            self._items = caller._node.stream(node, name, caller._body(self._selector, self._arguments))
+            self._started_ns, self._loop = caller._record_start(self._offer), asyncio.get_running_loop()
         try:
             answer = msgspec.convert(await anext(self._items, None), Answer)
         except (*SAFE, AnswerLost, msgspec.ValidationError) as failed:
-            self._leave(failed)
-            caller._judge(self._offer, tries, failed, None)
+            self._release(failed)
+            caller._check_retry(self._offer, tries, failed, None)
             return
         if answer.code == FULL:
-            self._leave(answer)
+            self._release(answer)
             tries.refusals.append(str(answer.value))
             return
-        caller._value(self._offer, self._wish, answer)
+        caller._value(self._offer, self._selector, answer)
         self._answer = answer
 
-    def _leave(self, outcome: Answer | Exception | None) -> None:
+    def _release(self, outcome: Answer | Exception | None) -> None:
         """Record that the call to the current provider has ended, or is no longer read."""
         if self._items is not None:
             self._items = None
-            self._caller._ended(self._offer, self._began, outcome)
+            self._caller._record_end(self._offer, self._started_ns, outcome)
 
     async def aclose(self) -> None:
         """Stop reading, and cancel the agent's function."""
         if self._items is not None:
             await self._items.aclose()
-            if self._wish.conversation is not None:
-                self._wish.conversation.interrupted = True
+            if self._selector.conversation is not None:
+                self._selector.conversation.interrupted = True
         self._is_over = True
-        self._leave(self._answer)
+        self._release(self._answer)
 
     def __del__(self) -> None:
         if self._items is not None:
             with suppress(RuntimeError):  # its loop is closed, so there is nothing left to update
-                self._loop.call_soon_threadsafe(self._leave, self._answer)
+                self._loop.call_soon_threadsafe(self._release, self._answer)
 
 
 def _key(offer: Offer) -> Key:

@@ -11,7 +11,7 @@ ALIASES = {
 MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 DAYS = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
 FIELDS = (("minute", 0, 59), ("hour", 0, 23), ("day", 1, 31), ("month", 1, 12), ("weekday", 0, 7))
-LOOK_DAYS = 8 * 366 + 1  # 29 February comes again after eight years at most
+SEARCH_DAYS = 8 * 366 + 1  # 29 February comes again after eight years at most
 
 
 class Cron:
@@ -36,7 +36,7 @@ class Cron:
     def next(self, after_ms: int) -> int:
         """Return the first scheduled time after ``after_ms``, as wall time in ms."""
         after = datetime.fromtimestamp(after_ms / 1000, UTC)
-        for number in range(LOOK_DAYS):
+        for number in range(SEARCH_DAYS):
             day = after.date() + timedelta(days=number)
             if self._is_on(day):
                 for hour, minute in self._times:

@@ -20,8 +20,8 @@ from mesh.agents.records import AgentRecord, Capability, Entry, State, decode, e
 
 SPACE = "mesh.agents"
 LISTED_S = 600.0  # agents of an unresponsive node stay listed this long (a guess: a restart takes less)
-KEPT_S = 3600.0  # their record is removed after this time; a node that returns writes its own again
-TIDY_EVERY_S = 60.0
+RETENTION_S = 3600.0  # their record is removed after this time; a node that returns writes its own again
+PRUNE_EVERY_S = 60.0
 WRITE_AGAIN_S = 1.0  # delay before this node rewrites its record after another node changed it
 
 log = logging.getLogger("gossamer.agents")
@@ -74,17 +74,17 @@ class Directory:
                 with suppress(MeshError):  # writing to disk failed: retry at the next change
                     self._write()
 
-    async def tidy(self) -> None:
+    async def prune(self) -> None:
         """Remove the records of nodes that have long been unresponsive. Only the first live member does this."""
         while True:
-            await asyncio.sleep(TIDY_EVERY_S)
+            await asyncio.sleep(PRUNE_EVERY_S)
             now, alive = self._clock(), [each.id for each in self._list_members() if each.state == "alive"]
             if self._me != min(alive, default=None):
                 continue
             for node in list(self._entries):
                 if self.member(node) is None:
                     self._alive_at.setdefault(node, now)
-                if now - self._alive_at.get(node, now) > KEPT_S:
+                if now - self._alive_at.get(node, now) > RETENTION_S:
                     with suppress(MeshError):  # writing to disk failed: retry in the next round
                         self._space.delete(str(node))
 
@@ -120,8 +120,8 @@ class Directory:
                     self._alive_at.pop(each.id, None)
                 else:
                     self._alive_at.setdefault(each.id, now)
-            for gone in self._alive_at.keys() - self._members.keys() - self._entries.keys():
-                del self._alive_at[gone]
+            for removed in self._alive_at.keys() - self._members.keys() - self._entries.keys():
+                del self._alive_at[removed]
         return self._members.get(node)
 
     def on_node(self, node: NodeId) -> list[Entry]:

@@ -40,7 +40,7 @@ class Host:
         node.observe(self.directory.on_fact)
         node.on(DRAIN, timeout=DRAIN_S)(self._drain)
         node.on(LOAD)(self._load)
-        self._tasks = [spawn(self.directory.follow(), "agents"), spawn(self.directory.tidy(), "agents tidy")]
+        self._tasks = [spawn(self.directory.follow(), "agents"), spawn(self.directory.prune(), "agents tidy")]
 
     def add(self, agent: Agent) -> None:
         """Start ``agent`` on this node, and publish it in the directory."""

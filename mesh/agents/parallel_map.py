@@ -7,32 +7,39 @@ from collections.abc import Callable
 from typing import Any
 
 from mesh import AnswerLost, ProvidersBusy
-from mesh.agents.caller import WAIT_MAX_S, WAIT_S, Caller, Wish
+from mesh.agents.caller import WAIT_MAX_S, WAIT_S, Caller, Selector
 
 AT_ONCE = 64  # calls in flight
 
 
-class Spread:
+class ParallelMap:
     """One ``node.call_each``. ``timeout`` limits one call, and how long all providers may refuse without a result."""
 
     def __init__(
-        self, caller: Caller, wish: Wish, items: list[Any], *, batch: int | None, timeout: float | None, retries: int,
+        self,
+        caller: Caller,
+        selector: Selector,
+        items: list[Any],
+        *,
+        batch: int | None,
+        timeout: float | None,
+        retries: int,
         progress: Callable[[int, int], object] | None,
-    ) -> None:  # fmt: skip
-        self._caller, self._wish, self._items, self._batch = caller, wish, items, batch
+    ) -> None:
+        self._caller, self._selector, self._items, self._batch = caller, selector, items, batch
         self._timeout, self._retries, self._progress = timeout, retries, progress
         self._size = 1 if batch is None else batch
         if self._size < 1:
             raise ValueError(f"a batch has at least one item, not {batch!r}")
         self._starts = iter(range(0, len(items), self._size))
         self._results: list[Any] = [None] * len(items)
-        self._done = self._under_way = 0
+        self._done = self._in_flight = 0
         self._ended = asyncio.Event()  # set when a call ends
-        self._moved_at = 0.0  # when the last result came
+        self._progress_at = 0.0  # when the last result came
 
     async def run(self) -> list[Any]:
         """Return the results in the order of the items. The first error of a function ends the run, and is raised."""
-        self._moved_at = asyncio.get_running_loop().time()
+        self._progress_at = asyncio.get_running_loop().time()
         try:
             async with asyncio.TaskGroup() as group:
                 for _ in range(min(AT_ONCE, -(-len(self._items) // self._size))):
@@ -47,11 +54,11 @@ class Spread:
             found = await self._one(part if self._batch else part[0])
             if self._batch and (not isinstance(found, list) or len(found) != len(part)):
                 raise ValueError(
-                    f"{self._wish.capability!r} was given {len(part)} items and has to return a list of as many"
+                    f"{self._selector.capability!r} was given {len(part)} items and has to return a list of as many"
                 )
             self._results[start : start + self._size] = found if self._batch else [found]
             self._done += len(part)
-            self._moved_at = asyncio.get_running_loop().time()
+            self._progress_at = asyncio.get_running_loop().time()
             if self._progress is not None:
                 self._progress(self._done, len(self._items))
 
@@ -59,21 +66,21 @@ class Spread:
         """One call, which waits while every provider is full, and is repeated when its answer was lost."""
         wait, retries = WAIT_S, self._retries
         while True:
-            while self._under_way >= self._caller.capacity(self._wish):
+            while self._in_flight >= self._caller.capacity(self._selector):
                 self._ended.clear()
                 await self._ended.wait()
-            self._under_way += 1
+            self._in_flight += 1
             try:
-                return await self._caller.call(self._wish, arguments, timeout=self._timeout, retries=0)
+                return await self._caller.call(self._selector, arguments, timeout=self._timeout, retries=0)
             except ProvidersBusy:
-                stood_s = asyncio.get_running_loop().time() - self._moved_at
-                if self._timeout is not None and stood_s > self._timeout:
+                stalled_s = asyncio.get_running_loop().time() - self._progress_at
+                if self._timeout is not None and stalled_s > self._timeout:
                     raise
             except AnswerLost:
                 if (retries := retries - 1) < 0:
                     raise
             finally:
-                self._under_way -= 1
+                self._in_flight -= 1
                 self._ended.set()
             await asyncio.sleep(wait)
             wait = min(2 * wait, WAIT_MAX_S)

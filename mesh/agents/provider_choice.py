@@ -58,15 +58,15 @@ class Score(Generic[K]):
 
 
 @dataclass(slots=True)
-class _Seen:
+class _Stats:
     """This node's measurements of one provider."""
 
     latency_ns: float = 0.0
     success: float = 1.0
     called_ns: int = 0  # when a call ended last
     running: int = 0  # from all callers, as the provider last reported
-    said_ns: int = 0
-    mine: int = 0  # calls from this node in flight
+    reported_ns: int = 0
+    in_flight: int = 0  # calls from this node in flight
 
 
 class Scheduler(Generic[K]):
@@ -74,28 +74,28 @@ class Scheduler(Generic[K]):
 
     def __init__(self, weights: Weights | None = None) -> None:
         self.weights = weights or Weights()
-        self._seen: OrderedDict[K, _Seen] = OrderedDict()
+        self._seen: OrderedDict[K, _Stats] = OrderedDict()
 
     def began(self, key: K) -> None:
         """Record that a call to ``key`` has started."""
-        self._of(key).mine += 1
+        self._of(key).in_flight += 1
 
-    def ended(self, key: K, now: int, *, took_ns: int | None, is_well: bool, running: int | None = None) -> None:
+    def ended(self, key: K, now: int, *, took_ns: int | None, succeeded: bool, running: int | None = None) -> None:
         """Record that a call to ``key`` has ended.
 
         ``took_ns`` is None if the duration does not measure the provider's speed, as after a refusal. ``running`` is
         the number of calls that the provider reported.
         """
         seen = self._of(key)
-        seen.mine = max(0, seen.mine - 1)
+        seen.in_flight = max(0, seen.in_flight - 1)
         if took_ns is not None:
             fresh = self._freshness(seen.called_ns, now) if seen.called_ns else 0.0
             old = (1 - SMOOTHING) * fresh
             seen.latency_ns = old * seen.latency_ns + (1 - old) * took_ns
-            seen.success = old * seen.success + (1 - old) * is_well
+            seen.success = old * seen.success + (1 - old) * succeeded
             seen.called_ns = now
         if running is not None:
-            seen.running, seen.said_ns = running, now
+            seen.running, seen.reported_ns = running, now
 
     def scores(self, providers: Sequence[Provider[K]], now: int) -> list[Score[K]]:
         """Each provider's score, the best first; a fixed order decides ties."""
@@ -122,8 +122,8 @@ class Scheduler(Generic[K]):
             if seen.called_ns:
                 measured = seen.success * (best_ns / seen.latency_ns if seen.latency_ns else 1.0)
                 performance = 1.0 - self._freshness(seen.called_ns, now, half_ns) * (1.0 - measured)
-            said = seen.running * self._freshness(seen.said_ns, now) if seen.said_ns else 0.0
-            free = 1.0 - min(1.0, max(said, seen.mine) / (provider.limit or LIMIT_USUAL))
+            reported = seen.running * self._freshness(seen.reported_ns, now) if seen.reported_ns else 0.0
+            free = 1.0 - min(1.0, max(reported, seen.in_flight) / (provider.limit or LIMIT_USUAL))
         weights = self.weights
         whole = weights.performance + weights.match + weights.free
         total = (weights.performance * performance + weights.match * provider.match + weights.free * free) / whole
@@ -132,11 +132,11 @@ class Scheduler(Generic[K]):
     def _freshness(self, since_ns: int, now: int, half_ns: int = HALF_LIFE_NS) -> float:
         return float(0.5 ** (max(0, now - since_ns) / half_ns))
 
-    def _of(self, key: K) -> _Seen:
+    def _of(self, key: K) -> _Stats:
         seen = self._seen.get(key)
         if seen is None:
-            seen = self._seen[key] = _Seen()
-            while len(self._seen) > SEEN_MAX and not next(iter(self._seen.values())).mine:
+            seen = self._seen[key] = _Stats()
+            while len(self._seen) > SEEN_MAX and not next(iter(self._seen.values())).in_flight:
                 self._seen.popitem(last=False)
         else:
             self._seen.move_to_end(key)

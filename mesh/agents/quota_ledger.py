@@ -56,7 +56,7 @@ class Ledger:
 
     @property
     def limit(self) -> int:
-        """What all nodes together may still use."""
+        """The units that all nodes together may still use."""
         return max(0, self.counter.value - _booked(self._read()))
 
     @property

@@ -45,7 +45,7 @@ class Runner:
         self._node = node
         self.agent, self._changed, self._agents_of = agent, changed, agents_of
         self.state: Literal["active", "draining", "maintenance"] = "active"
-        self._is_warm, self._is_well = not agent.warmups, True
+        self._is_warm, self._is_healthy = not agent.warmups, True
         self.running = 0  # calls in progress
         self._running: Counter[str] = Counter()  # by function
         self.on_release: Callable[[], object] = lambda: None
@@ -61,15 +61,15 @@ class Runner:
         agent = self.agent
         offers = tuple(each.offer for each in agent.functions.values() if each.offer is not None)
         return Entry(
-            agent.name, agent.namespace, agent.type, agent.tags, self.state, self._is_warm and self._is_well,
+            agent.name, agent.namespace, agent.type, agent.tags, self.state, self._is_warm and self._is_healthy,
             agent.max_concurrency, agent.callers, offers, tuple(each.offer for each in agent.tasks),
         )  # fmt: skip
 
     # -- slots, which calls and tasks share ----------------------------------------------------------------------------
 
-    def places(self, name: str, limit: int | None, usual: int) -> int:
+    def free_slots(self, name: str, limit: int | None, usual: int) -> int:
         """Return how many tasks ``name`` may start now. ``usual`` is the limit if neither it nor the agent has one."""
-        if self.state != "active" or not (self._is_warm and self._is_well and self._started.is_set()):
+        if self.state != "active" or not (self._is_warm and self._is_healthy and self._started.is_set()):
             return 0
         free = (usual if self.agent.max_concurrency is None else self.agent.max_concurrency) - self.running
         return max(0, free if limit is None else min(free, limit - self._running[name]))
@@ -79,7 +79,7 @@ class Runner:
         for each in self.agent.functions.values():
             if each.offer is not None:
                 name = handler_name(self.agent.namespace, self.agent.name, each.name)
-                yield name, (self._running[each.name], self.places(each.name, each.limit, LIMIT_USUAL))
+                yield name, (self._running[each.name], self.free_slots(each.name, each.limit, LIMIT_USUAL))
 
     def occupy(self, name: str) -> None:
         """Take a slot for a call or task."""
@@ -109,7 +109,7 @@ class Runner:
             return f"the agent {self.agent.name!r} may be called by {', '.join(self.agent.callers)} only"
         if self.state != "active":
             return f"the agent {self.agent.name!r} is in {self.state}"
-        if not (self._is_warm and self._is_well):
+        if not (self._is_warm and self._is_healthy):
             return f"the agent {self.agent.name!r} is not ready"
         if self.agent.max_concurrency is not None and self.running >= self.agent.max_concurrency:
             return f"the agent {self.agent.name!r} has as many calls as it takes"
@@ -171,7 +171,7 @@ class Runner:
         HERE.set(self._node)
         async with asyncio.TaskGroup() as group:
             for work in self.agent.warmups:
-                await self._persist(work)
+                await self._retry(work)
             if not self._is_warm:
                 self._is_warm = True
                 self._changed()
@@ -215,7 +215,7 @@ class Runner:
             return False
         return True
 
-    async def _persist(self, work: Work) -> None:
+    async def _retry(self, work: Work) -> None:
         """Run ``work`` until it succeeds."""
         wait = 1.0
         while not await self._once(work):
@@ -230,8 +230,8 @@ class Runner:
 
     async def _check(self) -> None:
         """Run the agent's readiness checks."""
-        was, self._is_well = self._is_well, all([await self._is_ready(each) for each in self.agent.checks])
-        if was != self._is_well:
+        was, self._is_healthy = self._is_healthy, all([await self._is_ready(each) for each in self.agent.checks])
+        if was != self._is_healthy:
             self._changed()
 
     async def _keep_checking(self, first: Awaitable[None]) -> None:

@@ -30,11 +30,11 @@ def run(arguments: list[str] | None = None) -> int:
     except (BrokenPipeError, SystemExit) as ended:
         if isinstance(ended, SystemExit) and sys.stdout is stdout:
             raise
-        _let_go_of_output()  # the reader (head, less) closed the pipe; click then replaces stdout, and exits with 1
+        _discard_output()  # the reader (head, less) closed the pipe; click then replaces stdout, and exits with 1
         return OK
     except OSError as failed:
         if failed.errno in UNWRITABLE and failed.filename is None:
-            _let_go_of_output()
+            _discard_output()
             complain(f"standard output cannot be written: {failed.strerror}", "only the printing failed")
         else:
             complain(f"{failed.filename}: {failed.strerror}" if failed.filename else str(failed))
@@ -69,7 +69,7 @@ def _run(arguments: list[str] | None) -> int:
         return INTERRUPTED
 
 
-def _let_go_of_output() -> None:
+def _discard_output() -> None:
     """Keep Python from trying again, and complaining, when it flushes at exit."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 

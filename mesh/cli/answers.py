@@ -55,8 +55,10 @@ class Answers:
 
     async def diagnosis(self) -> list[Finding]:
         """Return the current findings of ``gossamer doctor``."""
-        told, listed, explained = [await self.answer(each) for each in (ask.Status(), ask.Members(), ask.Explain())]
-        return diagnose(told, listed, explained)
+        status_fields, listed, explained = [
+            await self.answer(each) for each in (ask.Status(), ask.Members(), ask.Explain())
+        ]
+        return diagnose(status_fields, listed, explained)
 
     async def answer(self, request: ask.AnyRequest) -> Any:
         """Answer a request that is not a stream. Raises the node's errors, and ``NotSo``."""
@@ -229,12 +231,12 @@ class Answers:
             }  # fmt: skip
 
     async def _subscribe(self, request: ask.Subscribe) -> AsyncGenerator[Any, None]:
-        told = 0
+        reported = 0
         async with self._node.subscribe(request.pattern) as messages:
             async for message in messages:
-                if messages.dropped > told:
-                    yield {"dropped": messages.dropped - told}
-                    told = messages.dropped
+                if messages.dropped > reported:
+                    yield {"dropped": messages.dropped - reported}
+                    reported = messages.dropped
                 yield {
                     "topic": message.topic, "body": message.body, "sender": str(message.sender), "id": message.id
                 }  # fmt: skip

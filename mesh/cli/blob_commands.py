@@ -57,13 +57,13 @@ def _put(client: Client, file: Path, copies: int, keep: float | None, out: Outpu
             with os.fdopen(handle, "wb") as target:
                 shutil.copyfileobj(sys.stdin.buffer, target)
         path = str(file.expanduser().absolute())
-        kept = client.ask("blob-put", wait=PUT_WAIT_S, path=path, copies=copies, keep=keep)
+        stored = client.ask("blob-put", wait=PUT_WAIT_S, path=path, copies=copies, keep=keep)
     finally:
         if spool is not None:
             spool.unlink(missing_ok=True)
-    out.value(kept, kept["ref"])
-    if kept["copies"] < copies:
-        click.echo(f"on {kept['copies']} of {copies} members: no more with a disk and room are reached", err=True)
+    out.value(stored, stored["ref"])
+    if stored["copies"] < copies:
+        click.echo(f"on {stored['copies']} of {copies} members: no more with a disk and room are reached", err=True)
 
 
 def _get(client: Client, ref: str, output: Path | None) -> None:

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any
 import msgpack
 
 from mesh.cli import data_directories
-from mesh.cli.errors import ControlError, NoNode, Refused, Unanswered, UnknownRequest, WentAway
+from mesh.cli.errors import ConnectionLost, ControlError, NoNode, Refused, Unanswered, UnknownRequest
 from mesh.cli.values import escape
 from mesh.cli.version import own_version
 
@@ -51,7 +51,9 @@ TASK_WAIT_S = 120.0
 
 # How a node of any version refuses a request, or a choice in one, that it does not know. The words are msgspec's.
 _UNKNOWN = re.compile(r"Invalid (?:enum )?value ('.*') - at `\$\.(\w+)`")
-_LOOK = "the command may or may not have taken effect; check the node's output, and restart it with gossamer up"
+_REMEDY_UNKNOWN_OUTCOME = (
+    "the command may or may not have taken effect; check the node's output, and restart it with gossamer up"
+)
 
 
 def pack(message: Any, bytes_max: int) -> bytes:
@@ -135,7 +137,7 @@ class Client:
         """
         try:
             return self._ask_once(do, fields, wait)
-        except WentAway as first:
+        except ConnectionLost as first:
             if do not in READS:
                 raise
             try:
@@ -178,7 +180,7 @@ class Client:
         while True:
             try:
                 message = self._receive()
-            except WentAway:
+            except ConnectionLost:
                 raise ControlError("the node was stopped", "start it again: gossamer up") from None
             match message:
                 case {"item": item}:
@@ -210,9 +212,11 @@ class Client:
             except TimeoutError:
                 raise Unanswered("the node does not answer", "it may hang or be overloaded; try again") from None
             except OSError as failed:
-                raise WentAway(f"the node stopped before it answered ({failed.strerror})", _LOOK) from None
+                raise ConnectionLost(
+                    f"the node stopped before it answered ({failed.strerror})", _REMEDY_UNKNOWN_OUTCOME
+                ) from None
             if not part:
-                raise WentAway("the node stopped before it answered", _LOOK)
+                raise ConnectionLost("the node stopped before it answered", _REMEDY_UNKNOWN_OUTCOME)
             parts += part
         return bytes(parts)
 
@@ -266,7 +270,7 @@ def running(mesh: str | None = None) -> list[dict[str, Any]]:
         try:
             with Client(data) as client:
                 status = client.ask("status", wait=5.0)
-        except (NoNode, WentAway):
+        except (NoNode, ConnectionLost):
             continue  # left over from a crash, or just ending
         except ControlError:
             silent = data

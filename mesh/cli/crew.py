@@ -108,7 +108,7 @@ class Member:
         wait, loop = RESTART_MIN_S, asyncio.get_running_loop()
         while True:
             began = loop.time()
-            code = await self._live()
+            code = await self._run_once()
             if self._role.restart == "never" or (code == 0 and self._role.restart == "on-failure"):
                 self._say(f"ended with exit code {code}")
                 return
@@ -116,7 +116,7 @@ class Member:
             self._say(f"ended with exit code {code}; restarting in {wait:g} s")
             await asyncio.sleep(wait)
 
-    async def _live(self) -> int:
+    async def _run_once(self) -> int:
         process = self._process = await asyncio.create_subprocess_exec(
             *self._command, env=self._environment, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT,
             stdin=asyncio.subprocess.DEVNULL, start_new_session=True, limit=LINE_BYTES_MAX,
@@ -169,8 +169,8 @@ class Member:
 def members_of(crew: Crew, path: Path, options: list[str], grace_s: float) -> Iterator[Member]:
     """Each process of the crew, ready to be started. Raises ``Misused``."""
     for at, (name, role) in enumerate(crew.agents.items()):
-        told = {"name": name, "namespace": crew.namespace, "callers": crew.callers(name), "config": role.config}
-        environment = {**os.environ, GRACE_VARIABLE: str(grace_s), **role.env, ENVIRONMENT: json.dumps(told)}
+        settings = {"name": name, "namespace": crew.namespace, "callers": crew.callers(name), "config": role.config}
+        environment = {**os.environ, GRACE_VARIABLE: str(grace_s), **role.env, ENVIRONMENT: json.dumps(settings)}
         try:
             own_grace_s = Seconds().convert(environment[GRACE_VARIABLE], None, None)
         except click.BadParameter as wrong:

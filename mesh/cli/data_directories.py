@@ -102,7 +102,7 @@ def _is_alive(pid: int) -> bool:
     return True
 
 
-def lived_in(mesh: str | None = None) -> list[Path]:
+def used_directories(mesh: str | None = None) -> list[Path]:
     """Return the data directories in the state folder that a node has used; with ``mesh``, only those of that mesh."""
     from mesh.transport.keyfile import KEY_FILE
 

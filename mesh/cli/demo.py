@@ -15,7 +15,7 @@ from typing import Any
 import click
 
 from mesh.cli.demo_failover import failover
-from mesh.cli.demo_nodes import Player, Stage, eventually
+from mesh.cli.demo_nodes import Cluster, NodeProcess, eventually
 from mesh.cli.errors import ControlError
 from mesh.cli.group import Command
 from mesh.cli.output import Output, complain
@@ -25,11 +25,11 @@ WAIT_S = 60.0  # time limit of a condition: it usually takes under a second, but
 WRITES_BEFORE_KILL = 60  # acknowledged increments before the process is killed
 
 
-class NotHeld(ControlError):
+class StepFailed(ControlError):
     """A step of the demo failed. The message has what the nodes answered."""
 
 
-class Story:
+class Reporter:
     """Prints chapters, and steps with their durations. The first step that fails ends the demo."""
 
     def __init__(self, out: Output) -> None:
@@ -56,10 +56,10 @@ class Story:
         found = await claim()
         took = self._loop.time() - began
         self.steps += 1
-        said = text.format(found) if isinstance(found, str | int) and "{}" in text else text
+        line = text.format(found) if isinstance(found, str | int) and "{}" in text else text
         if self._out.json:
-            self._out.value({"event": "step", "chapter": self._chapter, "text": said, "seconds": round(took, 4)})
-        self.say(f"  {took * 1000:7.0f} ms  {said}")
+            self._out.value({"event": "step", "chapter": self._chapter, "text": line, "seconds": round(took, 4)})
+        self.say(f"  {took * 1000:7.0f} ms  {line}")
         return found
 
     def end(self) -> None:
@@ -79,130 +79,132 @@ def _as_typed() -> str:
     return os.path.relpath(program)
 
 
-async def tell(story: Story, stage: Stage) -> None:
+async def run_chapters(reporter: Reporter, cluster: Cluster) -> None:
     """Run all chapters."""
-    ann, ben, cal = everyone = [stage.player(name) for name in ("ann", "ben", "cal")]
+    ann, ben, cal = all_nodes = [cluster.add_node(name) for name in ("ann", "ben", "cal")]
 
-    story.chapter("discover", "Three processes start with nothing in common but a secret file.")
-    await story.step("all three are ready", lambda: _started(everyone))
-    await story.step("each of them lists all three as alive", lambda: _all_alive(everyone))
+    reporter.chapter("discover", "Three processes start with nothing in common but a secret file.")
+    await reporter.step("all three are ready", lambda: _started(all_nodes))
+    await reporter.step("each of them lists all three as alive", lambda: _all_alive(all_nodes))
 
-    story.chapter("share", "A counter, a set and a map, written on three nodes.")
-    await story.step("ann, ben and cal each add to the counter 'visits'", lambda: _visits(everyone))
-    await story.step("one adds to a set, one writes a map", lambda: _set_and_map(ben, cal))
+    reporter.chapter("share", "A counter, a set and a map, written on three nodes.")
+    await reporter.step("ann, ben and cal each add to the counter 'visits'", lambda: _visits(all_nodes))
+    await reporter.step("one adds to a set, one writes a map", lambda: _set_and_map(ben, cal))
     # a set reads in canonical order: of its elements' bytes, so shorter words come first
     shared = {"visits": 6, "colours": ["red", "green"], "lights": {"hall": "on", "porch": "off"}}
-    await story.step("all three read the same, and their digests are equal", lambda: _agree(everyone, shared))
+    await reporter.step("all three read the same, and their digests are equal", lambda: _agree(all_nodes, shared))
 
-    story.chapter("cut", "ann is cut off from ben and cal: each refuses the other's links.")
-    await story.step("the links are cut", lambda: _cut([ann], [ben, cal]))
-    await story.step("each side reports the other as gone", lambda: _gone([ann], [ben, cal]))
-    await story.step("both sides go on writing, also to the same keys", lambda: _write_apart(ann, ben, cal))
-    await story.step("and do not see each other's writes: the cut is real", lambda: _apart(ann, ben, cal))
+    reporter.chapter("cut", "ann is cut off from ben and cal: each refuses the other's links.")
+    await reporter.step("the links are cut", lambda: _cut([ann], [ben, cal]))
+    await reporter.step("each side reports the other as gone", lambda: _seen_down([ann], [ben, cal]))
+    await reporter.step("both sides go on writing, also to the same keys", lambda: _write_apart(ann, ben, cal))
+    await reporter.step("and do not see each other's writes: the cut is real", lambda: _apart(ann, ben, cal))
 
-    story.chapter("heal", "The deny lists are lifted. Nobody decides who was right.")
-    await story.step("all three list each other as alive again", lambda: _heal(everyone))
+    reporter.chapter("heal", "The deny lists are lifted. Nobody decides who was right.")
+    await reporter.step("all three list each other as alive again", lambda: _heal(all_nodes))
     joined = {
         "visits": 6 + 100 + 20 + 3, "colours": ["red", "blue", "green", "yellow"],
         "lights": {"attic": "on", "hall": "on", "porch": "off", "shed": "on"},
     }  # fmt: skip
-    await story.step("nothing of either side is lost: 6 + 100 + 20 + 3 = 129", lambda: _agree(everyone, joined))
+    await reporter.step("nothing of either side is lost: 6 + 100 + 20 + 3 = 129", lambda: _agree(all_nodes, joined))
 
-    story.chapter("kill", "ben counts as fast as it can, and is killed with -9 while it writes.")
-    acknowledged = await story.step("{} increments were acknowledged, then kill -9", lambda: _kill_while_writing(ben))
-    await story.step("ann and cal notice that ben is gone", lambda: _gone([ben], [ann, cal], seen_by_gone=False))
-    await story.step("and go on without it", lambda: _write(cal, "incr", key="visits", amount=1))
+    reporter.chapter("kill", "ben counts as fast as it can, and is killed with -9 while it writes.")
+    acknowledged = await reporter.step(
+        "{} increments were acknowledged, then kill -9", lambda: _kill_while_writing(ben)
+    )
+    await reporter.step("ann and cal notice that ben is gone", lambda: _seen_down([ben], [ann, cal], both_ways=False))
+    await reporter.step("and go on without it", lambda: _write(cal, "incr", key="visits", amount=1))
 
-    story.chapter("recover", "ben starts again with the same data directory.")
+    reporter.chapter("recover", "ben starts again with the same data directory.")
     before = ben.id
-    await story.step("it is ready, with the same identity", lambda: _restarted(ben, before))
-    await story.step("all three list each other as alive", lambda: _all_alive(everyone))
-    total = await story.step(
-        "every acknowledged increment is on all three: {}", lambda: _recovered(everyone, acknowledged)
+    await reporter.step("it is ready, with the same identity", lambda: _restarted(ben, before))
+    await reporter.step("all three list each other as alive", lambda: _all_alive(all_nodes))
+    total = await reporter.step(
+        "every acknowledged increment is on all three: {}", lambda: _recovered(all_nodes, acknowledged)
     )
-    await story.step(
+    await reporter.step(
         "all three read the same, and their digests are equal",
-        lambda: _agree(everyone, {**joined, "visits": 130, "kept": total}),
+        lambda: _agree(all_nodes, {**joined, "visits": 130, "kept": total}),
     )
-    await failover(story, stage, ann)
-    await story.step("told to end, each says goodbye and exits with 0", lambda: _goodbye(everyone))
+    await failover(reporter, cluster, ann)
+    await reporter.step("told to end, each says goodbye and exits with 0", lambda: _all_leave(all_nodes))
 
 
 # -- the checks: each queries the nodes, and raises ``StepFailed`` with their answers ----------------------------------
 
 
-async def _started(players: Sequence[Player]) -> None:
-    await asyncio.gather(*(each.start() for each in players))
+async def _started(nodes: Sequence[NodeProcess]) -> None:
+    await asyncio.gather(*(each.start() for each in nodes))
 
 
-async def _restarted(player: Player, before: str) -> None:
-    await player.start()
-    if player.id != before:
-        raise NotHeld(f"{player.name} came back as {player.id}, it was {before}")
+async def _restarted(node: NodeProcess, before: str) -> None:
+    await node.start()
+    if node.id != before:
+        raise StepFailed(f"{node.name} came back as {node.id}, it was {before}")
 
 
-async def _until(what: str, holds: Callable[[], Awaitable[Any]], told: Callable[[], Awaitable[Any]]) -> Any:
+async def _until(what: str, holds: Callable[[], Awaitable[Any]], describe: Callable[[], Awaitable[Any]]) -> Any:
     found = await eventually(holds, WAIT_S)
     if not found:
-        raise NotHeld(f"not within {WAIT_S:.0f} s: {what}; the nodes say {await told()}")
+        raise StepFailed(f"not within {WAIT_S:.0f} s: {what}; the nodes say {await describe()}")
     return found
 
 
-async def _views(players: Sequence[Player]) -> dict[str, dict[str, str]]:
-    return {each.name: await each.states() for each in players}
+async def _views(nodes: Sequence[NodeProcess]) -> dict[str, dict[str, str]]:
+    return {each.name: await each.states() for each in nodes}
 
 
-async def _all_alive(players: Sequence[Player]) -> None:
-    wanted = {each.name: "alive" for each in players}
+async def _all_alive(nodes: Sequence[NodeProcess]) -> None:
+    wanted = {each.name: "alive" for each in nodes}
 
     async def holds() -> bool:
-        return all(view == wanted for view in (await _views(players)).values())
+        return all(view == wanted for view in (await _views(nodes)).values())
 
-    await _until("all see all alive", holds, lambda: _views(players))
-
-
-async def _write(player: Player, do: str, **fields: Any) -> None:
-    await player.ask(do, **fields)
+    await _until("all see all alive", holds, lambda: _views(nodes))
 
 
-async def _visits(players: Sequence[Player]) -> None:
-    await asyncio.gather(*(_write(each, "incr", key="visits", amount=at) for at, each in enumerate(players, 1)))
+async def _write(node: NodeProcess, do: str, **fields: Any) -> None:
+    await node.ask(do, **fields)
 
 
-async def _set_and_map(one: Player, other: Player) -> None:
+async def _visits(nodes: Sequence[NodeProcess]) -> None:
+    await asyncio.gather(*(_write(each, "incr", key="visits", amount=at) for at, each in enumerate(nodes, 1)))
+
+
+async def _set_and_map(one: NodeProcess, other: NodeProcess) -> None:
     await _write(one, "add", key="colours", value="red")
     await _write(one, "add", key="colours", value="green")
     await _write(other, "field", key="lights", field="hall", value="on")
     await _write(other, "field", key="lights", field="porch", value="off")
 
 
-async def _dumps(players: Sequence[Player]) -> list[dict[str, Any]]:
-    dumps: list[dict[str, Any]] = await asyncio.gather(*(each.ask("dump") for each in players))
+async def _dumps(nodes: Sequence[NodeProcess]) -> list[dict[str, Any]]:
+    dumps: list[dict[str, Any]] = await asyncio.gather(*(each.ask("dump") for each in nodes))
     return dumps
 
 
-async def _values(players: Sequence[Player]) -> dict[str, Any]:
-    return {each.name: dump["value"] for each, dump in zip(players, await _dumps(players), strict=True)}
+async def _values(nodes: Sequence[NodeProcess]) -> dict[str, Any]:
+    return {each.name: dump["value"] for each, dump in zip(nodes, await _dumps(nodes), strict=True)}
 
 
-async def _agree(players: Sequence[Player], wanted: dict[str, Any]) -> None:
+async def _agree(nodes: Sequence[NodeProcess], wanted: dict[str, Any]) -> None:
     async def holds() -> bool:
-        dumps = await _dumps(players)
+        dumps = await _dumps(nodes)
         return all(each["value"] == wanted for each in dumps) and len({each["digest"] for each in dumps}) == 1
 
-    await _until(f"all read {wanted}, with one digest", holds, lambda: _values(players))
+    await _until(f"all read {wanted}, with one digest", holds, lambda: _values(nodes))
 
 
-async def _cut(one: Sequence[Player], other: Sequence[Player]) -> None:
+async def _cut(one: Sequence[NodeProcess], other: Sequence[NodeProcess]) -> None:
     for here, there in ((one, other), (other, one)):
-        for player in here:
-            await player.ask("cut", nodes=[each.id for each in there])
+        for node in here:
+            await node.ask("cut", nodes=[each.id for each in there])
 
 
-async def _gone(one: Sequence[Player], other: Sequence[Player], *, seen_by_gone: bool = True) -> None:
+async def _seen_down(one: Sequence[NodeProcess], other: Sequence[NodeProcess], *, both_ways: bool = True) -> None:
     """Wait until ``other`` sees all of ``one`` as down, and the reverse unless those were killed."""
     pairs = [(here, away) for here in other for away in one]
-    if seen_by_gone:
+    if both_ways:
         pairs += [(here, away) for here in one for away in other]
 
     async def holds() -> bool:
@@ -212,7 +214,7 @@ async def _gone(one: Sequence[Player], other: Sequence[Player], *, seen_by_gone:
     await _until("each side has the other down", holds, lambda: _views(list({h.name: h for h, _ in pairs}.values())))
 
 
-async def _write_apart(ann: Player, ben: Player, cal: Player) -> None:
+async def _write_apart(ann: NodeProcess, ben: NodeProcess, cal: NodeProcess) -> None:
     await _write(ann, "incr", key="visits", amount=100)
     await _write(ann, "add", key="colours", value="blue")
     await _write(ann, "field", key="lights", field="attic", value="on")
@@ -222,7 +224,7 @@ async def _write_apart(ann: Player, ben: Player, cal: Player) -> None:
     await _write(cal, "field", key="lights", field="shed", value="on")
 
 
-async def _apart(ann: Player, ben: Player, cal: Player) -> None:
+async def _apart(ann: NodeProcess, ben: NodeProcess, cal: NodeProcess) -> None:
     async def holds() -> bool:
         one, two, three = await _dumps([ann, ben, cal])
         visits = [each["value"]["visits"] for each in (one, two, three)]
@@ -231,53 +233,53 @@ async def _apart(ann: Player, ben: Player, cal: Player) -> None:
     await _until("ann reads 106, ben and cal read 29", holds, lambda: _values([ann, ben, cal]))
 
 
-async def _heal(players: Sequence[Player]) -> None:
-    for each in players:
+async def _heal(nodes: Sequence[NodeProcess]) -> None:
+    for each in nodes:
         await each.ask("heal")
-    await _all_alive(players)
+    await _all_alive(nodes)
 
 
-async def _kill_while_writing(player: Player) -> int:
+async def _kill_while_writing(node: NodeProcess) -> int:
     """Increment until the node is killed. Returns how many increments it acknowledged."""
     acknowledged = 0
-    ripe = asyncio.Event()
+    enough = asyncio.Event()
 
     async def write() -> None:
         nonlocal acknowledged
         with contextlib.suppress(ControlError):  # the end of the node ends the loop
             while True:
-                await player.ask("incr", key="kept", amount=1)
+                await node.ask("incr", key="kept", amount=1)
                 acknowledged += 1
                 if acknowledged == WRITES_BEFORE_KILL:
-                    ripe.set()
+                    enough.set()
 
     writing = asyncio.create_task(write())
     try:
         async with asyncio.timeout(WAIT_S):
-            await ripe.wait()
+            await enough.wait()
     except TimeoutError:
-        raise NotHeld(f"{player.name} acknowledged {acknowledged} increments in {WAIT_S:.0f} s") from None
+        raise StepFailed(f"{node.name} acknowledged {acknowledged} increments in {WAIT_S:.0f} s") from None
     finally:
-        code = await player.kill()
+        code = await node.kill()
         await writing
     if code != -signal.SIGKILL:
-        raise NotHeld(f"{player.name} was not killed but ended with {code}")
+        raise StepFailed(f"{node.name} was not killed but ended with {code}")
     return acknowledged
 
 
-async def _recovered(players: Sequence[Player], acknowledged: int) -> int:
+async def _recovered(nodes: Sequence[NodeProcess], acknowledged: int) -> int:
     """Return the count on all nodes: the acknowledged increments, or one more that was durable but not answered."""
 
     async def holds() -> int | None:
-        kept = {dump["value"].get("kept", 0) for dump in await _dumps(players)}
-        return next(iter(kept)) if len(kept) == 1 and kept <= {acknowledged, acknowledged + 1} else None
+        counts = {dump["value"].get("kept", 0) for dump in await _dumps(nodes)}
+        return next(iter(counts)) if len(counts) == 1 and counts <= {acknowledged, acknowledged + 1} else None
 
-    found: int = await _until(f"{acknowledged} (or one more, unanswered)", holds, lambda: _values(players))
+    found: int = await _until(f"{acknowledged} (or one more, unanswered)", holds, lambda: _values(nodes))
     return found
 
 
-async def _goodbye(players: Sequence[Player]) -> None:
-    *leaving, last = players
+async def _all_leave(nodes: Sequence[NodeProcess]) -> None:
+    *leaving, last = nodes
     codes = [await each.leave() for each in leaving]
 
     async def holds() -> bool:
@@ -287,7 +289,7 @@ async def _goodbye(players: Sequence[Player]) -> None:
     await _until(f"{last.name} sees the others as left", holds, last.states)
     codes.append(await last.leave())
     if any(codes):
-        raise NotHeld(f"exit codes {codes}")
+        raise StepFailed(f"exit codes {codes}")
 
 
 # -- the command -----------------------------------------------------------------------------------------------------
@@ -299,17 +301,17 @@ async def play(out: Output) -> None:
     assert task is not None
     with contextlib.suppress(NotImplementedError):
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-    story = Story(out)
-    story.say("Three real nodes on this machine: real sockets, TLS, signatures and disks.")
-    async with Stage() as stage:
+    reporter = Reporter(out)
+    reporter.say("Three real nodes on this machine: real sockets, TLS, signatures and disks.")
+    async with Cluster() as cluster:
         try:
-            await tell(story, stage)
+            await run_chapters(reporter, cluster)
         except ControlError:
-            for each in stage.players:
-                for line in each.last_words().splitlines():
+            for each in cluster.nodes:
+                for line in each.stderr_tail().splitlines():
                     out.note(f"  {each.name}: {escape(line)}")
             raise
-    story.end()
+    reporter.end()
 
 
 @click.command(cls=Command)

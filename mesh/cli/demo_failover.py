@@ -7,35 +7,39 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from mesh.cli import demo_agent
-from mesh.cli.demo_nodes import Player, Stage, eventually
+from mesh.cli.demo_nodes import Cluster, NodeProcess, eventually
 from mesh.cli.errors import ControlError
 
 WAIT_S = 60.0
 STEPS = 20
 
 
-class Teller(Protocol):
+class StepReporter(Protocol):
     """Prints the chapters and steps of the demo."""
 
     def chapter(self, name: str, text: str) -> None: ...
     async def step(self, text: str, claim: Callable[[], Awaitable[Any]]) -> Any: ...
 
 
-async def failover(story: Teller, stage: Stage, asker: Player) -> None:
+async def failover(reporter: StepReporter, cluster: Cluster, asker: NodeProcess) -> None:
     """Two more processes with an agent; the one that runs ``asker``'s task is killed when half of it is done."""
-    workers = [stage.player(name, Path(demo_agent.__file__)) for name in ("dan", "eve")]
-    story.chapter("failover", "dan and eve have an agent. ann gives it a task, and the process that runs it is killed.")
-    await story.step("both are ready", lambda: _started(workers, asker))
+    workers = [cluster.add_node(name, Path(demo_agent.__file__)) for name in ("dan", "eve")]
+    reporter.chapter(
+        "failover", "dan and eve have an agent. ann gives it a task, and the process that runs it is killed."
+    )
+    await reporter.step("both are ready", lambda: _started(workers, asker))
     task: dict[str, Any] = {}
-    owner = await story.step("the task is half done on {}, then kill -9", lambda: _kill_at_half(asker, workers, task))
+    owner = await reporter.step(
+        "the task is half done on {}, then kill -9", lambda: _kill_at_half(asker, workers, task)
+    )
     other = next(each.name for each in workers if each.name != owner)
-    await story.step(
+    await reporter.step(
         f"{other} goes on, and the result is that of an undisturbed run: {{}}", lambda: _ended(asker, task)
     )
-    await story.step("each of its steps is recorded once, under two owners", lambda: _complete(task))
+    await reporter.step("each of its steps is recorded once, under two owners", lambda: _complete(task))
 
 
-async def _started(workers: Sequence[Player], asker: Player) -> None:
+async def _started(workers: Sequence[NodeProcess], asker: NodeProcess) -> None:
     for each in workers:
         await each.start()
 
@@ -47,7 +51,7 @@ async def _started(workers: Sequence[Player], asker: Player) -> None:
         raise ControlError(f"{asker.name} does not list the agents of dan and eve")
 
 
-async def _kill_at_half(asker: Player, workers: Sequence[Player], task: dict[str, Any]) -> str:
+async def _kill_at_half(asker: NodeProcess, workers: Sequence[NodeProcess], task: dict[str, Any]) -> str:
     task |= await asker.ask("task-submit", name="squares", arguments={"to": STEPS})
 
     async def holds() -> Any:
@@ -62,7 +66,7 @@ async def _kill_at_half(asker: Player, workers: Sequence[Player], task: dict[str
     return owner.name
 
 
-async def _ended(asker: Player, task: dict[str, Any]) -> int:
+async def _ended(asker: NodeProcess, task: dict[str, Any]) -> int:
     async def holds() -> Any:
         found = await asker.ask("task-show", id=task["id"])
         return found if found["state"] in ("completed", "failed") else None

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 import mesh
 from mesh.cli.control import ANSWER_BYTES_MAX, LENGTH, READS, REQUEST_BYTES_MAX, pack, result, unpack
 from mesh.cli.data_directories import socket_of
-from mesh.cli.errors import Unanswered, WentAway
+from mesh.cli.errors import ConnectionLost, Unanswered
 from mesh.cli.identity import new_secret
 from mesh.cli.options import GRACE_S, GRACE_VARIABLE
 from mesh.cli.stopping import stop_timeout_s
@@ -48,13 +48,13 @@ class Conversation:
         request = pack({"do": do, **fields}, REQUEST_BYTES_MAX)
         async with self._turn:
             if self.is_closed:
-                raise WentAway("the conversation with the node has ended")
+                raise ConnectionLost("the conversation with the node has ended")
             try:
                 async with asyncio.timeout(ANSWER_WAIT_S):
                     answer = await self._answer(request)
             except (ConnectionError, asyncio.IncompleteReadError):
                 self.close()
-                raise WentAway("the node stopped before it answered") from None
+                raise ConnectionLost("the node stopped before it answered") from None
             except TimeoutError:
                 self.close()
                 raise Unanswered(f"the node did not answer {do!r} within {ANSWER_WAIT_S} s") from None
@@ -77,26 +77,26 @@ class Conversation:
         self._writer.close()
 
 
-class Player:
+class NodeProcess:
     """One node in its own process, with its data directory and its output."""
 
-    def __init__(self, name: str, stage: Stage, program: Path | None = None, options: tuple[str, ...] = ()) -> None:
-        self.name, self.data, self.id, self.program, self._options = name, stage.folder / name, "", program, options
-        self._stage = stage
+    def __init__(self, name: str, cluster: Cluster, program: Path | None = None, options: tuple[str, ...] = ()) -> None:
+        self.name, self.data, self.id, self.program, self._options = name, cluster.folder / name, "", program, options
+        self._cluster = cluster
         self._process: asyncio.subprocess.Process | None = None
-        self._talk: Conversation | None = None
+        self._connection: Conversation | None = None
         self._reading: asyncio.Task[None] | None = None
 
     async def start(self) -> dict[str, Any]:
         """Start the process, and return its ready event. Raises ``Unanswered`` if the process ends instead."""
         command = ["up"] if self.program is None else ["run", str(self.program)]
-        with (self._stage.folder / f"{self.name}.err").open("ab") as errors:
+        with (self._cluster.folder / f"{self.name}.err").open("ab") as errors:
             self._process = await asyncio.create_subprocess_exec(
-                sys.executable, "-m", "mesh.cli", *command, self.name, "--json", "--chaos", "--mesh", self._stage.mesh,
-                "--secret-file", str(self._stage.secret_file), "--listen", "127.0.0.1:0", "--data", str(self.data),
-                *self._options,
+                sys.executable, "-m", "mesh.cli", *command, self.name, "--json", "--chaos",
+                "--mesh", self._cluster.mesh, "--secret-file", str(self._cluster.secret_file),
+                "--listen", "127.0.0.1:0", "--data", str(self.data), *self._options,
                 stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, stderr=errors,
-                env=self._stage.environment, start_new_session=True,
+                env=self._cluster.environment, start_new_session=True,
             )  # fmt: skip
         assert self._process.stdout is not None
         try:
@@ -105,30 +105,30 @@ class Player:
         except TimeoutError:
             raise Unanswered(f"{self.name} was not ready within {ANSWER_WAIT_S} s") from None
         if not line:
-            raise Unanswered(f"{self.name} ended instead of getting ready", self.last_words())
+            raise Unanswered(f"{self.name} ended instead of getting ready", self.stderr_tail())
         ready: dict[str, Any] = json.loads(line)
         self.id = ready["id"]
-        self._reading = start_later(_read_on(self._process.stdout), f"output of {self.name}")
+        self._reading = start_later(_drain(self._process.stdout), f"output of {self.name}")
         return ready
 
     async def ask(self, do: str, /, **fields: Any) -> Any:
         """Send a request over a persistent connection. A read-only one is retried once if the connection ends."""
         try:
             return await self._ask_once(do, fields)
-        except WentAway:
+        except ConnectionLost:
             if do not in READS:
                 raise
         return await self._ask_once(do, fields)
 
     async def _ask_once(self, do: str, fields: dict[str, Any]) -> Any:
-        talk = self._talk
-        if talk is None or talk.is_closed:
+        connection = self._connection
+        if connection is None or connection.is_closed:
             try:
                 reader, writer = await asyncio.open_unix_connection(str(socket_of(self.data)))
             except OSError as failed:
                 raise Unanswered(f"{self.name} does not listen ({failed.strerror})") from None
-            talk = self._talk = Conversation(reader, writer)
-        return await talk.ask(do, **fields)
+            connection = self._connection = Conversation(reader, writer)
+        return await connection.ask(do, **fields)
 
     async def states(self) -> dict[str, str]:
         """How this node sees the members: name -> state."""
@@ -157,32 +157,32 @@ class Player:
         code = await self._process.wait()
         if self._reading is not None:
             await self._reading
-        if self._talk is not None:
-            self._talk.close()
-            self._talk = None
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
         return code
 
-    def last_words(self) -> str:
+    def stderr_tail(self) -> str:
         """Return the last lines of its standard error."""
-        path = self._stage.folder / f"{self.name}.err"
+        path = self._cluster.folder / f"{self.name}.err"
         lines = path.read_text(errors="replace").splitlines() if path.exists() else []
         return "\n".join(lines[-LINES_MAX:])
 
 
-async def _read_on(stream: asyncio.StreamReader) -> None:
+async def _drain(stream: asyncio.StreamReader) -> None:
     """Discard the output of the process, so that it never blocks on a full pipe."""
     while await stream.read(1 << 16):
         pass
 
 
-class Stage:
+class Cluster:
     """The nodes of the demo, with a temporary directory, a secret file and a unique mesh name.
 
     Leaving the block ends every process and removes every file, whatever happened.
     """
 
     def __init__(self) -> None:
-        self.players: list[Player] = []
+        self.nodes: list[NodeProcess] = []
 
     async def __aenter__(self) -> Self:
         self.folder = Path(tempfile.mkdtemp(prefix="gossamer-demo-"))
@@ -199,20 +199,20 @@ class Stage:
             self.environment.pop(name, None)
         return self
 
-    def player(self, name: str, program: Path | None = None, *options: str) -> Player:
+    def add_node(self, name: str, program: Path | None = None, *options: str) -> NodeProcess:
         """A new node, not started yet; with the agents of ``program``, and more ``options`` of ``gossamer up``."""
-        player = Player(name, self, program, options)
-        self.players.append(player)
-        return player
+        node = NodeProcess(name, self, program, options)
+        self.nodes.append(node)
+        return node
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        ending = asyncio.gather(*(each.leave() for each in self.players), return_exceptions=True)
+        ending = asyncio.gather(*(each.leave() for each in self.nodes), return_exceptions=True)
         try:
             await asyncio.shield(ending)
         except asyncio.CancelledError:  # a second Ctrl-C: kill the processes
-            for each in self.players:
+            for each in self.nodes:
                 if each._process is not None and each._process.returncode is None:
                     each._process.kill()
             await ending

@@ -28,11 +28,11 @@ def edited(base: str) -> Iterator[str]:
         click.edit(filename=str(file))
         new = file.read_bytes().decode()
     except click.ClickException as failed:
-        raise _kept(file, base, f"the editor failed ({failed.format_message()}); nothing was sent") from None
+        raise _error_with_file(file, base, f"the editor failed ({failed.format_message()}); nothing was sent") from None
     except FileNotFoundError:
-        raise _kept(file, base, "the editor deleted the file; nothing was sent") from None
+        raise _error_with_file(file, base, "the editor deleted the file; nothing was sent") from None
     except UnicodeDecodeError:
-        raise _kept(file, base, "the file is not UTF-8 text; nothing was sent") from None
+        raise _error_with_file(file, base, "the file is not UTF-8 text; nothing was sent") from None
     if new.startswith(BOM) and not base.startswith(BOM):
         new = new.removeprefix(BOM)
     if new.endswith("\n") and not base.endswith("\n"):
@@ -40,13 +40,13 @@ def edited(base: str) -> Iterator[str]:
     try:
         yield new
     except ControlError as failed:
-        kept = _kept(file, base, "")
-        failed.remedy = "; ".join(each for each in (failed.remedy, kept.remedy) if each)
+        saved = _error_with_file(file, base, "")
+        failed.remedy = "; ".join(each for each in (failed.remedy, saved.remedy) if each)
         raise
     _remove(file)
 
 
-def _kept(file: Path, base: str, text: str) -> ControlError:
+def _error_with_file(file: Path, base: str, text: str) -> ControlError:
     """Return an error that names the file with the user's text. An unchanged file is removed instead."""
     if not file.exists() or file.read_bytes() == base.encode():
         _remove(file)

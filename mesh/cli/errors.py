@@ -61,5 +61,5 @@ class Unanswered(ControlError):
     """The connection ended, or no answer came in time. The request may or may not have taken effect."""
 
 
-class WentAway(Unanswered):
+class ConnectionLost(Unanswered):
     """The connection ended before the answer. A read-only request can be retried."""

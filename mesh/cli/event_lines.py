@@ -29,14 +29,14 @@ from mesh.protocol.facts import (
 from mesh.transport.identity import NodeId, Origin
 
 ALONE_S = 5.0  # a node that has found no peer by then prints why; on a LAN it takes a fraction of a second
-PASSING = frozenset(
+TRANSIENT = frozenset(
     ("selfie", "unexpected-peer", "declined", "closed", "handshake-timeout")
 )  # refusals that need no action
 NAMES_MAX = 4096  # as many as a node remembers members
 REFUSED_MAX = 256  # of the peers whose refusal was shown once
 
 
-class News:
+class EventPrinter:
     """Prints the lines of ``gossamer up`` that follow the ready line."""
 
     def __init__(self, node: Node, lines: EventLines, server: ControlServer) -> None:
@@ -45,7 +45,7 @@ class News:
         self._names: dict[NodeId, str] = {}  # a cache: asking the node would scan all members for each line
         self._refused: set[tuple[str, str]] = set()
 
-    async def tell(self, facts: AsyncIterator[Fact]) -> None:
+    async def print_events(self, facts: AsyncIterator[Fact]) -> None:
         """Print the members that the node already knows, then each event, without duplicates."""
         for member in self._node.members():
             self._names[member.id] = member.name
@@ -98,24 +98,24 @@ class News:
                 return fields, self._refusal(fact, peer)
             case _:
                 fields = {"event": fact.name, **{key: _textual(value) for key, value in fact.fields().items()}}
-                return fields, self._words(fact)
+                return fields, self._text(fact)
 
     def _brief(self, value: Any) -> str:
         match value:
             case tuple() | list():
                 return ", ".join(map(self._brief, value)) or "none"
             case Origin():
-                return self.called(value.node)
+                return self.name_of(value.node)
             case NodeId():
-                return self.called(value)
+                return self.name_of(value)
             case _:
                 return escape(str(value))
 
-    def called(self, node: NodeId) -> str:
+    def name_of(self, node: NodeId) -> str:
         """Return the node's name, or its short id if the name is not known."""
         return escape(self._names.get(node, node.short))
 
-    def _words(self, fact: Fact) -> str | None:
+    def _text(self, fact: Fact) -> str | None:
         match fact:
             case LinkOpened() | LinkLost():
                 return None
@@ -133,14 +133,14 @@ class News:
             case EventLoopBlocked():
                 return f"this node was blocked for {fact.for_ms / 1000:.1f} s: others may have seen it as down"
             case _:
-                words = ", ".join(f"{key} {self._brief(getattr(fact, key))}" for key in fact.fields())
-                return f"{fact.name}: {words}"
+                details = ", ".join(f"{key} {self._brief(getattr(fact, key))}" for key in fact.fields())
+                return f"{fact.name}: {details}"
 
     def _refusal(self, fact: PeerRefused, peer: str | None) -> str | None:
         """Describe a refusal and its remedy, but only the first time, since the peer keeps retrying."""
         host = host_of(fact.address)
         shown = peer or host, fact.reason
-        if fact.reason in PASSING or shown in self._refused or len(self._refused) >= REFUSED_MAX:
+        if fact.reason in TRANSIENT or shown in self._refused or len(self._refused) >= REFUSED_MAX:
             return None
         self._refused.add(shown)
         means, remedy = OUTCOMES.get(fact.reason, (fact.reason, ""))

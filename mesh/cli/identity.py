@@ -24,7 +24,7 @@ def node_id(name: str | None, data: Path | None, mesh: str | None) -> str:
         if running(mesh):
             with connect(None, mesh) as client:
                 return str(client.ask("status")["id"])
-        there = data_directories.lived_in(mesh)
+        there = data_directories.used_directories(mesh)
         if not there:
             raise NoNode("no node has run here", "start one: gossamer up")
         if len(there) > 1:

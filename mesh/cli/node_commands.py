@@ -177,17 +177,19 @@ def doctor(data: Path | None, mesh: str | None, as_json: bool) -> int:
     from mesh.diagnosis import Finding, diagnose
 
     with client_of(data, mesh) as client:
-        told, listed, explained = client.ask("status"), client.ask("members"), client.ask("explain")
+        status_fields, listed, explained = client.ask("status"), client.ask("members"), client.ask("explain")
         has_older = any(each["kind"] == "older" for each in explained)
         agents = client.ask("agents") if has_older else []
-    findings = diagnose(told, listed, explained, agents)
+    findings = diagnose(status_fields, listed, explained, agents)
     rows = [{"is": each.level, "what": each.text, "remedy": each.remedy} for each in findings]
     full = {"well": all(each.level != "bad" for each in findings), "findings": rows, "explain": explained}
     out = Output(json=as_json)
     if as_json:
         out.value(full)
     marks = {"ok": "ok  ", "note": "note", "bad": "BAD "}
-    if is_first := all(each["id"] == told["id"] for each in listed):  # or the only one, which need not be a problem
+    if is_first := all(
+        each["id"] == status_fields["id"] for each in listed
+    ):  # or the only one, which need not be a problem
         text = "no other member was found yet, which is normal for the first node of a mesh"
         findings[0] = Finding("note", text, findings[0].remedy)
     for number, each in enumerate(findings):

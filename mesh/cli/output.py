@@ -31,7 +31,7 @@ class Output:
     def note(self, text: str, hang: int | None = None) -> None:
         """Print a line in text mode only, wrapped if ``hang`` is given. Escape text from peers before this call."""
         if not self.json:
-            self._line(text if hang is None else folded(text, sys.stdout, hang))
+            self._line(text if hang is None else wrap(text, sys.stdout, hang))
 
     def table(self, rows: Sequence[Mapping[str, Any]], columns: Sequence[str], full: Any = None) -> None:
         """Print the whole rows (or ``full`` instead) as JSON or, in text mode, a table of ``columns``."""
@@ -64,7 +64,7 @@ class Output:
         sys.stdout.flush()
 
 
-def folded(text: str, screen: TextIO, hang: int = 2) -> str:
+def wrap(text: str, screen: TextIO, hang: int = 2) -> str:
     """Wrap ``text`` to the width of a terminal, with a hanging indent of ``hang``. Files and pipes get it as is."""
     if len(text) < 40 or not screen.isatty():
         return text
@@ -85,7 +85,7 @@ def say(text: str, *, err: bool = False) -> None:
 
 def complain(text: str, remedy: str = "") -> None:
     """One line on standard error: what went wrong, then what to do."""
-    line = folded(f"gossamer: {escape(text)}" + (f" — {escape(remedy)}" if remedy else ""), sys.stderr)
+    line = wrap(f"gossamer: {escape(text)}" + (f" — {escape(remedy)}" if remedy else ""), sys.stderr)
     try:
         sys.stderr.write(line + "\n")
         sys.stderr.flush()
@@ -127,7 +127,7 @@ class EventLines:
     def say(self, text: str) -> None:
         """Print a line in text mode only."""
         if not self.json:
-            self._out.put(folded(text, sys.stdout) + "\n")
+            self._out.put(wrap(text, sys.stdout) + "\n")
 
     def close(self) -> None:
         """Wait briefly for the remaining lines, and restore standard error."""

@@ -15,7 +15,7 @@ from mesh.cli.values import escape_lines
 from mesh.transport.system import aside
 
 BACKLOG_BYTES_MAX = 1 << 20  # of lines that wait for a slow reader
-LAST_WORDS_S = 1.0  # how long the exit waits for the remaining output
+FLUSH_S = 1.0  # how long the exit waits for the remaining output
 
 
 Lines = tuple[bytes, int]  # the data, and how many lines are lost if it cannot be written
@@ -65,7 +65,7 @@ class Writer:
         except queue.Full:
             self._miss(missing + 1)
 
-    def close(self, within_s: float = LAST_WORDS_S) -> None:
+    def close(self, within_s: float = FLUSH_S) -> None:
         """Wait until all is written, but no longer than ``within_s``. The file stays open: it is not ours."""
         self._is_over = True
         with suppress(queue.Full):  # then the thread is busy, and sees the flag by itself

@@ -33,15 +33,15 @@ def agents_in(path: Path) -> tuple[Agent, ...]:
     found = tuple(dict.fromkeys(each for each in vars(module).values() if isinstance(each, Agent)))
     if not found:
         raise ControlError(f"{path} defines no agent", 'write in it: agent = Agent("name")')
-    if (told := os.environ.get(ENVIRONMENT)) is not None:
-        _appoint(path, found, json.loads(told))
+    if (settings := os.environ.get(ENVIRONMENT)) is not None:
+        _configure(path, found, json.loads(settings))
     return found
 
 
-def _appoint(path: Path, agents: tuple[Agent, ...], told: dict[str, Any]) -> None:
+def _configure(path: Path, agents: tuple[Agent, ...], settings: dict[str, Any]) -> None:
     """Apply the name, namespace, callers and configuration from the crew's file to the file's agent."""
     if len(agents) > 1:
         raise ControlError(f"{path} defines {len(agents)} agents", "in a crew, each agent has a file of its own")
     agent = agents[0]
-    agent.name, agent.namespace, agent.config = told["name"], told["namespace"], told["config"]
-    agent.callers = None if told["callers"] is None else tuple(told["callers"])
+    agent.name, agent.namespace, agent.config = settings["name"], settings["namespace"], settings["config"]
+    agent.callers = None if settings["callers"] is None else tuple(settings["callers"])

@@ -21,9 +21,9 @@ from mesh.cli.data_directories import SOCKET, SOCKET_PATH_BYTES_MAX, refer
 from mesh.cli.errors import ControlError
 
 CLIENTS_MAX = 512  # concurrent connections: enough for a shell loop with &; further ones are answered with Busy
-HEARD_OUT_S = 1.0  # how long the input of a refused client is still read
+DISCARD_INPUT_S = 1.0  # how long the input of a refused client is still read
 STOPPING_S = 1.0  # between heartbeats to a `leave` that waits, so that its timeout does not run out
-THERE_S = 0.5  # how often to check that a waiting command is still connected
+DISCONNECT_POLL_S = 0.5  # how often to check that a waiting command is still connected
 
 # The errors that a request may normally raise, apart from the packages' root errors, which the caller names. Any
 # other error is a bug: it is reported to the client, and raised again.
@@ -103,8 +103,8 @@ class ControlServer:
         self._clients[task] = None
         try:
             if len(self._clients) > CLIENTS_MAX:
-                await self._tell(writer, _error("Busy", f"{CLIENTS_MAX} commands are already running; try again"))
-                await self._hear_out(reader, writer)
+                await self._send(writer, _error("Busy", f"{CLIENTS_MAX} commands are already running; try again"))
+                await self._discard_input(reader, writer)
                 return
             while await self._serve_one(reader, writer):
                 pass
@@ -120,13 +120,13 @@ class ControlServer:
         """Read a request and answer it. Returns whether another may follow."""
         size = LENGTH.unpack(await reader.readexactly(LENGTH.size))[0]
         if size > REQUEST_BYTES_MAX:
-            await self._tell(writer, _error("TooLarge", f"a request has at most {REQUEST_BYTES_MAX} bytes, got {size}"))
-            await self._hear_out(reader, writer)
+            await self._send(writer, _error("TooLarge", f"a request has at most {REQUEST_BYTES_MAX} bytes, got {size}"))
+            await self._discard_input(reader, writer)
             return False
         try:
             request = ask.decode(await reader.readexactly(size))
         except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, ValueError) as wrong:
-            await self._tell(writer, _error("Malformed", self._refusal(wrong)))
+            await self._send(writer, _error("Malformed", self._refusal(wrong)))
             return True
         try:
             if isinstance(request, ask.AnyStream):
@@ -136,11 +136,11 @@ class ControlServer:
         except ConnectionError:
             raise  # the command disconnected during the answer
         except self._expected as failed:
-            answer = pack(_error(type(failed).__name__, _words(failed)), ANSWER_BYTES_MAX)
+            answer = pack(_error(type(failed).__name__, _error_text(failed)), ANSWER_BYTES_MAX)
         except Exception as bug:
-            await self._tell(writer, _error("Bug", f"the node failed with {type(bug).__name__}; see its output"))
+            await self._send(writer, _error("Bug", f"the node failed with {type(bug).__name__}; see its output"))
             raise
-        await self._hand_over(writer, answer)
+        await self._write(writer, answer)
         if isinstance(request, ask.Leave):
             await self._leave_and_wait(writer)
         return True
@@ -152,7 +152,7 @@ class ControlServer:
         self._leave()
         while True:
             await asyncio.sleep(STOPPING_S)
-            await self._tell(writer, {"stopping": True})
+            await self._send(writer, {"stopping": True})
 
     def _refusal(self, wrong: Exception) -> str:
         """Why a request cannot be decoded. Older commands print this text, and later ones look for ``wrong`` in it."""
@@ -167,7 +167,7 @@ class ControlServer:
         """Return the node's answer. It is cancelled if the command disconnects, since a request may take a day."""
         answering = asyncio.ensure_future(self._answers.answer(request))
         try:
-            while not (await asyncio.wait((answering,), timeout=THERE_S))[0]:
+            while not (await asyncio.wait((answering,), timeout=DISCONNECT_POLL_S))[0]:
                 if reader.at_eof():
                     raise ConnectionResetError("the command went away")
             return answering.result()
@@ -175,22 +175,22 @@ class ControlServer:
             answering.cancel()
             await asyncio.gather(answering, return_exceptions=True)
 
-    async def _tell(self, writer: asyncio.StreamWriter, message: dict[str, Any]) -> None:
-        await self._hand_over(writer, pack(message, ANSWER_BYTES_MAX))
+    async def _send(self, writer: asyncio.StreamWriter, message: dict[str, Any]) -> None:
+        await self._write(writer, pack(message, ANSWER_BYTES_MAX))
 
-    async def _hand_over(self, writer: asyncio.StreamWriter, packed: bytes) -> None:
+    async def _write(self, writer: asyncio.StreamWriter, packed: bytes) -> None:
         if writer.is_closing():  # it would be lost in silence, and uvloop raises a RuntimeError for it
             raise ConnectionResetError("the command went away")
         writer.write(packed)
         await writer.drain()
 
-    async def _hear_out(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _discard_input(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Briefly discard further input. Closing with unread bytes resets the connection, which may lose the answer."""
         if len(self._clients) > 2 * CLIENTS_MAX:
             return
         writer.write_eof()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(HEARD_OUT_S):
+            async with asyncio.timeout(DISCARD_INPUT_S):
                 while await reader.read(1 << 16):
                     pass
 
@@ -202,7 +202,7 @@ class ControlServer:
         tasks: list[asyncio.Future[Any]] = [first]
         try:
             await asyncio.sleep(0)  # the stream has subscribed by now, so it misses nothing after "started"
-            await self._tell(writer, {"started": True})
+            await self._send(writer, {"started": True})
             sending = asyncio.ensure_future(self._send_all(first, items, writer))
             tasks += (asyncio.ensure_future(reader.read(1)), sending)
             await asyncio.wait(tasks[1:], return_when=asyncio.FIRST_COMPLETED)
@@ -218,10 +218,10 @@ class ControlServer:
         self, first: asyncio.Future[Any], items: AsyncIterator[Any], writer: asyncio.StreamWriter
     ) -> None:
         with contextlib.suppress(StopAsyncIteration):
-            await self._tell(writer, {"item": await first})
+            await self._send(writer, {"item": await first})
         async for item in items:
-            await self._tell(writer, {"item": item})
-        await self._tell(writer, {"end": True})
+            await self._send(writer, {"item": item})
+        await self._send(writer, {"end": True})
 
 
 async def _cancel(tasks: list[asyncio.Task[None]]) -> None:
@@ -234,7 +234,7 @@ def _error(kind: str, text: str) -> dict[str, str]:
     return {"error": kind, "text": text}
 
 
-def _words(failed: BaseException) -> str:
+def _error_text(failed: BaseException) -> str:
     """Format an exception as one line, with Python calls replaced by their commands.
 
     The text of a ``KeyError`` is only its key's repr, and that of a ``TimeoutError`` is often empty.

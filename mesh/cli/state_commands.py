@@ -42,17 +42,17 @@ def _write(do: str, key: str, done: Done, **fields: Any) -> Any:
         )  # fmt: skip
 
 
-def _wrote(key: str, done: Done, value: Any = None, *, tell: bool = False) -> None:
+def _report(key: str, done: Done, value: Any = None, *, has_result: bool = False) -> None:
     """Report a finished write as JSON. In text mode, print only its value, and only if it ``has_result``."""
     out = Output(json=done["as_json"])
     if done["as_json"]:
         out.value({"key": key, "value": value, "durable": True, "confirmed": done["confirm"]})
-    elif tell:
+    elif has_result:
         out.value(value)
 
 
-def _with_value(do: str, says: str) -> click.Command:
-    @command(do, help=says)
+def _with_value(do: str, help_text: str) -> click.Command:
+    @command(do, help=help_text)
     @click.argument("key", shell_complete=complete_key)
     @click.argument("value")
     @write_options
@@ -61,19 +61,19 @@ def _with_value(do: str, says: str) -> click.Command:
 
         parsed = parse(value)
         _write(do, key, done, value=parsed)
-        _wrote(key, done, parsed)
+        _report(key, done, parsed)
 
     made: click.Command = write
     return made
 
 
-def _with_amount(name: str, sign: int, says: str) -> click.Command:
-    @command(name, help=says)
+def _with_amount(name: str, sign: int, help_text: str) -> click.Command:
+    @command(name, help=help_text)
     @click.argument("key", shell_complete=complete_key)
     @click.argument("n", type=int, default=1)
     @write_options
     def write(key: str, n: int, **done: Unpack[Done]) -> None:
-        _wrote(key, done, _write("incr", key, done, amount=sign * n), tell=True)
+        _report(key, done, _write("incr", key, done, amount=sign * n), has_result=True)
 
     made: click.Command = write
     return made
@@ -98,7 +98,7 @@ def edit(key: str, **done: Unpack[Done]) -> None:
     with edited(base) as new:
         if new != base:
             _write("edit", key, done, base=base, new=new)
-    _wrote(key, done, new)
+    _report(key, done, new)
 
 
 @command()
@@ -107,7 +107,7 @@ def edit(key: str, **done: Unpack[Done]) -> None:
 def delete(key: str, **done: Unpack[Done]) -> None:
     """Delete KEY and everything below it."""
     _write("delete", key, done)
-    _wrote(key, done)
+    _report(key, done)
 
 
 @command()

@@ -51,11 +51,11 @@ async def watch_task(node: Node, request: ask.TaskWatch) -> AsyncGenerator[Any, 
     task = await _found(node, request.id)
     async with aclosing(task.events(request.after)) as events:
         while True:
-            coming, told = asyncio.ensure_future(anext(events, None)), ""
+            coming, last_reason = asyncio.ensure_future(anext(events, None)), ""
             try:
                 while request.reasons and not (await asyncio.wait([coming], timeout=REASON_S))[0]:
-                    if task.reason not in ("", told):
-                        yield {"reason": (told := task.reason)}
+                    if task.reason not in ("", last_reason):
+                        yield {"reason": (last_reason := task.reason)}
                 event = await coming
             finally:
                 coming.cancel()

@@ -103,10 +103,10 @@ def show(id: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
     if as_json:
         out.value(found)
     else:
-        print_details(out, found, _node_words(data, mesh))
+        print_details(out, found, _node_arguments(data, mesh))
 
 
-def _node_words(data: Path | None, mesh: str | None) -> list[str]:
+def _node_arguments(data: Path | None, mesh: str | None) -> list[str]:
     """The options with which a suggested command reaches the same node."""
     return [word for name, each in (("--data", data), ("--mesh", mesh)) if each for word in (name, str(each))]
 

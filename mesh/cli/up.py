@@ -23,7 +23,7 @@ from mesh import Agent, Message, Node
 from mesh.cli import data_directories
 from mesh.cli.control import Client
 from mesh.cli.errors import ControlError, Misused, NoNode
-from mesh.cli.event_lines import News
+from mesh.cli.event_lines import EventPrinter
 from mesh.cli.gateways import Gateways, prepare
 from mesh.cli.output import EventLines, complain
 from mesh.cli.server import ControlServer
@@ -167,17 +167,17 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
         except ValueError as failed:
             raise Misused(str(failed), "see gossamer up --help") from failed
         except OSError as failed:
-            raise ControlError(*_os_words(failed, options, data)) from failed
-        if is_new and (resting := _resting(options.mesh, data)):
+            raise ControlError(*_describe_os_error(failed, options, data)) from failed
+        if is_new and (stopped := _stopped_nodes(options.mesh, data)):
             complain(
-                f"{name} is a new node, named after this host; an earlier one is not running: {', '.join(resting)}",
-                f"to start that one: gossamer up {resting[0]}",
+                f"{name} is a new node, named after this host; an earlier one is not running: {', '.join(stopped)}",
+                f"to start that one: gossamer up {stopped[0]}",
             )
         return node, data
     raise ControlError(f"a node is already running with the data directory {taken}", "use another NAME, or --data")
 
 
-def _os_words(failed: OSError, options: UpOptions, data: Path) -> tuple[str, str]:
+def _describe_os_error(failed: OSError, options: UpOptions, data: Path) -> tuple[str, str]:
     """Return the message and the remedy for a system error."""
     if failed.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.EACCES) and failed.filename is None:
         what = "the port is in use" if failed.errno == errno.EADDRINUSE else os.strerror(failed.errno)
@@ -189,9 +189,9 @@ def _os_words(failed: OSError, options: UpOptions, data: Path) -> tuple[str, str
     return f"cannot start in {data}: {failed.strerror or failed}", "check its owner and permissions, or use --data"
 
 
-def _resting(mesh: str, own: Path) -> list[str]:
+def _stopped_nodes(mesh: str, own: Path) -> list[str]:
     """Return the other nodes of a mesh that ran on this machine and are stopped: its host may have been renamed."""
-    return [each.name for each in data_directories.lived_in(mesh) if each != own and not _runs(each)]
+    return [each.name for each in data_directories.used_directories(mesh) if each != own and not _runs(each)]
 
 
 def _runs(data: Path) -> bool:
@@ -236,14 +236,14 @@ async def run(options: UpOptions, lines: EventLines) -> None:
     @node.on_message
     async def show_message(message: Message[Any]) -> None:
         fields = {"event": "message", "from": str(message.sender), "body": message.body}
-        lines.event(fields, f"message from {news.called(message.sender)}: {show(message.body)}")
+        lines.event(fields, f"message from {printer.name_of(message.sender)}: {show(message.body)}")
 
     secret_file = options.secret_file and str(options.secret_file.absolute())
     server = ControlServer(
         node, data, leave=over.set, errors=ROOTS, version=own_version(), chaos=options.chaos,
         invitation={"secret_file": secret_file, "open": options.open, "discovery": options.discovery},
     )  # fmt: skip
-    news = News(node, lines, server)
+    printer = EventPrinter(node, lines, server)
     link, gateways = None, contextlib.AsyncExitStack()
     beside: list[asyncio.Task[Any]] = []
     try:
@@ -265,12 +265,12 @@ async def run(options: UpOptions, lines: EventLines) -> None:
         if options.secret_file is None and not options.open and options.listen is None:
             complain(REACH_OTHERS)
         elif not options.json:
-            beside.append(asyncio.create_task(news.explain_if_alone()))
-        telling = asyncio.create_task(news.tell(facts))
-        beside += [telling, waiting := asyncio.create_task(over.wait())]
-        await asyncio.wait((telling, waiting), return_when=asyncio.FIRST_COMPLETED)
-        if telling.done():
-            telling.result()  # raises its error, if it failed
+            beside.append(asyncio.create_task(printer.explain_if_alone()))
+        printing = asyncio.create_task(printer.print_events(facts))
+        beside += [printing, waiting := asyncio.create_task(over.wait())]
+        await asyncio.wait((printing, waiting), return_when=asyncio.FIRST_COMPLETED)
+        if printing.done():
+            printing.result()  # raises its error, if it failed
             await over.wait()
         over_ctrl_c = "\r" if sys.stdout.isatty() else ""
         lines.say(f"{over_ctrl_c}stopping; its state stays in {escape(str(data))}")
@@ -294,8 +294,8 @@ def surface(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     no report. One start in four showed this error.
     """
     if context.get("message") == "Fatal error on SSL protocol":
-        slip = context.get("exception")
-        if isinstance(slip, RuntimeError) and str(slip).endswith("the handler is closed"):
+        error = context.get("exception")
+        if isinstance(error, RuntimeError) and str(error).endswith("the handler is closed"):
             return
     loop.default_exception_handler(context)
 

@@ -92,8 +92,10 @@ class NodeAccess:
             (agent.name, agent.tags, each) for agent in agents for each in agent.capabilities.values()
         )
 
-    async def call(self, name: str, arguments: Any, talk: Conversation | None = None) -> Any:
-        return await self._node.call(name, arguments, namespace=self._namespace, timeout=CALL_S, conversation=talk)
+    async def call(self, name: str, arguments: Any, conversation: Conversation | None = None) -> Any:
+        return await self._node.call(
+            name, arguments, namespace=self._namespace, timeout=CALL_S, conversation=conversation
+        )
 
     async def stream(self, name: str, arguments: Any) -> AsyncGenerator[Any, None]:
         answers = self._node.call(name, arguments, namespace=self._namespace, stream=True)

@@ -14,7 +14,7 @@ from mesh import Part
 PART_FIELDS = frozenset(Part.__struct_fields__)
 
 
-class NoPlace(ValueError):
+class NoParameter(ValueError):
     """Part of a message matches no parameter of the function."""
 
 
@@ -67,7 +67,8 @@ def to_arguments(parts: Sequence[Part], schema: Mapping[str, Any], also: Mapping
     """The arguments for a function with this JSON schema.
 
     A data part that is an object supplies arguments by name. The rest goes to the first free parameter that accepts it,
-    as parts or else as text. ``also`` has the message's own fields, for parameters of these names. Raises ``NoPlace``.
+    as parts or else as text. ``also`` has the message's own fields, for parameters of these names.
+    Raises ``NoParameter``.
     """
     properties = schema.get("properties", {})
     given: dict[str, Any] = {}
@@ -80,11 +81,11 @@ def to_arguments(parts: Sequence[Part], schema: Mapping[str, Any], also: Mapping
     free = [name for name in properties if name not in given and name not in also]
     free.sort(key=lambda name: name not in schema.get("required", ()))
     if rest:
-        given |= _placed(rest, properties, free, schema)
+        given |= _assign(rest, properties, free, schema)
     return given | {name: value for name, value in also.items() if name in properties and name not in given}
 
 
-def _placed(
+def _assign(
     rest: list[Part], properties: Mapping[str, Any], free: list[str], schema: Mapping[str, Any]
 ) -> dict[str, Any]:
     for name in free:
@@ -103,7 +104,7 @@ def _placed(
     if len(rest) == 1 and rest[0].data is not None and free:
         return {free[0]: rest[0].data}
     names = ", ".join(properties) or "none"
-    raise NoPlace(f"the function takes no such message; its parameters are: {names}. Send them by name, as data")
+    raise NoParameter(f"the function takes no such message; its parameters are: {names}. Send them by name, as data")
 
 
 def _is_part(wanted: Any, schema: Mapping[str, Any]) -> bool:

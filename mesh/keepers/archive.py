@@ -12,16 +12,16 @@ from mesh import Closed, MeshError, Node, NodeId, Request, StorageFault
 from mesh.extension import Context
 from mesh.keepers.batcher import encode_reply
 from mesh.keepers.copies import Copies
-from mesh.keepers.following import Following
+from mesh.keepers.following import Watches
 from mesh.keepers.keeper import Keeper
 from mesh.keepers.placement import Placement
-from mesh.keepers.questions import Questions
+from mesh.keepers.questions import QuestionBatcher
 from mesh.keepers.record_store import RecordStore
-from mesh.keepers.records import KeptRecords
+from mesh.keepers.records import ReplicatedRecords
 from mesh.keepers.repair import Repair
 from mesh.keepers.wire import Answer, Changed, Header, Names, Question, Read, decode_questions, encode
 
-LOOK_EVERY_S = 2.0  # interval of the upkeep, which repairs copies and removes expired records
+UPKEEP_EVERY_S = 2.0  # interval of the upkeep, which repairs copies and removes expired records
 SETTLED_S = 0.5  # members often join and leave together, so copies move only after this long without a change …
 SETTLING_MAX = 10  # … or after this many such pauses
 WAKE_EVERY = 5  # upkeep rounds between two polls by readers that received no notification
@@ -44,17 +44,19 @@ class Archive:
     ) -> None:
         names, clock = Names(name), context.now_ms
         self.context, self.placement = context, placement
-        self._loaded, self._moved = asyncio.Event(), asyncio.Event()
+        self._loaded, self._members_changed = asyncio.Event(), asyncio.Event()
         self.store = RecordStore(node.store(names.store), self._on_written, clock(), bytes_max)
         self.store.on_damage = self._on_damage
-        self.questions = Questions(node, names.ask, context.spawn, self._ask)
+        self.questions = QuestionBatcher(node, names.ask, context.spawn, self._ask)
         self._copies = Copies(node, names.push, placement, self.questions)
-        self._following = Following(node.id, self.store, self._copies, self.questions)
-        self.keeper = self.keeper_type(self.store, clock, self._following.watch, self._following.wake)
+        self._watches = Watches(node.id, self.store, self._copies, self.questions)
+        self.keeper = self.keeper_type(self.store, clock, self._watches.watch, self._watches.wake)
         self.repair = Repair(
             context, self.store, self.keeper, self.questions, placement, is_periodic=bytes_max is not None
         )
-        self.records = KeptRecords(node, names.list, self.store, self.questions, self._copies, self._following, clock)
+        self.records = ReplicatedRecords(
+            node, names.list, self.store, self.questions, self._copies, self._watches, clock
+        )
         node.on(names.push)(self.repair.on_push)
         node.on(names.list)(self._on_list)
         placement.on_change.add(self._on_members)
@@ -63,7 +65,7 @@ class Archive:
 
     def close(self) -> None:
         """Wake the readers and cancel the background tasks."""
-        self._following.close()
+        self._watches.close()
         for each in (*self._tasks, self._upkeep):
             each.cancel()
 
@@ -94,33 +96,33 @@ class Archive:
         self._copies.hint(id)
 
     def _on_written(self, changed: dict[str, Header], written: dict[str, Any]) -> None:
-        self.repair.look(changed.values())
-        self._following.tell(changed, written)
-        self.records.tell(changed.values())
+        self.repair.check_changed(changed.values())
+        self._watches.notify(changed, written)
+        self.records.notify(changed.values())
 
     def _on_members(self) -> None:
-        self._moved.set()
-        self._following.wake()
+        self._members_changed.set()
+        self._watches.wake()
 
     async def _run(self) -> None:
         """Load the local records, then prune and repair them until the node stops."""
         await self.store.load()
         self._loaded.set()
-        self.records.tell(self.store.open())
+        self.records.notify(self.store.open())
         await self.store.count()
-        rng, looks = self.context.rng("keepers"), 0
+        rng, rounds = self.context.rng("keepers"), 0
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_EVERY_S):
-                    await self._moved.wait()
+                async with asyncio.timeout(UPKEEP_EVERY_S):
+                    await self._members_changed.wait()
             for _ in range(SETTLING_MAX):
-                if not self._moved.is_set():
+                if not self._members_changed.is_set():
                     break
-                self._moved.clear()
+                self._members_changed.clear()
                 await asyncio.sleep(SETTLED_S)
-            looks += 1
-            if not looks % WAKE_EVERY:
-                self._following.wake()
+            rounds += 1
+            if not rounds % WAKE_EVERY:
+                self._watches.wake()
             try:
                 await self._prune()
                 if self.repair.is_due:

@@ -87,7 +87,7 @@ class Records(Protocol):
     async def list(self, kind: str) -> tuple[builtins.list[Record], builtins.list[Member]]:
         """Return all records of a kind, without entries, and the members that did not answer."""
 
-    def kept(self, kind: str) -> Iterator[Record]:
+    def list_local(self, kind: str) -> Iterator[Record]:
         """Return the open records of a kind that this node keeps, without entries. This sends no request."""
 
     def is_former(self, id: str) -> bool:

@@ -41,7 +41,7 @@ class Queue:
     """
 
     waiting: deque[tuple[Any, bytes, asyncio.Future[Any]]] = field(default_factory=deque)
-    under_way: list[tuple[Any, bytes, asyncio.Future[Any]]] = field(default_factory=list)
+    in_flight: list[tuple[Any, bytes, asyncio.Future[Any]]] = field(default_factory=list)
     since: float = 0.0
     size: int = 0  # of the waiting questions, in bytes
 
@@ -56,7 +56,7 @@ class Queue:
 
     def fail(self, why: MeshError) -> None:
         """Return the error ``why`` to all callers that still wait."""
-        for _, _, answer in [*self.under_way, *self.waiting]:
+        for _, _, answer in [*self.in_flight, *self.waiting]:
             if not answer.done():
                 answer.set_result(why)
 
@@ -97,7 +97,7 @@ class Batcher(Generic[Q, A]):
             queue.add((question, raw, answer))
         return answer
 
-    async def ask_beside(self, member: NodeId, question: Q) -> A | MeshError:
+    async def ask_unqueued(self, member: NodeId, question: Q) -> A | MeshError:
         """Like ``ask``, but bypass the queue. Use it only for a question that changes nothing."""
         outcomes = await self._outcomes(member, [question], [_encode(question)])
         return outcomes[0]
@@ -113,7 +113,7 @@ class Batcher(Generic[Q, A]):
         try:
             while waiting:
                 queue.since = loop.time()
-                batch = queue.under_way = [queue.take()]
+                batch = queue.in_flight = [queue.take()]
                 size = len(batch[0][1])
                 while waiting and not is_stalled and size + len(waiting[0][1]) < MESSAGE_BYTES_MAX:
                     size += len(waiting[0][1])
@@ -131,7 +131,7 @@ class Batcher(Generic[Q, A]):
                         each[2].set_result(outcome)
         finally:
             del self._queues[member]
-            if waiting or not all(answer.done() for _, _, answer in queue.under_way):
+            if waiting or not all(answer.done() for _, _, answer in queue.in_flight):
                 queue.fail(Closed("what was asked of keepers"))
 
     async def _outcomes(self, member: NodeId, questions: Sequence[Q], raws: Sequence[bytes]) -> Sequence[A | MeshError]:

@@ -37,7 +37,7 @@ class BlobArchive(Archive):
     def __init__(self, node: Node, context: Context, placement: Placement, bytes_max: int) -> None:
         super().__init__(node, "blobs", context, placement, bytes_max)
         self._has_work = asyncio.Event()
-        self._hopeless: set[str] = set()  # damaged blobs whose failed repair was logged
+        self._unrepairable: set[str] = set()  # damaged blobs whose failed repair was logged
         placement.on_change.add(self._has_work.set)
         self._tasks += [
             context.spawn(self._scrub(), "scrub of blobs"),
@@ -88,9 +88,9 @@ class BlobArchive(Archive):
             for id in sorted(self.store.damaged):
                 with suppress(MeshError):
                     await self._restore(id)
-            for id in sorted(self.store.damaged - self._hopeless):
+            for id in sorted(self.store.damaged - self._unrepairable):
                 log.warning("%s cannot be repaired now: put the data again, or start the members that are away", id)
-            self._hopeless = {*self.store.damaged}
+            self._unrepairable = {*self.store.damaged}
 
     async def _restore(self, id: str) -> None:
         found, header = await Lookup.ask(self, id, self.placement.here), await self.store.header(id)
@@ -107,7 +107,7 @@ class BlobArchive(Archive):
         if is_restored:
             log.info("the copy of %s on this disk was repaired", id)
             self.store.damaged.discard(id)
-            self.repair.hasten()
+            self.repair.sweep_soon()
 
     async def _restore_header(self, id: str, found: Lookup) -> bool:
         """Take the header of another member, or else rebuild it from the parts."""
@@ -170,7 +170,7 @@ class BlobArchive(Archive):
             return FIRST
         for member in dict.fromkeys(self.placement.order(id) + self.placement.here):
             if member != self.context.id:
-                answer = await self.questions.ask_beside(member, Read(id, seq - 1, is_single=True))
+                answer = await self.questions.ask_unqueued(member, Read(id, seq - 1, is_single=True))
                 if isinstance(answer, Answer) and answer.lines:
                     return answer.lines[0]
         return None

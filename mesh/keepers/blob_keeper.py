@@ -117,7 +117,7 @@ class BlobKeeper(Keeper):
 
     def _fits(self, id: str, size: int, share: float = 1.0) -> bool:
         """Whether the whole blob fits, counting the space that is reserved for incoming copies."""
-        return self._store.has_room(size - self._store.sizes.get(id, 0) + self._incoming.reserved(id), share)
+        return self._store.has_space(size - self._store.sizes.get(id, 0) + self._incoming.reserved(id), share)
 
     async def _reserve(self, new: Create, header: Header | None, asker: NodeId) -> Answer:
         """Begin an upload, if all of it fits."""
@@ -152,7 +152,7 @@ class BlobKeeper(Keeper):
     async def _extend(self, more: Extend, mine: Header | None, asker: NodeId) -> Answer:
         theirs = more.header
         if is_tombstone(theirs):
-            return await self._bury(more, mine)
+            return await self._store_tombstone(more, mine)
         if mine is not None and is_tombstone(mine):
             # A member of version 1 may have accepted a put without raising the epoch, so its copy always wins.
             if not theirs.closed_ms or (more.now_ms and mine.epoch > theirs.epoch):
@@ -164,14 +164,14 @@ class BlobKeeper(Keeper):
                 mine.copies = theirs.copies
         if mine is not None and is_complete(mine):
             await self._fill(mine, more.after, more.lines)
-        elif not self._store.has_room(theirs.size - self._store.sizes.get(theirs.id, 0)):
+        elif not self._store.has_space(theirs.size - self._store.sizes.get(theirs.id, 0)):
             return Answer(FULL)
         answer = await super()._extend(more, mine, asker)
         if more.lines:
             self._use(theirs.id)
         return answer
 
-    async def _bury(self, more: Extend, mine: Header | None) -> Answer:
+    async def _store_tombstone(self, more: Extend, mine: Header | None) -> Answer:
         """Replace the copy by the tombstone, unless it is of a later put."""
         theirs, now = more.header, self._clock()
         if mine is None or theirs.epoch > mine.epoch:

@@ -14,7 +14,7 @@ from mesh.keepers.base import COPIES
 from mesh.keepers.batcher import LATER
 from mesh.keepers.log import rank
 from mesh.keepers.placement import Placement
-from mesh.keepers.questions import Questions
+from mesh.keepers.questions import QuestionBatcher
 from mesh.keepers.wire import (
     BEHIND,
     CLOSED,
@@ -31,7 +31,7 @@ from mesh.keepers.wire import (
 )
 
 TRIES = 4
-ON_ITS_WAY_S = 0.02  # a record may still be in flight to a keeper: wait, and ask it again before a repair
+IN_FLIGHT_S = 0.02  # a record may still be in flight to a keeper: wait, and ask it again before a repair
 PUSHED_S = 15.0  # time limit of a push; the next one continues where it stopped
 HINTS_MAX = 10_000  # records of which a keeper missed a write; beyond it, the sweep finds them later
 REPAIRED_AT_ONCE = 32
@@ -51,7 +51,7 @@ class Copy:
 class Copies:
     """Queries the keepers of a record, and all members if the keepers do not have it."""
 
-    def __init__(self, node: Node, push: str, placement: Placement, questions: Questions) -> None:
+    def __init__(self, node: Node, push: str, placement: Placement, questions: QuestionBatcher) -> None:
         """``push`` names the request that makes a member send its copy to others."""
         self._node, self._push, self._placement, self._questions = node, push, placement, questions
         self._wanted: dict[str, int] = {}  # the number of copies, where it differs from the default
@@ -155,7 +155,7 @@ class Copies:
             if not answers:
                 raise KeepersUnreachable(id, keepers)
             if not number and any(each.code == MISSING for each in answers.values()):
-                await asyncio.sleep(ON_ITS_WAY_S)
+                await asyncio.sleep(IN_FLIGHT_S)
             else:
                 await self.repair(id)
         if not done:

@@ -48,7 +48,7 @@ class Download:
             for _ in range(len(self._members)):
                 member = self._members[0]
                 for each in range(after + len(self._coming), min(after + AHEAD, self._size)):
-                    asked = self._archive.questions.ask_beside(member, Read(self._id, each, is_single=True))
+                    asked = self._archive.questions.ask_unqueued(member, Read(self._id, each, is_single=True))
                     self._coming.append(start_later(asked, "part of a blob"))
                 answer = await self._coming[0]
                 if isinstance(answer, MeshError):

@@ -16,17 +16,17 @@ from typing import Any
 from mesh import Closed, KeepersUnreachable, NodeId, UnknownRecord
 from mesh.keepers.copies import Copies, Copy
 from mesh.keepers.log import version
-from mesh.keepers.questions import Questions
+from mesh.keepers.questions import QuestionBatcher
 from mesh.keepers.record_store import RecordStore
 from mesh.keepers.wire import Answer, Changed, Header, Read, decode_row
 
 WATCHED_MAX = 100_000  # records; watchers of further ones rely on polling
 
 
-class Following:
+class Watches:
     """Tracks this node's readers, and the other nodes that watch its records."""
 
-    def __init__(self, me: NodeId, store: RecordStore, copies: Copies, questions: Questions) -> None:
+    def __init__(self, me: NodeId, store: RecordStore, copies: Copies, questions: QuestionBatcher) -> None:
         self._me, self._store, self._copies, self._questions = me, store, copies, questions
         self._readers: dict[str, list[asyncio.Future[bytes]]] = {}  # waiting for the next change of a record
         self._watchers: dict[str, set[NodeId]] = {}
@@ -40,7 +40,7 @@ class Following:
         if len(self._watchers) > WATCHED_MAX:
             del self._watchers[next(iter(self._watchers))]
 
-    def tell(self, changed: dict[str, Header], written: Mapping[str, Any]) -> None:
+    def notify(self, changed: dict[str, Header], written: Mapping[str, Any]) -> None:
         """Notify the local readers and the remote watchers of these records."""
         for id in [each for each in changed if each in self._watchers or each in self._readers]:
             row = written.get(f"c/{id}") or b""
@@ -84,10 +84,10 @@ class Following:
         try:
             copy: Copy | None = await self._ask(id, after)
             while copy is None or not (copy.header.seq > after or copy.header.closed_ms):
-                copy = _whole(await changed, after)
+                copy = _from_notification(await changed, after)
                 if copy is None:
                     changed = self._changed(id)
-                    copy = await self._look(id, after)
+                    copy = await self._poll(id, after)
             return copy
         finally:
             self._leave(id, changed)
@@ -101,7 +101,7 @@ class Following:
             base = copy.chain if copy else b""
             while True:
                 if copy is not None and copy.chain != (seen[-1] if seen else base):
-                    copy = await self._again(id, first, seen)  # the other side of a partition has won
+                    copy = await self._read_diverged(id, first, seen)  # the other side of a partition has won
                     if copy is not None:
                         first = min(first, copy.after)
                         del seen[copy.after - first :]
@@ -115,11 +115,11 @@ class Following:
                 row = await changed
                 changed = self._changed(id)
                 after = first + len(seen)
-                copy = _whole(row, after) or await self._look(id, after)
+                copy = _from_notification(row, after) or await self._poll(id, after)
         finally:
             self._leave(id, changed)
 
-    async def _look(self, id: str, after: int) -> Copy | None:
+    async def _poll(self, id: str, after: int) -> Copy | None:
         """Return the entries after ``after``, or None if no member can supply them now."""
         with suppress(KeepersUnreachable, UnknownRecord):  # an open record never expires, so it will be back
             return await self._ask(id, after)
@@ -142,7 +142,7 @@ class Following:
     async def _best(self, id: str, after: int) -> Copy:
         return await self._copies.read(id, after, watch=self._me not in self._copies.keepers(id))
 
-    async def _again(self, id: str, first: int, seen: list[bytes]) -> Copy | None:
+    async def _read_diverged(self, id: str, first: int, seen: list[bytes]) -> Copy | None:
         """Read from the first entry that differs from what the reader has seen. Returns None as ``_poll`` does."""
         try:
             copy = await self._copies.read(id, first)
@@ -156,7 +156,7 @@ class Following:
         return Copy(copy.header, first + same, seen[same - 1] if same else copy.chain, copy.lines[same:])
 
 
-def _whole(row: bytes, after: int) -> Copy | None:
+def _from_notification(row: bytes, after: int) -> Copy | None:
     """Return the record after ``after``, if the notification included all of it."""
     if not row:
         return None

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from zlib import crc32
 
-PLACES = 1 << 18  # one byte each; with 25,000 ids, 9 % of new ones are false positives
+COUNTERS = 1 << 18  # one byte each; with 25,000 ids, 9 % of new ones are false positives
 FULL = 255  # a counter that reaches this value stays there
 
 
@@ -15,19 +15,19 @@ class IdFilter:
     """A set of ids with false positives, but no false negatives."""
 
     def __init__(self) -> None:
-        self._counts = bytearray(PLACES)
+        self._counts = bytearray(COUNTERS)
 
     def __contains__(self, id: str) -> bool:
-        return self._counts[crc32(id.encode()) % PLACES] > 0
+        return self._counts[crc32(id.encode()) % COUNTERS] > 0
 
     def add(self, id: str) -> None:
         """Add an id. Repeated additions are counted."""
-        place = crc32(id.encode()) % PLACES
-        if self._counts[place] < FULL:
-            self._counts[place] += 1
+        index = crc32(id.encode()) % COUNTERS
+        if self._counts[index] < FULL:
+            self._counts[index] += 1
 
     def remove(self, id: str) -> None:
         """Undo one ``add``."""
-        place = crc32(id.encode()) % PLACES
-        if 0 < self._counts[place] < FULL:
-            self._counts[place] -= 1
+        index = crc32(id.encode()) % COUNTERS
+        if 0 < self._counts[index] < FULL:
+            self._counts[index] -= 1

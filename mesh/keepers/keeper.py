@@ -143,7 +143,7 @@ class Keeper:
         if header is not None:
             return await self._read(header, 0)
         lines = chained(b"", UNOWNED, [new.body])
-        if not self._store.has_room(len(new.body)):
+        if not self._store.has_space(len(new.body)):
             return Answer(FULL)
         header = Header(new.kind, new.id, new.copies, seq=1, chain=lines[0].chain, head=new.head, size=len(new.body))
         self._store.put(header, 0, 0, lines)
@@ -175,7 +175,7 @@ class Keeper:
         if header.closed_ms:
             return Answer(CLOSED, header.chain, copy(header))
         size = sum(len(each.body) for each in lines[known:])
-        if not self._store.has_room(size):
+        if not self._store.has_space(size):
             return Answer(FULL)
         header.size = size + (header.size if new.after else 0)
         header.epoch = header.last = new.epoch
@@ -199,23 +199,23 @@ class Keeper:
         """Choose which of the offered copies this keeper wants."""
         now, answer = self._clock(), Answer(DONE)
         self.hand_overs += offer.is_hand_over
-        for place, each in enumerate(offer.versions):
+        for index, each in enumerate(offer.versions):
             theirs = replace(each, until_ms=local_until(each, offer.now_ms, now))
             if theirs.closed_ms and self._store.is_over(theirs.until_ms, now):
                 continue
             mine = await self._header(theirs.id)
             if self._refuses(mine, theirs, offer):
-                answer.expected.append(place)  # it is missing here, so a member of version 1 keeps its copy too
-                answer.refused.append(place)
+                answer.expected.append(index)  # it is missing here, so a member of version 1 keeps its copy too
+                answer.refused.append(index)
             elif not self._lacks(mine, theirs):
                 continue
             elif is_complete(mine):
-                answer.wanted.append(place)  # only its header changes
+                answer.wanted.append(index)  # only its header changes
             elif self._incoming.sender(theirs.id) not in (None, asker):
-                answer.expected.append(place)
+                answer.expected.append(index)
             else:
                 self._incoming.expect(theirs.id, asker, theirs.size)
-                answer.wanted.append(place)
+                answer.wanted.append(index)
         return answer
 
     def _refuses(self, mine: Header | None, theirs: Version, offer: Offer) -> bool:
@@ -238,7 +238,7 @@ class Keeper:
             if more.after > had or await self._chain(mine, more.after) != more.chain:
                 return Answer(BEHIND, mine.chain, None if before is None else before)
             size = sum(len(each.body) for each in more.lines)
-            if not self._store.has_room(size):
+            if not self._store.has_space(size):
                 return Answer(FULL)
             mine.size = size + (mine.size if more.after else 0)
             mine.seq, mine.chain = more.after + len(more.lines), more.chain

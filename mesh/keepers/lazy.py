@@ -19,7 +19,7 @@ HAND_OVER_S = 20.0  # below the 30 s that Kubernetes leaves between SIGTERM and 
 log = logging.getLogger("gossamer.keepers")
 
 
-class Keeping:
+class Archives:
     """The archives of one node. ``blob_bytes_max`` limits the size of its blobs."""
 
     def __init__(self, node: Node, context: Context, blob_bytes_max: int) -> None:

@@ -46,7 +46,7 @@ class Placement:
         self._is_current = False
         self._here: dict[NodeId, Peer] = {}
         self._pool: dict[NodeId, Peer] = {}
-        self._came: dict[NodeId, float] = {}  # when each new or restarted member came online
+        self._joined_at: dict[NodeId, float] = {}  # when each new or restarted member came online
         self._keepers: dict[tuple[str, int], list[NodeId]] = {}
         self._probes: dict[tuple[NodeId, int], asyncio.Event] = {}  # by incarnation; set after the first attempt
         self._too_old: set[NodeId] = set()
@@ -62,10 +62,10 @@ class Placement:
         present = [each for each in self._context.peers.values() if each.is_present]
         self._probe_all([each for each in present if each.version == 1])
         here, now = {each.id: each for each in present if each.id not in self._too_old}, self._context.clock()
-        self._came = {id: at for id, at in self._came.items() if id in here}
+        self._joined_at = {id: at for id, at in self._joined_at.items() if id in here}
         for id, each in here.items():
             if id not in self._here or self._here[id].incarnation != each.incarnation:
-                self._came[id] = now
+                self._joined_at[id] = now
         able = [each for each in here.values() if each.has_disk] or [*here.values()]
         self._pool = {each.id: each for each in [each for each in able if each.status != "stopping"] or able}
         self._here, self._keepers, self._is_current = here, {}, True
@@ -142,13 +142,13 @@ class Placement:
     def holders(self, id: str, copies: int) -> list[NodeId]:
         """Return its keepers, and others that may have a better copy: each side of a partition had its own keepers."""
         keepers = self.keepers(id, copies)
-        if not self._came or len(keepers) == len(self._here):
+        if not self._joined_at or len(keepers) == len(self._here):
             return keepers
         since = self._context.clock() - UNSETTLED_S
-        self._came = {node: at for node, at in self._came.items() if at > since}
+        self._joined_at = {node: at for node, at in self._joined_at.items() if at > since}
         sides: tuple[list[tuple[NodeId, bool]], ...] = [], []
         for each in self._here.values():
-            sides[each.id in self._came].append((each.id, each.has_disk))
+            sides[each.id in self._joined_at].append((each.id, each.has_disk))
         others = ranked(id, sides[0], copies) + ranked(id, sides[1], copies)
         return [*dict.fromkeys(keepers + others)]
 

@@ -16,7 +16,7 @@ PATIENCE_S = 1.0  # how long to wait for a member that is slower than others (gu
 Outcome: TypeAlias = Answer | MeshError
 
 
-class Questions(Batcher[Question, Answer]):
+class QuestionBatcher(Batcher[Question, Answer]):
     """Batches the questions of one archive. ``here`` answers for this node, and others answer the request ``name``."""
 
     def __init__(
@@ -44,10 +44,10 @@ class Questions(Batcher[Question, Answer]):
 
     async def _work(self, member: NodeId, queue: Queue) -> None:
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(PATIENCE_S / 2, self._look)
+            self._timer = asyncio.get_running_loop().call_later(PATIENCE_S / 2, self._fail_slow_members)
         await super()._work(member, queue)
 
-    def _look(self) -> None:
+    def _fail_slow_members(self) -> None:
         """Stop waiting for a member that is much slower than another one."""
         loop = asyncio.get_running_loop()
         now, due = loop.time(), self._timer.when() if self._timer is not None else 0.0
@@ -55,4 +55,4 @@ class Questions(Batcher[Question, Answer]):
             queue.since += now - due  # this node itself was stalled that long, which is not the member's fault
             if queue.since < min(self._answered, now - PATIENCE_S):
                 queue.fail(RequestTimeout(member, self._name, PATIENCE_S))
-        self._timer = loop.call_later(PATIENCE_S / 2, self._look) if self._queues else None
+        self._timer = loop.call_later(PATIENCE_S / 2, self._fail_slow_members) if self._queues else None

@@ -90,14 +90,14 @@ class RecordStore:
 
     # -- capacity ------------------------------------------------------------------------------------------------------
 
-    def has_room(self, more: int, share: float = 1.0) -> bool:
+    def has_space(self, more: int, share: float = 1.0) -> bool:
         """Whether ``more`` bytes fit into that share of the limit."""
         return self._bytes_max is None or self._size + more <= self._bytes_max * share
 
     @property
     def excess(self) -> int:
         """The bytes by which closed records exceed ``NEARLY`` of the limit. Uploads may fail, so they do not count."""
-        if self._bytes_max is None or self.has_room(0, NEARLY):
+        if self._bytes_max is None or self.has_space(0, NEARLY):
             return 0
         return max(0, self._size - sum(each.size for each in self._open.values()) - int(self._bytes_max * NEARLY))
 

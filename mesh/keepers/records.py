@@ -15,9 +15,9 @@ from mesh import KeepersUnreachable, Member, MeshError, Node, NodeId, RecordFenc
 from mesh.callbacks import Callbacks
 from mesh.keepers.base import COPIES, UNOWNED, Entry, Epoch, Record
 from mesh.keepers.copies import TRIES, Copies, Copy
-from mesh.keepers.following import Following
+from mesh.keepers.following import Watches
 from mesh.keepers.log import supersedes
-from mesh.keepers.questions import Questions
+from mesh.keepers.questions import QuestionBatcher
 from mesh.keepers.record_store import RecordStore
 from mesh.keepers.wire import (
     DONE,
@@ -46,15 +46,21 @@ KEEP_S = 3600.0  # how long a closed record is kept, unless its head has ``keep_
 _decode = msgspec.msgpack.Decoder().decode
 
 
-class KeptRecords:
+class ReplicatedRecords:
     """Implements ``Records``. ``listing`` names the stream of another node's headers; ``clock`` is wall time in ms."""
 
     def __init__(
-        self, node: Node, listing: str, store: RecordStore, questions: Questions, copies: Copies, following: Following,
+        self,
+        node: Node,
+        listing: str,
+        store: RecordStore,
+        questions: QuestionBatcher,
+        copies: Copies,
+        watches: Watches,
         clock: Callable[[], int],
-    ) -> None:  # fmt: skip
+    ) -> None:
         self._node, self._listing, self._store, self._questions, self._copies = node, listing, store, questions, copies
-        self._following, self._clock, self._me = following, clock, [node.id]
+        self._watches, self._clock, self._me = watches, clock, [node.id]
         self._callbacks: dict[str, Callbacks[Callable[[Record], object]]] = defaultdict(Callbacks)
         self._awaited: dict[str, Callable[[], object]] = {}
         # The length and chain of the records that this node wrote to last.
@@ -151,14 +157,14 @@ class KeptRecords:
 
     async def more(self, id: str, after: int) -> Record:
         """Wait until the record has entries after ``after`` or is closed, and return it with those entries."""
-        return _as_record(await self._following.more(id, after))
+        return _as_record(await self._watches.more(id, after))
 
     async def follow(self, id: str, after: int = 0) -> AsyncGenerator[Record, None]:
         """Yield the record now and after each change, with only the new entries, until it is closed.
 
         This continues when keepers fail.
         """
-        async with aclosing(self._following.follow(id, after)) as copies:
+        async with aclosing(self._watches.follow(id, after)) as copies:
             async for copy in copies:
                 yield _as_record(copy)
 
@@ -181,7 +187,7 @@ class KeptRecords:
         silent = [member for member, has_answered in zip(members, answered, strict=True) if not has_answered]
         return [_record(found[id], found[id].seq) for id in sorted(found)], silent
 
-    def kept(self, kind: str) -> Iterator[Record]:
+    def list_local(self, kind: str) -> Iterator[Record]:
         """Return the open records of a kind that this node keeps, without entries. This sends no request."""
         return (_record(each, each.seq) for each in self._store.open() if each.kind == kind)
 
@@ -213,7 +219,7 @@ class KeptRecords:
         """
         return self._callbacks[kind].add(callback)
 
-    def tell(self, changed: Iterable[Header]) -> None:
+    def notify(self, changed: Iterable[Header]) -> None:
         """Run the callbacks for records that changed here, or were found on disk at the start."""
         for header in changed:
             if header.kind in self._awaited:

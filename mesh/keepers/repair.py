@@ -24,14 +24,14 @@ from mesh.keepers.base import COPIES
 from mesh.keepers.keeper import PAGE_BYTES_MAX, Keeper
 from mesh.keepers.log import BLOB, is_complete, is_tombstone, rank, supersedes, version
 from mesh.keepers.placement import Placement
-from mesh.keepers.questions import Questions
+from mesh.keepers.questions import QuestionBatcher
 from mesh.keepers.record_store import RecordStore
 from mesh.keepers.wire import DONE, FULL, Answer, Extend, Header, Offer, Read, encode
 
 OFFERED_AT_ONCE = 500  # versions in one offer: about 100 KiB
 PUSHED_AT_ONCE = 32
 FAILURES_MAX = 3  # of a push: the copy there may change meanwhile
-REST_S = 0.0003  # pause between sweeps, per record: about ten times the cost of checking it
+PAUSE_PER_RECORD_S = 0.0003  # pause between sweeps, per record: about ten times the cost of checking it
 RETRY_S = (1.0, 60.0)  # after a sweep that did not reach a member; the pause doubles
 SWEEP_EVERY_S = 60.0  # for blobs: a copy may be lost, and space be freed, without a change of members …
 SWEEP_SHARE = 100  # … but the interval is at least this many pauses
@@ -76,7 +76,7 @@ class Repair:
         context: Context,
         store: RecordStore,
         keeper: Keeper,
-        questions: Questions,
+        questions: QuestionBatcher,
         placement: Placement,
         *,
         is_periodic: bool,
@@ -84,7 +84,7 @@ class Repair:
         self._context, self._me, self._is_periodic = context, context.id, is_periodic
         self._store, self._keeper, self._questions, self._placement = store, keeper, questions, placement
         self._swept: set[tuple[NodeId, int]] = set()  # the members at the last sweep, with their incarnations
-        self._due = self._rests_until = 0.0
+        self._due = self._paused_until = 0.0
         self._pause_s = RETRY_S[0]
         self._progress = 0  # grows with each page that is known to have arrived
 
@@ -193,14 +193,14 @@ class Repair:
                 self._progress += 1  # the member had a page of it, or its offer, within the last seconds
         failure: Outcome | None = None
         for start in range(0, len(pushes), PUSHED_AT_ONCE):
-            places = pushes[start : start + PUSHED_AT_ONCE]
+            indexes = pushes[start : start + PUSHED_AT_ONCE]
             if failure is None:
-                pushed = await asyncio.gather(*(self._push(headers[at].id, member) for at in places))
+                pushed = await asyncio.gather(*(self._push(headers[at].id, member) for at in indexes))
                 failure = next((each for each in (Outcome.SILENT, Outcome.REFUSED) if each in pushed), None)
                 sweep.is_settled &= failure is None
             else:
-                pushed = [failure] * len(places)
-            for at, outcome in zip(places, pushed, strict=True):
+                pushed = [failure] * len(indexes)
+            for at, outcome in zip(indexes, pushed, strict=True):
                 outcomes[at] = outcome
         return outcomes
 
@@ -231,19 +231,19 @@ class Repair:
     def is_due(self) -> bool:
         """Whether it is time for a sweep."""
         now = self._context.clock()
-        return now >= self._rests_until and (now >= self._due or self._swept != self._members())
+        return now >= self._paused_until and (now >= self._due or self._swept != self._members())
 
     def _members(self) -> set[tuple[NodeId, int]]:
         return {(each.id, each.incarnation) for each in self._placement.pool.values()}
 
-    def look(self, changed: Iterable[Header]) -> None:
+    def check_changed(self, changed: Iterable[Header]) -> None:
         """Sweep soon if one of these changed records belongs elsewhere, or if space is short."""
         for each in changed:
             if not _is_upload(each) and (not self._is_keeper(each) or (each.closed_ms and self._store.excess)):
-                self.hasten()
+                self.sweep_soon()
                 return
 
-    def hasten(self) -> None:
+    def sweep_soon(self) -> None:
         """Sweep soon."""
         self._due = 0.0
 
@@ -265,9 +265,9 @@ class Repair:
             raise
         finally:
             now = self._context.clock()
-            self._rests_until = now + REST_S * count
+            self._paused_until = now + PAUSE_PER_RECORD_S * count
             if self._is_periodic:
-                self._due = min(self._due, now + max(SWEEP_EVERY_S, SWEEP_SHARE * REST_S * count))
+                self._due = min(self._due, now + max(SWEEP_EVERY_S, SWEEP_SHARE * PAUSE_PER_RECORD_S * count))
             if not sweep.is_settled:
                 self._due = min(self._due, now + self._pause_s)
             self._pause_s = RETRY_S[0] if sweep.is_settled else min(2 * self._pause_s, RETRY_S[1])
@@ -304,7 +304,7 @@ class Repair:
 
     async def hand_over(self, left: dict[str, int]) -> None:
         """Send each record in ``left`` to one remaining member, and remove it from ``left`` once that is confirmed."""
-        moved, failures = self._context.clock(), 0
+        progress_at, failures = self._context.clock(), 0
         while left and self._placement.is_leaving:
             before, sweep = (self._progress, len(left)), Sweep(is_hand_over=True)
             async for walks in self._walks(lambda header: header.id in left):
@@ -315,8 +315,8 @@ class Repair:
             for id in [id for id in left if id not in self._store.damaged and not await self._store.header(id)]:
                 del left[id]  # it has expired
             if before != (self._progress, len(left)):
-                moved, failures = self._context.clock(), 0
-            elif (failures := failures + 1) >= FAILURES_MAX and self._context.clock() - moved >= STALLED_S:
+                progress_at, failures = self._context.clock(), 0
+            elif (failures := failures + 1) >= FAILURES_MAX and self._context.clock() - progress_at >= STALLED_S:
                 return
             if left:
                 await asyncio.sleep(HAND_OVER_PAUSE_S)

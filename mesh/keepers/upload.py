@@ -35,7 +35,7 @@ class Upload:
         self._size, self._is_measured = name.size + name.parts, False  # on disk: at most, until it is measured
         self._asked: list[NodeId] = []  # members that were asked to take it
         self._full: list[NodeId] = []
-        self._kept: set[NodeId] = set()  # in this attempt, like the next two
+        self._stored: set[NodeId] = set()  # in this attempt, like the next two
         self._failed: list[NodeId] = []  # members that did not answer, or did not take a part
         self._is_fenced = False
 
@@ -48,11 +48,11 @@ class Upload:
                 why = "this node has no data directory, and reaches no other member that takes blobs"
                 raise KeepersUnreachable(self._id, self._placement.away, why)
             await self._attempt()
-            is_short = len(self._kept) < self._copies
-            if is_client and is_short and self._kept == {me.id}:
-                self._kept.clear()
-            if self._kept and not (is_short and self._failed and attempt < SHORT_TRIES):
-                return len(self._kept)
+            is_short = len(self._stored) < self._copies
+            if is_client and is_short and self._stored == {me.id}:
+                self._stored.clear()
+            if self._stored and not (is_short and self._failed and attempt < SHORT_TRIES):
+                return len(self._stored)
             if self._full and not self._failed:
                 raise BlobsFull(self._id, self._full)
             await (self._wait_for_other_upload() if self._is_fenced else asyncio.sleep(pause))
@@ -64,27 +64,27 @@ class Upload:
 
     async def _attempt(self) -> None:
         found = await self._look_up()
-        self._kept, self._failed, self._is_fenced = set(), [*found.silent], False
+        self._stored, self._failed, self._is_fenced = set(), [*found.silent], False
         newest = max((each.epoch for each in found.headers.values()), default=UNOWNED)
         if newest > self._epoch:
             self._epoch = newest[0] + 1, self._epoch[1]
         await self._renew(found.answers)
         # A damaged copy is sent again, even where there are enough others.
         targets = [each for each in found.damaged if each in found.complete and self._placement.accepts(each)]
-        passed = {*self._kept, *self._failed, *self._full, *targets}
+        passed = {*self._stored, *self._failed, *self._full, *targets}
         members = [each for each in self._placement.order(self._id) if each not in passed]
         members = [*filter(self._placement.accepts, members)]
-        while members and (missing := self._copies - len(self._kept) - len(targets)) > 0:
+        while members and (missing := self._copies - len(self._stored) - len(targets)) > 0:
             targets += await self._reserve(members[:missing])
             del members[:missing]
         if targets:
             await self._send(targets)
-        if self._kept:
+        if self._stored:
             await self._remove_tombstones(found)
 
     async def _remove_tombstones(self, found: Lookup) -> None:
         """While the keepers are offline, a reader would conclude from these tombstones that the blob is deleted."""
-        members = [each for each, header in found.headers.items() if is_tombstone(header) and each not in self._kept]
+        members = [each for each, header in found.headers.items() if is_tombstone(header) and each not in self._stored]
         if members:
             now, until = self._times()
             header = Header(BLOB, self._id, self._copies, self._epoch, seq=self._name.parts + 1)
@@ -109,7 +109,7 @@ class Upload:
             if isinstance(answer, Answer) and answer.code == FULL:
                 self._full.append(member)
             elif isinstance(answer, Answer) and answer.code == DONE and is_complete(answer.header):
-                self._kept.add(member)
+                self._stored.add(member)
             else:
                 self._failed.append(member)
 
@@ -158,7 +158,7 @@ class Upload:
                 if not targets:
                     return
                 chain = answers[targets[0]].chain
-        self._kept.update(targets)
+        self._stored.update(targets)
 
     async def _append(self, targets: list[NodeId], question: Append) -> dict[NodeId, Answer]:
         """A slow target is asked again while it is a member, which costs less than to send it all again."""

@@ -34,7 +34,7 @@ class WriteBuffer:
     ) -> None:
         self._store, self._on_commit, self._on_lost = store, on_commit, on_lost
         self._next: dict[str, Any] = {}  # values by key, not on disk yet
-        self._under_way: dict[str, Any] = {}
+        self._in_flight: dict[str, Any] = {}
         self._waiting: list[asyncio.Future[None]] = []
         self._is_wanted = asyncio.Event()
         self.has_ended = False
@@ -50,11 +50,11 @@ class WriteBuffer:
 
     def unwritten(self) -> ItemsView[str, Any]:
         """The changes that are not on disk yet."""
-        return (self._under_way | self._next).items()
+        return (self._in_flight | self._next).items()
 
     async def get(self, key: str) -> Any:
         """The value under ``key``, or None. Raises ``StorageFault`` if the disk has damaged it."""
-        for unwritten in (self._next, self._under_way):
+        for unwritten in (self._next, self._in_flight):
             if key in unwritten:
                 return unwritten[key]
         return await self._store.get(key)
@@ -65,7 +65,7 @@ class WriteBuffer:
 
     async def written(self) -> None:
         """Return when all changes so far are on disk. Raises ``StorageFault``: they were lost."""
-        if not self._next and not self._under_way:
+        if not self._next and not self._in_flight:
             return
         if self.has_ended:
             raise StorageFault(ENDED)
@@ -89,17 +89,17 @@ class WriteBuffer:
 
     async def _write(self, waiting: list[asyncio.Future[None]]) -> None:
         on_written = self._on_commit()
-        self._under_way, self._next = self._next, {}
+        self._in_flight, self._next = self._next, {}
         try:
-            await self._commit(self._under_way)
+            await self._commit(self._in_flight)
         except StorageFault as fault:
             log.warning("writing to the store %r failed: %s", self._store.name, fault)
             lost, self._waiting = waiting + self._waiting, []  # later changes may build on the lost ones
-            self._next, self._under_way = {}, {}
+            self._next, self._in_flight = {}, {}
             _fail(lost, fault)
             await self._on_lost(fault)
             return
-        written, self._under_way = self._under_way, {}
+        written, self._in_flight = self._in_flight, {}
         for each in waiting:
             if not each.done():
                 each.set_result(None)

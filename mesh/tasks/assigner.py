@@ -186,7 +186,7 @@ class Assigner:
             self._drop(key)
         for key in [*self._records.keeper.store.open]:
             self._on_copy(key)
-        for record in [each for each in old.kept(format_2.KIND) if old.acts_for(each.id)] if old else ():
+        for record in [each for each in old.list_local(format_2.KIND) if old.acts_for(each.id)] if old else ():
             self._on_old_record(record)
 
     def _forget(self, node: NodeId) -> None:

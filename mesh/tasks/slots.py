@@ -22,7 +22,7 @@ class Slots:
     @property
     def free(self) -> int:
         """How many new tasks may begin now."""
-        return 0 if self._waiting else self._runner.places(self._name, self._limit, AT_ONCE)
+        return 0 if self._waiting else self._runner.free_slots(self._name, self._limit, AT_ONCE)
 
     def take(self) -> None:
         """Take a slot, also beyond the limit."""
@@ -43,7 +43,7 @@ class Slots:
 
     def offer(self) -> None:
         """Slots may have become free."""
-        while self._waiting and self._runner.places(self._name, self._limit, AT_ONCE) > 0:
+        while self._waiting and self._runner.free_slots(self._name, self._limit, AT_ONCE) > 0:
             granted = next(iter(self._waiting))
             del self._waiting[granted]
             self.take()

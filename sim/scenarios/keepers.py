@@ -20,13 +20,13 @@ SETTLED_WITHIN_S = 30.0
 
 def records(node: SimNode[Any]) -> Records:
     """The kept records as this node sees them."""
-    found: Records = node.node._keeping("a scenario").records
+    found: Records = node.node._archives("a scenario").records
     return found
 
 
 def store_of(node: SimNode[Any]) -> Any:
     """What this node keeps."""
-    return node.node._keeping("a scenario").archive("records").store
+    return node.node._archives("a scenario").archive("records").store
 
 
 class Owner:

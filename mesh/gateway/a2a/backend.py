@@ -16,7 +16,7 @@ from jwt.exceptions import InvalidKeyError
 
 from mesh import NodeId, Part
 from mesh.gateway.a2a.cards import BINDINGS
-from mesh.gateway.a2a.parts import from_outside, to_outside
+from mesh.gateway.a2a.parts import from_a2a, to_a2a
 from mesh.gateway.a2a.request_info import SKILL
 from mesh.gateway.a2a.task_view import ENDED
 from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, remember
@@ -78,16 +78,16 @@ class A2ABackend:
     async def send(self, connection: str, turn: Turn, *, skill: str = "") -> Reply:
         """Send one turn and return the reply. ``skill`` selects a skill, if the agent supports that."""
         key = (connection, turn.context)
-        message = new_message([to_outside(each) for each in turn.parts], role=Role.ROLE_USER)
+        message = new_message([to_a2a(each) for each in turn.parts], role=Role.ROLE_USER)
         message.context_id, message.task_id = turn.context, self._tasks.pop(key, "")
         if skill:
             message.metadata[SKILL] = skill
-        heard = _Heard(turn.on_part)
+        builder = _ReplyBuilder(turn.on_part)
         async for event in self._clients[connection][0].send_message(SendMessageRequest(message=message)):
-            heard.take(getattr(event, event.WhichOneof("payload")))
-        if heard.asks:
-            remember(self._tasks, key, heard.task_id)
-        return heard.reply()
+            builder.take(getattr(event, event.WhichOneof("payload")))
+        if builder.asks:
+            remember(self._tasks, key, builder.task_id)
+        return builder.reply()
 
     async def health_check(self, name: str) -> bool:
         try:
@@ -103,7 +103,7 @@ class A2ABackend:
         self._clients.clear()
 
 
-class _Heard:
+class _ReplyBuilder:
     """Assembles an agent's reply from its events."""
 
     def __init__(self, on_part: Callable[[Part], None] | None) -> None:
@@ -128,7 +128,7 @@ class _Heard:
                 self.task_id, self._status = event.task_id, event.status
 
     def _add(self, parts: Iterable[Any]) -> None:
-        for part in map(from_outside, parts):
+        for part in map(from_a2a, parts):
             self._parts.append(part)
             if self._on_part is not None:
                 self._on_part(part)
@@ -138,13 +138,15 @@ class _Heard:
         return self._status is not None and self._status.state in GOOD and self._status.state not in ENDED
 
     def reply(self) -> Reply:
-        said = [] if self._status is None else [from_outside(each) for each in self._status.message.parts]
+        status_parts = [] if self._status is None else [from_a2a(each) for each in self._status.message.parts]
         if self._status is not None and self._status.state not in GOOD:
-            words = "".join(each.text or "" for each in said)
-            return Reply(self._raw, error=words or f"the task is {TaskState.Name(self._status.state)}")
+            text = "".join(each.text or "" for each in status_parts)
+            return Reply(self._raw, error=text or f"the task is {TaskState.Name(self._status.state)}")
         if self._raw is None:
             return Reply(error="the agent said nothing")
-        return Reply.of([*self._parts, *(said if self.asks or not self._parts else ())], self._raw, asks=self.asks)
+        return Reply.of(
+            [*self._parts, *(status_parts if self.asks or not self._parts else ())], self._raw, asks=self.asks
+        )
 
 
 def _provider(keys: Keys) -> Callable[[str | None, str | None], Any]:
@@ -166,12 +168,12 @@ class _Token(httpx.Auth):
     """Sends the token only to the origin of ``url``, because a card may name another host."""
 
     def __init__(self, url: str, token: str) -> None:
-        self._place, self._token = httpx.URL(url), token
+        self._origin, self._token = httpx.URL(url), token
 
     def auth_flow(self, request: Any) -> Any:
-        place = request.url
-        if self._token and (place.scheme, place.host, place.port) == (
-            self._place.scheme, self._place.host, self._place.port,
+        target = request.url
+        if self._token and (target.scheme, target.host, target.port) == (
+            self._origin.scheme, self._origin.host, self._origin.port,
         ):  # fmt: skip
             request.headers["authorization"] = f"Bearer {self._token}"
         yield request

@@ -65,12 +65,12 @@ def card(name: str, offers: Iterable[Offer], url: str, *, scheme: str, shows_all
     must authenticate and request the extended card.
     """
     skills = [_skill(each) for each in offers] if shows_all else []
-    places = [AgentInterface(url=url, protocol_binding=each, protocol_version=VERSION) for each in BINDINGS]
+    interfaces = [AgentInterface(url=url, protocol_binding=each, protocol_version=VERSION) for each in BINDINGS]
     if grpc:
-        places.append(AgentInterface(url=grpc, protocol_binding="GRPC", protocol_version=VERSION))
+        interfaces.append(AgentInterface(url=grpc, protocol_binding="GRPC", protocol_version=VERSION))
     made = AgentCard(
         name=name, version="1", description=_summary(name, skills), skills=skills,
-        supported_interfaces=places,
+        supported_interfaces=interfaces,
         capabilities=AgentCapabilities(
             streaming=True, push_notifications=True, extended_agent_card=bool(scheme),
             extensions=[AgentExtension(uri=CONTROL, description="What a task of the mesh does, event by event.")],

@@ -13,8 +13,8 @@ from mesh.gateway.a2a.task_origins import SPACE
 
 KEY = "talk/"
 ARRIVES_S = 0.5
-TALKS_MAX = 1000  # saved values, each of at most 64 KiB; beyond it, the least recently used tenth is removed
-LOOK_EACH = 50  # a gateway checks that limit after this many writes
+CONVERSATIONS_MAX = 1000  # saved values, each of at most 64 KiB; beyond it, the least recently used tenth is removed
+PRUNE_EVERY = 50  # a gateway checks that limit after this many writes
 
 
 class Conversations:
@@ -26,27 +26,27 @@ class Conversations:
 
     def get(self, id: str) -> Conversation:
         """Return the conversation ``id``, as its last turn left it."""
-        kept = self._space.get(KEY + id)
-        return Conversation(id, kept["saved"] if isinstance(kept, dict) else None)
+        stored = self._space.get(KEY + id)
+        return Conversation(id, stored["saved"] if isinstance(stored, dict) else None)
 
-    async def keep(self, talk: Conversation, before: Any) -> None:
+    async def keep(self, conversation: Conversation, before: Any) -> None:
         """Store the value that a turn saved, if it changed, and wait briefly until the other gateways have it."""
-        if talk.saved == before:
+        if conversation.saved == before:
             return
         now = Timestamp()
         now.GetCurrentTime()
-        value = {"saved": talk.saved, "at": now.ToMilliseconds()}
-        self._space.register(KEY + talk.id).set(msgspec.to_builtins(value, builtin_types=(bytes,)))
+        value = {"saved": conversation.saved, "at": now.ToMilliseconds()}
+        self._space.register(KEY + conversation.id).set(msgspec.to_builtins(value, builtin_types=(bytes,)))
         self._count += 1
-        if self._count % LOOK_EACH == 0:
-            self._forget()
+        if self._count % PRUNE_EVERY == 0:
+            self._prune()
         with suppress(MeshError):
             await self._space.confirm("all", timeout=ARRIVES_S)
 
-    def _forget(self) -> None:
+    def _prune(self) -> None:
         """Remove the least recently used conversations, if there are too many."""
         held = [each for each in self._space.live_keys() if each.startswith(KEY)]
-        if len(held) > TALKS_MAX:
+        if len(held) > CONVERSATIONS_MAX:
             held.sort(key=lambda each: self._space.get(each, {}).get("at", 0))
-            for each in held[: TALKS_MAX // 10]:
+            for each in held[: CONVERSATIONS_MAX // 10]:
                 self._space.delete(each)

@@ -21,7 +21,7 @@ from a2a.types import (
 )
 
 from mesh import Agent, Fatal, Part, TaskContext
-from mesh.gateway.a2a.parts import to_outside
+from mesh.gateway.a2a.parts import to_a2a
 from mesh.gateway.a2a.raw import fragments, packed, unpacked
 from mesh.gateway.a2a.task_view import ASKING, ENDED
 from mesh.gateway.external_functions import as_word
@@ -48,8 +48,8 @@ class A2AExecutorAgent(Agent):
             ctx: TaskContext, text: str = "", parts: list[Part] | None = None, context_id: str = "",
             a2a_message: bytes = b"",
         ) -> Any:  # fmt: skip
-            is_outside = bool(a2a_message)  # else a member sent it
-            message = Message.FromString(a2a_message) if is_outside else _user(parts or [Part(text=text)])
+            is_external = bool(a2a_message)  # else a member sent it
+            message = Message.FromString(a2a_message) if is_external else _user(parts or [Part(text=text)])
             return await self._run(ctx, message, context_id or ctx.id)
 
         run.__doc__ = text
@@ -116,4 +116,4 @@ class _Queue(EventQueue):
 
 
 def _user(parts: list[Part]) -> Any:
-    return new_message([to_outside(each) for each in parts], role=Role.ROLE_USER)
+    return new_message([to_a2a(each) for each in parts], role=Role.ROLE_USER)

@@ -25,7 +25,7 @@ from mesh.gateway.a2a.cards import card, signed
 from mesh.gateway.a2a.handler import Handler
 from mesh.gateway.a2a.push import Push
 from mesh.gateway.a2a.push_targets import PushTargets
-from mesh.gateway.a2a.request_info import Reception, RequestInfo, base_of
+from mesh.gateway.a2a.request_info import ContextBuilder, RequestInfo, base_of
 from mesh.gateway.a2a.tasks import Tasks
 from mesh.gateway.http.endpoint import Endpoint, callers_of
 from mesh.gateway.http.request_checks import CALLER, App
@@ -62,7 +62,7 @@ class A2AGateway(Endpoint):
         targets = PushTargets(self._node)
         tasks = Tasks(self._node)
         handler = Handler(self._node, tasks, targets, self._outbound, self._described)
-        reception = Reception(is_known=self.is_known)
+        reception = ContextBuilder(is_known=self.is_known)
         routes: list[Any] = []
         for prefix in (SKILL, AGENT, ""):
             routes.append(Route(f"{prefix}{AGENT_CARD_WELL_KNOWN_PATH}", self._card, methods=["GET"]))
@@ -70,7 +70,7 @@ class A2AGateway(Endpoint):
                 routes += create_jsonrpc_routes(handler, path, reception)
             routes += create_rest_routes(handler, reception, path_prefix=prefix)
         routes.sort(key=lambda each: isinstance(each, Mount))  # last: they take any path for the name of a tenant
-        routes = [_never_silent(each) for each in routes]
+        routes = [_with_keep_alive(each) for each in routes]
         async with AsyncExitStack() as opened:
             if self._grpc is not None:
                 from mesh.gateway.a2a.grpc_binding import serving_grpc
@@ -105,16 +105,16 @@ class A2AGateway(Endpoint):
         return self._signed(info, offers.values())
 
     def _signed(self, info: RequestInfo, offers: Iterable[Offer], *, shows_all: bool = True) -> Any:
-        place = SKILL if info.skill else AGENT if info.agent else ""
-        url = info.base + place.format(agent=quote(info.agent, ""), skill=quote(info.skill, ""))
+        path = SKILL if info.skill else AGENT if info.agent else ""
+        url = info.base + path.format(agent=quote(info.agent, ""), skill=quote(info.skill, ""))
         name, scheme = info.agent or self._node.mesh_name, self._admission.callers.scheme
         return signed(self._node, card(name, offers, url, scheme=scheme, shows_all=shows_all, grpc=self.grpc_address))
 
 
-def _never_silent(route: Any) -> Any:
+def _with_keep_alive(route: Any) -> Any:
     """Wrap ``route``, so that its idle streams send a keep-alive comment."""
     if isinstance(route, Mount):
-        return Mount(route.path, routes=[_never_silent(each) for each in route.routes])
+        return Mount(route.path, routes=[_with_keep_alive(each) for each in route.routes])
 
     async def answer(request: Any) -> Any:
         response = await route.endpoint(request)

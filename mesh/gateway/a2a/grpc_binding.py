@@ -16,7 +16,7 @@ from a2a.utils.constants import VERSION_HEADER
 from cryptography.x509 import load_pem_x509_certificate
 
 from mesh.gateway.a2a.cards import VERSION
-from mesh.gateway.a2a.request_info import RequestInfo, Visitor
+from mesh.gateway.a2a.request_info import CallerUser, RequestInfo
 from mesh.gateway.http.admission import Admission, Refused
 from mesh.gateway.http.callers import Caller
 from mesh.gateway.http.tls import CLIENT, Tls, name_in
@@ -68,10 +68,10 @@ class _Admission(grpc.aio.ServerInterceptor):
             await context.abort(CODES[refused.status], str(refused))
         if (version := headers.get(VERSION_HEADER.lower(), VERSION)) != VERSION:  # the SDK checks it for HTTP only
             await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"A2A {version} is not spoken here, {VERSION} is")
-        return self._under_way(caller, who)
+        return self._running(caller, who)
 
     @contextmanager
-    def _under_way(self, caller: Caller | None, who: str) -> Iterator[None]:
+    def _running(self, caller: Caller | None, who: str) -> Iterator[None]:
         _caller.set(caller)
         with self._admission.opened(who):
             yield
@@ -89,7 +89,7 @@ def _scope(context: Any) -> dict[str, Any]:
     return scope
 
 
-class _Reception(GrpcServerCallContextBuilder):
+class _ContextBuilder(GrpcServerCallContextBuilder):
     """Builds the SDK's context of a call."""
 
     def __init__(self, *, is_known: bool) -> None:
@@ -100,7 +100,7 @@ class _Reception(GrpcServerCallContextBuilder):
         assert caller is not None, "the gate has let nobody in"
         headers = _headers(context)
         return ServerCallContext(
-            user=Visitor(caller), state={"info": RequestInfo(caller, "", "", self._is_known), "headers": headers},
+            user=CallerUser(caller), state={"info": RequestInfo(caller, "", "", self._is_known), "headers": headers},
             requested_extensions=get_requested_extensions([headers.get(HTTP_EXTENSION_HEADER.lower(), "")]),
         )  # fmt: skip
 
@@ -124,7 +124,7 @@ async def serving_grpc(
         interceptors=[_Admission(admission)], maximum_concurrent_rpcs=admission.limits.open_total_max,
         options=[("grpc.max_receive_message_length", admission.limits.body_bytes_max), ("grpc.so_reuseport", 0)],
     )  # fmt: skip
-    add_A2AServiceServicer_to_server(GrpcHandler(handler, _Reception(is_known=is_known)), server)
+    add_A2AServiceServicer_to_server(GrpcHandler(handler, _ContextBuilder(is_known=is_known)), server)
     try:
         port = server.add_insecure_port(address) if tls is None else server.add_secure_port(address, _credentials(tls))
     except RuntimeError as failed:

@@ -28,7 +28,7 @@ from a2a.utils.task import apply_history_length, validate_history_length
 from mesh import BodyInvalid, MeshError, Node, NoProvider
 from mesh.gateway.a2a.conversations import Conversations
 from mesh.gateway.a2a.listing import listed
-from mesh.gateway.a2a.parts import from_outside, to_outside
+from mesh.gateway.a2a.parts import from_a2a, to_a2a
 from mesh.gateway.a2a.push_targets import PushTargets
 from mesh.gateway.a2a.request_info import RequestInfo, arguments_for, takes_messages, wanted
 from mesh.gateway.a2a.task_view import CONTROL, OUTPUT, View, status
@@ -66,7 +66,7 @@ class Handler(RequestHandler):
         if offer is None or offer.is_task:
             config = params.configuration
             validate_history_length(config)
-            async with aclosing(self._sent(info, offer, params, context)) as events:
+            async with aclosing(self._send(info, offer, params, context)) as events:
                 async for task, view, _ in events:  # noqa: B007 - the last ones are needed
                     if config.return_immediately:
                         break
@@ -78,12 +78,12 @@ class Handler(RequestHandler):
                 async with aclosing(access.stream(offer.name, arguments)) as items:
                     value: Any = _joined([item async for item in items])
             else:
-                talk = self._conversations.get(info.name_for("talk", context_id))
-                before = talk.saved
-                value = await access.call(offer.name, arguments, talk)
-                await self._conversations.keep(talk, before)
+                conversation = self._conversations.get(info.name_for("talk", context_id))
+                before = conversation.saved
+                value = await access.call(offer.name, arguments, conversation)
+                await self._conversations.keep(conversation, before)
         except MeshError as failed:
-            raise _outside(failed) from failed
+            raise _a2a_error(failed) from failed
         return _reply(info, params.message, context_id, value)
 
     @validate_request_params
@@ -91,7 +91,7 @@ class Handler(RequestHandler):
         info: RequestInfo = context.state["info"]
         offer = await self._wanted(info, params)
         if offer is None or offer.is_task:
-            async with aclosing(self._sent(info, offer, params, context)) as sent:
+            async with aclosing(self._send(info, offer, params, context)) as sent:
                 async for _, view, event in sent:
                     if view.message is not None:
                         yield view.message
@@ -111,9 +111,9 @@ class Handler(RequestHandler):
 
     def _read(self, info: RequestInfo, offer: Offer, message: Any) -> tuple[str, dict[str, Any]]:
         context_id = message.context_id or info.name_for("context", message.message_id)
-        return context_id, arguments_for(offer, message, [from_outside(each) for each in message.parts], context_id)
+        return context_id, arguments_for(offer, message, [from_a2a(each) for each in message.parts], context_id)
 
-    async def _sent(
+    async def _send(
         self, info: RequestInfo, offer: Offer | None, params: Any, context: Any
     ) -> AsyncGenerator[tuple[Any, View, Any], None]:
         """Send a message to a new or existing task, and yield its updates until it ends or asks a question.
@@ -126,7 +126,7 @@ class Handler(RequestHandler):
         if offer is None:
             task, origin = await self._tasks.named(info, message.task_id)
             before = task.known.seq
-            if await self._tasks.tell(info, task, origin, message):
+            if await self._tasks.deliver(info, task, origin, message):
                 before += 1  # its question is answered, even if the task has not seen that yet
                 is_new = False
         else:
@@ -141,7 +141,7 @@ class Handler(RequestHandler):
         following = self._tasks.follow(task, origin, control=control, least=before, is_new=is_new)
         async with aclosing(following) as events:
             async for view, event in events:
-                if held is not None and not view.has_spoken and not view.is_over:
+                if held is not None and not view.has_executor_event and not view.is_over:
                     held.append(event)  # an executor may answer with a message: then there never was a task
                     continue
                 for each in held or () if view.message is None else ():
@@ -165,7 +165,7 @@ class Handler(RequestHandler):
             count = 0
             try:
                 async for item in items:
-                    artifact = Artifact(artifact_id=OUTPUT, parts=[to_outside(each) for each in to_parts(item)])
+                    artifact = Artifact(artifact_id=OUTPUT, parts=[to_a2a(each) for each in to_parts(item)])
                     yield TaskArtifactUpdateEvent(artifact=artifact, append=count > 0, **ids)
                     count += 1
             except MeshError as failed:
@@ -252,11 +252,11 @@ def _reply(info: RequestInfo, message: Any, context_id: str, value: Any) -> Any:
     """Return the answer to a message. A repeated message gets the same id."""
     return Message(
         message_id=info.name_for("answer", message.message_id), context_id=context_id, role=Role.ROLE_AGENT,
-        parts=[to_outside(each) for each in to_parts(value)],
+        parts=[to_a2a(each) for each in to_parts(value)],
     )  # fmt: skip
 
 
-def _outside(failed: MeshError) -> Exception:
+def _a2a_error(failed: MeshError) -> Exception:
     """Convert an error of the mesh to an A2A error."""
     if isinstance(failed, BodyInvalid | NoProvider):
         return InvalidParamsError(str(failed))

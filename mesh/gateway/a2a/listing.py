@@ -37,10 +37,10 @@ async def listed(node: Node, tasks: Tasks, info: RequestInfo, params: Any) -> An
         known = [each.id for each in await node.tasks() if each.namespace == info.caller.namespace]
     except MeshError as failed:
         raise InternalError(str(failed)) from failed
-    places = asyncio.Semaphore(AT_ONCE)
+    slots = asyncio.Semaphore(AT_ONCE)
 
     async def read(id: str) -> Any:
-        async with places:
+        async with slots:
             try:
                 task, origin = await tasks.find(info, id)
                 if params.context_id and origin.context != params.context_id:
@@ -57,15 +57,15 @@ async def listed(node: Node, tasks: Tasks, info: RequestInfo, params: Any) -> An
         if (not params.status or each.status.state == params.status)
         and (since is None or each.status.timestamp.ToNanoseconds() >= since)
     ]
-    found.sort(key=lambda each: _place(each).sort_key(), reverse=True)
-    rest = found if cursor is None else [each for each in found if _place(each).sort_key() < cursor.sort_key()]
+    found.sort(key=lambda each: _cursor(each).sort_key(), reverse=True)
+    rest = found if cursor is None else [each for each in found if _cursor(each).sort_key() < cursor.sort_key()]
     page = [apply_history_length(each, params) for each in rest[:size]]
     if not params.include_artifacts:
         for each in page:
             each.ClearField("artifacts")
-    more = encode_list_tasks_cursor(_place(rest[size - 1])) if len(rest) > size else ""
+    more = encode_list_tasks_cursor(_cursor(rest[size - 1])) if len(rest) > size else ""
     return ListTasksResponse(tasks=page, next_page_token=more, page_size=size, total_size=len(found))
 
 
-def _place(task: Any) -> Any:
+def _cursor(task: Any) -> Any:
     return ListTasksCursor(task.status.timestamp.ToNanoseconds(), task.id)

@@ -13,7 +13,7 @@ import math
 from typing import Any
 
 import msgpack
-from a2a.types import Part as OutsidePart
+from a2a.types import Part as A2APart
 from google.protobuf.json_format import ParseDict
 from google.protobuf.struct_pb2 import Struct, Value
 
@@ -25,9 +25,9 @@ NOTHING = "gossamer.null"  # data that is null: a ``Part`` has none
 WHOLE_MAX = 1 << 53  # above it not every whole number is a float
 
 
-def to_outside(part: Part) -> Any:
+def to_a2a(part: Part) -> Any:
     """Convert a part to its A2A form."""
-    made = OutsidePart(filename=part.filename, media_type=part.media_type)
+    made = A2APart(filename=part.filename, media_type=part.media_type)
     metadata = dict(part.metadata)
     if metadata.pop(NOTHING, False):
         made.data.null_value = 0
@@ -47,7 +47,7 @@ def to_outside(part: Part) -> Any:
     return made
 
 
-def from_outside(part: Any) -> Part:
+def from_a2a(part: Any) -> Part:
     """Convert an A2A part to a ``Part``."""
     kind = part.WhichOneof("content")
     metadata = from_value(part.metadata)

@@ -25,9 +25,9 @@ from mesh.gateway.http.outbound import NotAllowed, Outbound
 from mesh.transport.tasks import start_later
 
 GATEWAY = "gateway/"
-LOOK_S = 5.0  # how often the set of live gateways is checked
+POLL_S = 5.0  # how often the set of live gateways is checked
 TRIES_S = (1.0, 3.0, 9.0, 27.0, *(60.0,) * 9)  # pauses before a push that failed is sent again
-TIDY_S = 600.0  # how often the targets of expired tasks are removed
+PRUNE_S = 600.0  # how often the targets of expired tasks are removed
 
 log = logging.getLogger("gossamer.gateway")
 
@@ -46,17 +46,17 @@ class Push:
         changes = aiter(self._space.watch())
         self._space.register(self._me).set(True)
         loop = asyncio.get_running_loop()
-        tidy_at = loop.time() + TIDY_S
+        prune_at = loop.time() + PRUNE_S
         try:
             while True:
                 self._choose()
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(LOOK_S):
+                    async with asyncio.timeout(POLL_S):
                         while not (await anext(changes)).key.startswith((KEY, GATEWAY)):
                             pass  # conversations: there may be many
-                if loop.time() > tidy_at:
-                    tidy_at = loop.time() + TIDY_S
-                    await self._tidy()
+                if loop.time() > prune_at:
+                    prune_at = loop.time() + PRUNE_S
+                    await self._prune()
         finally:
             for each in self._followed.values():
                 each.cancel()
@@ -116,7 +116,7 @@ class Push:
                 await asyncio.sleep(pause)
         return False
 
-    async def _tidy(self) -> None:
+    async def _prune(self) -> None:
         """Remove the targets of expired tasks."""
         for id in self._targets.tasks():
             try:

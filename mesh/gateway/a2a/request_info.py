@@ -17,7 +17,7 @@ from mesh.gateway.a2a.raw import MESSAGE
 from mesh.gateway.http.callers import Caller
 from mesh.gateway.http.request_checks import CALLER
 from mesh.gateway.mesh_access import NodeAccess, NoSkill, Offer, the_one
-from mesh.gateway.values import NoPlace, to_arguments
+from mesh.gateway.values import NoParameter, to_arguments
 
 SKILL = "skill"  # in a message's metadata: which of the agent's skills is meant
 
@@ -47,11 +47,11 @@ class RequestInfo:
 
     def name_for(self, *parts: str) -> str:
         """Return an id for ``parts`` that is the same at any gateway, and unique to this caller."""
-        told = "\0".join((self.caller.namespace, self.caller.name, self.agent, *parts))
-        return blake2b(told.encode(), digest_size=16).hexdigest()
+        text = "\0".join((self.caller.namespace, self.caller.name, self.agent, *parts))
+        return blake2b(text.encode(), digest_size=16).hexdigest()
 
 
-class Reception(ServerCallContextBuilder):
+class ContextBuilder(ServerCallContextBuilder):
     """Builds the SDK's context of a request."""
 
     def __init__(self, *, is_known: bool) -> None:
@@ -62,7 +62,7 @@ class Reception(ServerCallContextBuilder):
         agent, skill = (request.path_params.get(each, "") for each in ("agent", "skill"))
         info = RequestInfo(caller, agent, base_of(request), self._is_known, skill)
         return ServerCallContext(
-            user=Visitor(caller), state={"info": info, "headers": dict(request.headers)},
+            user=CallerUser(caller), state={"info": info, "headers": dict(request.headers)},
             requested_extensions=get_requested_extensions(request.headers.getlist(HTTP_EXTENSION_HEADER)),
         )  # fmt: skip
 
@@ -73,7 +73,7 @@ def base_of(request: Any) -> str:
     return f"{'https' if is_secure else 'http'}://{request.headers['host']}"
 
 
-class Visitor(User):
+class CallerUser(User):
     """A caller, in the form that the SDK expects."""
 
     def __init__(self, caller: Caller) -> None:
@@ -109,5 +109,5 @@ def arguments_for(offer: Offer, message: Any, parts: Any, context_id: str) -> di
     also = {"message_id": message.message_id, "context_id": context_id}
     try:
         return to_arguments(parts, offer.arguments, also)
-    except NoPlace as wrong:
+    except NoParameter as wrong:
         raise InvalidParamsError(str(wrong)) from None

@@ -31,7 +31,7 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
         return [Message.FromString(self.message)] if self.message else []
 
 
-def kept_origin(caller: Caller, context: str, message: Any) -> Any:
+def encode_origin(caller: Caller, context: str, message: Any) -> Any:
     """Return the origin to store with the task that ``message`` starts."""
     raw = message.SerializeToString()
     origin = Origin(caller.name, caller.namespace, context, raw if len(raw) <= MESSAGE_BYTES_MAX else b"")

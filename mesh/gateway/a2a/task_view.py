@@ -18,7 +18,7 @@ from a2a.types import (
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from mesh import Part
-from mesh.gateway.a2a.parts import to_outside
+from mesh.gateway.a2a.parts import to_a2a
 from mesh.gateway.a2a.raw import Fragments, unpacked
 from mesh.gateway.values import to_parts
 
@@ -57,8 +57,8 @@ class View:
         self.seq, self.state, self._has_begun = 0, TaskState.TASK_STATE_SUBMITTED, False
         self._task = Task(id=id, context_id=context_id, history=history, status=TaskStatus(state=self.state))
         self._attempts = self._epoch = 0
-        self._told: Any = None
-        self.has_spoken = self._is_told = False  # an executor sent an event; it sent a final state
+        self._last_text: Any = None
+        self.has_executor_event = self._executor_ended = False  # an executor sent an event; it sent a final state
         self.message: Any = None  # what an executor answered instead of a task
 
     @property
@@ -98,7 +98,7 @@ class View:
 
     def _executor(self, event: Any, raw: Any) -> list[Any]:
         """Apply an event of an ``AgentExecutor``, which reports the task's state itself."""
-        self.has_spoken = True
+        self.has_executor_event = True
         if isinstance(raw, Message):
             if event.state != "completed":  # an answer of the user
                 return self._mesh(event)
@@ -113,12 +113,12 @@ class View:
                 self._task.history.append(self._task.status.message)
             self.state = raw.status.state
             self._task.status.CopyFrom(raw.status)
-            self._is_told = self.state in ENDED
+            self._executor_ended = self.state in ENDED
         return [raw]
 
     def _mesh(self, event: Any) -> list[Any]:
         """Apply an event of a native task, or the end of a task with an executor."""
-        if self._is_told:
+        if self._executor_ended:
             return []
         was_asking, before = self.is_asking, self.state
         self._has_begun = self._has_begun or event.state != "pending"
@@ -131,9 +131,9 @@ class View:
             self._close_question(event.value)
         elif event.value is not None and not self.is_asking:
             updates = self._artifacts(event)
-        said = None if was_asking and not self.is_over else self._words(event)
-        if self.state != before or said is not None or (self._control and not updates):
-            updates.append(self._status(said))
+        message = None if was_asking and not self.is_over else self._status_message(event)
+        if self.state != before or message is not None or (self._control and not updates):
+            updates.append(self._status(message))
         return updates
 
     def _while_asking(self, event: Any) -> list[Any]:
@@ -142,12 +142,12 @@ class View:
             return self._artifacts(event)
         return [TaskStatusUpdateEvent(status=self._task.status, **self._ids)] if self._control else []
 
-    def _status(self, said: Any) -> Any:
-        reached = status(self.state, said)
+    def _status(self, message: Any) -> Any:
+        reached = status(self.state, message)
         self._task.status.CopyFrom(reached)
         return TaskStatusUpdateEvent(status=reached, **self._ids)
 
-    def _words(self, event: Any) -> Any:
+    def _status_message(self, event: Any) -> Any:
         """Return the status message for this event: the task's question, its error, or its progress text."""
         if self.is_asking:
             history = self._task.history
@@ -155,9 +155,9 @@ class View:
                 del history[-1]  # it had no answer, and is open again
             return self._message(Role.ROLE_AGENT, [Part(text=event.question or event.text), *to_parts(event.value)])
         # A new owner starts with its own text.
-        is_new = event.text not in ("", self._told) and event.epoch == self._epoch
+        is_new = event.text not in ("", self._last_text) and event.epoch == self._epoch
         if event.state in ("failed", "rejected") or (is_new and event.state == "processing"):
-            self._told = event.text
+            self._last_text = event.text
             return self._message(Role.ROLE_AGENT, [Part(text=event.text)])
         return None
 
@@ -171,7 +171,7 @@ class View:
 
     def _message(self, role: Any, parts: list[Part]) -> Any:
         id = f"{self._ids['task_id']}-{self.seq}"
-        return Message(message_id=id, role=role, parts=map(to_outside, parts), **self._ids)
+        return Message(message_id=id, role=role, parts=map(to_a2a, parts), **self._ids)
 
     def _artifacts(self, event: Any) -> list[Any]:
         """Add the task's output: text is appended to one artifact, and any other value gets its own."""
@@ -179,7 +179,7 @@ class View:
         is_text = event.state != "completed" and all(each.text is not None and not each.filename for each in parts)
         id = OUTPUT if is_text else RESULT if event.state == "completed" else f"{OUTPUT}-{event.seq}"
         name = next((each.filename for each in parts if each.filename), "")
-        new = Artifact(artifact_id=id, name=name or id, parts=map(to_outside, parts))
+        new = Artifact(artifact_id=id, name=name or id, parts=map(to_a2a, parts))
         known = next((each for each in self._task.artifacts if each.artifact_id == id), None)
         if known is None:
             self._task.artifacts.append(new)

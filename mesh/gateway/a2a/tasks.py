@@ -19,10 +19,10 @@ from a2a.utils.errors import (
 )
 
 from mesh import AlreadyAnswered, MeshError, Node, NoQuorum, NotAsked, TaskOver, UnfitValue, UnknownTask
-from mesh.gateway.a2a.parts import from_outside, from_value
+from mesh.gateway.a2a.parts import from_a2a, from_value
 from mesh.gateway.a2a.raw import packed, unpacked
 from mesh.gateway.a2a.request_info import RequestInfo
-from mesh.gateway.a2a.task_origins import USED, Origin, kept_origin, origin_of
+from mesh.gateway.a2a.task_origins import USED, Origin, encode_origin, origin_of
 from mesh.gateway.a2a.task_view import CONTROL, View
 from mesh.gateway.mesh_access import Offer
 from mesh.tasks.entries import Answered
@@ -50,7 +50,7 @@ class Tasks:
         caller has used: that answer has arrived, so the caller wants a new task.
         """
         content = blake2b(message.SerializeToString(deterministic=True), digest_size=16).hexdigest()
-        about = kept_origin(info.caller, context, message)
+        about = encode_origin(info.caller, context, message)
         for time in range(SAME_MAX):
             key = info.name_for("task", message.message_id, content, str(time))
             try:
@@ -140,7 +140,7 @@ class Tasks:
                 await task.result()
         return await self.now(task, origin)
 
-    async def tell(self, info: RequestInfo, task: TaskHandle, origin: Origin, message: Any) -> bool:
+    async def deliver(self, info: RequestInfo, task: TaskHandle, origin: Origin, message: Any) -> bool:
         """Deliver a message to a task: the answer to its question, or a command of the extension.
 
         Returns False if the task already had this message.
@@ -195,7 +195,7 @@ def snapshot(view: View, task: TaskHandle) -> Any:
 
 def _answer(message: Any, returns: Any) -> Any:
     """Convert a message to an answer: data unchanged, and text as text or as the type that the question expects."""
-    parts = [from_outside(each) for each in message.parts]
+    parts = [from_a2a(each) for each in message.parts]
     if len(parts) == 1 and parts[0].data is not None:
         return parts[0].data
     if any(each.text is None for each in parts):

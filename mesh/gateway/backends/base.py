@@ -9,7 +9,7 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 from mesh import MeshError, Part
 
 Message: TypeAlias = str | Part | dict[str, Any] | Sequence[str | Part | dict[str, Any]]
-Kept = TypeVar("Kept")
+T = TypeVar("T")
 
 CONTEXTS_MAX = 1000  # conversations that a backend tracks; beyond it, the least recently used one is dropped
 
@@ -107,7 +107,7 @@ def parts_of(message: Message) -> tuple[Part, ...]:
     raise NotAMessage(message)
 
 
-def remember(known: dict[tuple[str, str], Kept], key: tuple[str, str], what: Kept) -> None:
+def remember(known: dict[tuple[str, str], T], key: tuple[str, str], what: T) -> None:
     """Store ``what`` in ``known`` as its newest item, and drop the oldest if there are too many."""
     known.pop(key, None)
     known[key] = what

@@ -63,11 +63,11 @@ class MeshBackend:
             return await self._follow(task, turn, key, after=0)
         options: dict[str, Any] = {"namespace": self._namespace, "agent": connection.partition("/")[0]}
         if turn.context:
-            options["conversation"] = talk = self._conversations.get(key) or Conversation()
-            remember(self._conversations, key, talk)
+            options["conversation"] = conversation = self._conversations.get(key) or Conversation()
+            remember(self._conversations, key, conversation)
         if offer.streams:
             async with aclosing(self._node.call(offer.name, arguments, stream=True, **options)) as items:
-                return Reply.of(await _passed_on(items, turn.on_part))
+                return Reply.of(await _forward(items, turn.on_part))
         value = await self._node.call(offer.name, arguments, **options)
         return Reply.of(to_parts(value), value)
 
@@ -81,7 +81,7 @@ class MeshBackend:
                     remember(self._asking, key, task)
                     return Reply.of([Part(text=event.question), *to_parts(event.value)], task, asks=True)
                 if event.value is not None and event.state != "completed" and not was_asking:
-                    parts += await _passed_on(_each(to_parts(event.value)), turn.on_part)
+                    parts += await _forward(_each(to_parts(event.value)), turn.on_part)
         value = await task
         return Reply.of([*parts, *to_parts(value)], task)
 
@@ -102,7 +102,7 @@ async def _each(parts: list[Part]) -> AsyncIterator[Part]:
         yield part
 
 
-async def _passed_on(items: AsyncIterator[Any], on_part: Callable[[Part], None] | None) -> list[Part]:
+async def _forward(items: AsyncIterator[Any], on_part: Callable[[Part], None] | None) -> list[Part]:
     """Collect the items as parts, and pass each to ``on_part`` as it arrives."""
     parts = []
     async for item in items:

@@ -36,7 +36,7 @@ class Remote:
         A failure is reported in the reply's ``error``; the queued messages are then sent again with the next turn.
         Raises ``NotAMessage``, and ``NotSupported`` for any option.
         """
-        return await self._say(message, options, None)
+        return await self._send(message, options, None)
 
     async def reply_stream(self, message: Message | None = None, **options: Any) -> AsyncGenerator[Part | Reply, None]:
         """Like ``reply``, but yield each ``Part`` as it arrives, and the complete ``Reply`` last.
@@ -52,27 +52,27 @@ class Remote:
             if not is_behind:
                 parts.put_nowait(part)
 
-        saying = asyncio.create_task(self._say(message, options, take))
-        saying.add_done_callback(lambda _: parts.put_nowait(None))
+        sending = asyncio.create_task(self._send(message, options, take))
+        sending.add_done_callback(lambda _: parts.put_nowait(None))
         try:
             while (part := await parts.get()) is not None:
                 yield part
-            yield saying.result()
+            yield sending.result()
         finally:
-            saying.cancel()
-            await asyncio.gather(saying, return_exceptions=True)
+            sending.cancel()
+            await asyncio.gather(sending, return_exceptions=True)
 
     async def handle_interrupt(self) -> None:
         """Report with the next turn that the user interrupted the last reply. Cancelling ``reply`` also does this."""
         if INTERRUPTED not in self._pending:
             self._pending.append(INTERRUPTED)
 
-    async def _say(self, message: Message | None, options: dict[str, Any], on_part: Any) -> Reply:
+    async def _send(self, message: Message | None, options: dict[str, Any], on_part: Any) -> Reply:
         if options:
             raise NotSupported(next(iter(options)), ())
-        said = () if message is None else parts_of(message)
+        new_parts = () if message is None else parts_of(message)
         async with self._turn:
-            sent = (*self._pending, *said)
+            sent = (*self._pending, *new_parts)
             try:
                 if self._connection is None:
                     self._connection = await self._backend.connect(self.name)
@@ -84,5 +84,5 @@ class Remote:
             except Exception as failed:  # noqa: BLE001 - whatever a protocol raises has one shape here
                 reply = Reply(error=str(failed) or type(failed).__name__, raw=failed)
             if reply.error:
-                self._pending = [*sent[: len(sent) - len(said)], *self._pending]
+                self._pending = [*sent[: len(sent) - len(new_parts)], *self._pending]
             return reply

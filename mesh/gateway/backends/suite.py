@@ -50,12 +50,12 @@ def partner() -> Agent:
 
 async def heard(parts: Any, context: str) -> str:
     """Return the partner's answer."""
-    said = [each.text or "" for each in parts]
-    if "fail" in said:
+    texts = [each.text or "" for each in parts]
+    if "fail" in texts:
         raise ValueError("out of tea")
-    if "hang" in said:
+    if "hang" in texts:
         await asyncio.Event().wait()
-    return f"{context}: {' | '.join(said)}"
+    return f"{context}: {' | '.join(texts)}"
 
 
 @pytest.fixture
@@ -78,7 +78,7 @@ async def test_an_answer_has_one_shape(talk: Any) -> None:
     assert [each.text for each in reply.parts] == ["c1: hello"]
 
 
-async def test_an_agent_that_nobody_knows(backend: Backend, talk: Any) -> None:
+async def test_an_unknown_agent_is_reported(backend: Backend, talk: Any) -> None:
     with pytest.raises(NoEndpoint, match="nobody"):
         await backend.connect("nobody")
     reply = await Remote(backend, "nobody", "c1").reply("hello")

@@ -48,8 +48,8 @@ class Oidc:
     def __init__(
         self, issuer: str, audience: str, *, claim: str = "sub", namespaces: Mapping[str, str] | None = None
     ) -> None:
-        place = urlsplit(issuer)
-        if place.scheme != "https" and not (place.scheme == "http" and is_loopback(place.netloc)):
+        url = urlsplit(issuer)
+        if url.scheme != "https" and not (url.scheme == "http" and is_loopback(url.netloc)):
             raise ValueError(f"a provider is named by its URL, such as https://login.example.com, not {issuer!r}")
         self._issuer, self._audience, self._claim = issuer, audience, claim
         self._namespaces = dict(namespaces or {})
@@ -82,12 +82,12 @@ class Oidc:
             if id not in self._keys and now - self._asked_at >= AGAIN_S:
                 self._asked_at = now
                 try:
-                    self._keys = await self._fetched()
+                    self._keys = await self._fetch_keys()
                 except (aiohttp.ClientError, TimeoutError, ValueError, KeyError, jwt.PyJWTError) as failed:
                     log.warning("the keys of %s cannot be read: %r", self._issuer, failed)
             return self._keys.get(id)
 
-    async def _fetched(self) -> dict[str, Any]:
+    async def _fetch_keys(self) -> dict[str, Any]:
         timeout = aiohttp.ClientTimeout(total=ANSWER_S)
         async with aiohttp.ClientSession(timeout=timeout, raise_for_status=True) as http:
             async with http.get(f"{self._issuer.rstrip('/')}/.well-known/openid-configuration") as answer:

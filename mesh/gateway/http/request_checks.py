@@ -52,8 +52,8 @@ class RequestChecks:
             return
         try:
             headers = {key.decode("latin-1").lower(): value.decode("latin-1") for key, value in scope["headers"]}
-            self._check_place(headers)
-            _check_kind(headers)
+            self._check_origin(headers)
+            _check_content_type(headers)
             is_public = scope["method"] == "GET" and scope["path"].endswith(self._public)
             scope[CALLER], who = await self._admission.admit(headers, scope, is_public=is_public)
         except Refused as refused:
@@ -65,9 +65,9 @@ class RequestChecks:
             except Refused as refused:
                 await self._refuse(scope, send, refused)
             else:
-                await self._app(scope, _again(body, receive), send)
+                await self._app(scope, _replay(body, receive), send)
 
-    def _check_place(self, headers: dict[str, str]) -> None:
+    def _check_origin(self, headers: dict[str, str]) -> None:
         """Refuse a request that is for another host, or that a web page of another site sent."""
         scheme, host, hosts = self._admission.callers.scheme, _name(headers.get("host", "")), self._hosts
         if scheme == Certificates.scheme:
@@ -104,14 +104,14 @@ class RequestChecks:
         await send({"type": "http.response.body", "body": body})
 
 
-def _check_kind(headers: dict[str, str]) -> None:
+def _check_content_type(headers: dict[str, str]) -> None:
     """Require JSON: a web page can send text to any site, but JSON only where CORS allows it."""
     has_body = headers.get("content-length", "0") != "0" or "transfer-encoding" in headers
     if has_body and headers.get("content-type", "").partition(";")[0].strip().lower() not in JSON:
         raise Refused(415, "send JSON, with Content-Type: application/json")
 
 
-def _again(body: bytes, receive: Receive) -> Receive:
+def _replay(body: bytes, receive: Receive) -> Receive:
     """Return a ``receive`` that replays the body that was already read, and then passes on further messages."""
     is_read = False
 

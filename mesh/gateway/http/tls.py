@@ -42,7 +42,7 @@ class Tls:
 
     def __init__(self, certificate: File, key: File | None = None, *, clients: File | None = None) -> None:
         self._files = certificate, key, clients
-        self._versions, self._latest = self._look(), self
+        self._versions, self._latest = self._stat_files(), self
         self.chain = _read(certificate)
         self.key = self.chain if key is None else _read(key)
         own, *_ = _certificates(self.chain, certificate)
@@ -70,14 +70,14 @@ class Tls:
             _certificates(self.clients, clients)
         self._paths = fspath(certificate), fspath(key or certificate)
 
-    def _look(self) -> list[tuple[int, int, int]]:
+    def _stat_files(self) -> list[tuple[int, int, int]]:
         there = [Path(each) for each in self._files if each is not None]
         found = [each.stat() for each in there if each.exists()]
         return [(each.st_ino, each.st_size, each.st_mtime_ns) for each in found]
 
     def latest(self) -> Tls:
         """Return the settings with the current content of the files, or the last valid ones."""
-        versions = self._look()
+        versions = self._stat_files()
         if versions != self._versions:
             self._versions = versions
             certificate, key, clients = self._files

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from mesh.agents.provider_choice import SECOND, Provider, Scheduler, Weights
 
 
-def seen(scheduler: Scheduler[str], key: str, ms: float, *, is_well: bool = True, at: int, running: int = 0) -> None:
+def seen(scheduler: Scheduler[str], key: str, ms: float, *, succeeded: bool = True, at: int, running: int = 0) -> None:
     scheduler.began(key)
-    scheduler.ended(key, at, took_ns=int(ms * 1e6), is_well=is_well, running=running)
+    scheduler.ended(key, at, took_ns=int(ms * 1e6), succeeded=succeeded, running=running)
 
 
 def test_a_score_by_hand() -> None:
@@ -36,7 +36,7 @@ def test_a_score_by_hand() -> None:
 def test_failures_count_against_a_provider_and_are_forgotten() -> None:
     scheduler = Scheduler[str]()
     for _ in range(20):
-        seen(scheduler, "broken", 1, is_well=False, at=SECOND)
+        seen(scheduler, "broken", 1, succeeded=False, at=SECOND)
     both = [Provider("broken"), Provider("well")]
     assert scheduler.scores(both, SECOND)[1].performance < 0.01
     seen(scheduler, "well", 1, at=41 * SECOND)
@@ -89,9 +89,9 @@ def test_who_calls_rarely_mostly_gets_the_fast_one_and_tries_the_slow_one_again(
 )
 def test_an_order_has_everybody_once_with_scores_from_0_to_1(history, seed) -> None:
     scheduler, now = Scheduler[str](), SECOND
-    for key, ms, is_well, running in history:
+    for key, ms, succeeded, running in history:
         now += SECOND
-        seen(scheduler, key, ms, is_well=is_well, at=now, running=running)
+        seen(scheduler, key, ms, succeeded=succeeded, at=now, running=running)
     order = scheduler.order([Provider(key, limit=50) for key in "abcd"], now, Random(seed))
     assert sorted(each.provider.key for each in order) == list("abcd")
     assert all(0 <= part <= 1 + 1e-9 for each in order for part in (each.total, each.performance, each.free))

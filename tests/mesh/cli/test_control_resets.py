@@ -16,7 +16,7 @@ from mesh.cli import requests, server
 from mesh.cli.control import LENGTH, READS, Client, pack
 from mesh.cli.data_directories import SOCKET
 from mesh.cli.demo_nodes import Conversation
-from mesh.cli.errors import NoNode, WentAway
+from mesh.cli.errors import ConnectionLost, NoNode
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake import FakeNode, served
 
@@ -87,19 +87,19 @@ def test_what_only_looks_is_asked_again_after_a_reset(tmp_path: Path, fate: str)
 @pytest.mark.parametrize("fate", ["reset", "half"])
 def test_what_changes_something_is_never_asked_again(tmp_path: Path, fate: str) -> None:
     with Fickle(tmp_path, fate) as node, Client(tmp_path, timeout=NEVER_S) as client:
-        with pytest.raises(WentAway, match="stopped before it answered") as failed:
+        with pytest.raises(ConnectionLost, match="stopped before it answered") as failed:
             client.ask("incr", key="n", amount=1)
         assert failed.value.exit_code == 1 and "may or may not have taken effect" in failed.value.remedy
         assert node.asked == 0 and node.fates == []
 
 
 def test_after_two_resets_or_with_nobody_to_ask_again_the_error_is_the_first_one(tmp_path: Path) -> None:
-    with Fickle(tmp_path, "reset", "reset"), Client(tmp_path, timeout=NEVER_S) as client, pytest.raises(WentAway):
+    with Fickle(tmp_path, "reset", "reset"), Client(tmp_path, timeout=NEVER_S) as client, pytest.raises(ConnectionLost):
         client.ask("members")
     (tmp_path / SOCKET).unlink()
     with Fickle(tmp_path, "reset") as node, Client(tmp_path, timeout=NEVER_S) as client:
         (tmp_path / SOCKET).unlink()
-        with pytest.raises(WentAway):
+        with pytest.raises(ConnectionLost):
             client.ask("members")
         assert node.asked == 0
 
@@ -110,7 +110,7 @@ def test_a_node_that_ended_before_it_accepted_went_away(tmp_path: Path) -> None:
     listener.listen()
     with Client(tmp_path, timeout=NEVER_S) as client:
         listener.close()  # what waited in its backlog is reset
-        with pytest.raises(WentAway):
+        with pytest.raises(ConnectionLost):
             client.ask("status")
 
 
@@ -170,7 +170,7 @@ async def test_who_goes_away_while_it_waits_calls_its_question_off(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Ctrl-C on a ``gossamer request`` left its handler at work elsewhere, for a day if it was asked so."""
-    monkeypatch.setattr(server, "THERE_S", 0.001)
+    monkeypatch.setattr(server, "DISCONNECT_POLL_S", 0.001)
     asked, called_off = asyncio.Event(), asyncio.Event()
 
     class Asked(FakeNode):
@@ -196,6 +196,6 @@ async def test_a_question_that_was_called_off_leaves_no_answer_for_the_next(tmp_
         waiting = asyncio.ensure_future(talk.ask("digest"))
         await asyncio.sleep(0)
         asking.cancel()
-        with pytest.raises(WentAway):
+        with pytest.raises(ConnectionLost):
             await waiting
         assert talk.is_closed

@@ -43,7 +43,7 @@ async def told(*facts: Fact) -> Printed:
             yield fact
 
     printed: Any = Printed()
-    await event_lines.News(FakeNode(), printed, printed).tell(happen())  # type: ignore[arg-type]
+    await event_lines.EventPrinter(FakeNode(), printed, printed).print_events(happen())  # type: ignore[arg-type]
     printed.events, printed.texts = printed.events[1:], printed.texts[1:]  # whom it knew already
     return printed  # type: ignore[no-any-return]
 
@@ -68,5 +68,5 @@ async def test_a_refusal_is_told_once_with_its_remedy() -> None:
 async def test_who_is_alone_is_told_why(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_lines, "ALONE_S", 0)
     printed: Any = Printed()
-    await event_lines.News(FakeNode(), printed, printed).explain_if_alone()  # type: ignore[arg-type]
+    await event_lines.EventPrinter(FakeNode(), printed, printed).explain_if_alone()  # type: ignore[arg-type]
     assert printed.texts == ["no other node found yet: no multicast — name one"]

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from mesh.cli.output import EventLines, Output, folded
+from mesh.cli.output import EventLines, Output, wrap
 from mesh.cli.output_thread import BACKLOG_BYTES_MAX, Writer
 
 
@@ -147,8 +147,8 @@ def test_people_see_no_event_that_has_no_words(monkeypatch: pytest.MonkeyPatch) 
 def test_a_line_is_broken_between_words_for_a_terminal_only(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "44")
     text = "gossamer: what went wrong in /a/path-that/nobody-breaks — what to do about it"
-    assert folded(text, io.StringIO()) == text
-    assert folded(text, Terminal()).splitlines() == [
+    assert wrap(text, io.StringIO()) == text
+    assert wrap(text, Terminal()).splitlines() == [
         "gossamer: what went wrong in",
         "  /a/path-that/nobody-breaks — what to do",
         "  about it",

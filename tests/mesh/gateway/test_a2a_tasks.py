@@ -226,7 +226,7 @@ async def test_a_push_target_that_was_away_is_told_and_delays_no_other(clients: 
 
 
 async def test_a_push_goes_on_after_a_task_could_not_be_read(clients: Any, monkeypatch) -> None:
-    monkeypatch.setattr("mesh.gateway.a2a.push.LOOK_S", 0.05)
+    monkeypatch.setattr("mesh.gateway.a2a.push.POLL_S", 0.05)
     one, other = clients
     events, refused, told = Tasks.events, list[str](), list[Any]()
 

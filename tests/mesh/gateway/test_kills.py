@@ -22,7 +22,7 @@ import httpx
 from a2a.client import A2AClientError, ClientCallContext, ClientConfig, create_client
 from a2a.types import SubscribeToTaskRequest, TaskState
 
-from mesh.cli.demo_nodes import Player, Stage, eventually
+from mesh.cli.demo_nodes import Cluster, NodeProcess, eventually
 from mesh.gateway.a2a.task_view import CONTROL
 from tests.lan.lan import NEVER_S
 from tests.mesh.gateway.test_a2a import message
@@ -110,16 +110,16 @@ async def test_every_event_comes_once(tmp_path: Path) -> None:
     rng, program = Random(7), tmp_path / "counter.py"
     program.write_text(PROGRAM)
     own = repeated = 0
-    async with Stage() as stage:
-        players = [stage.player(name, program, "--a2a", "127.0.0.1:0") for name in ("a", "b", "c")]
-        urls = {each.name: (await each.start())["a2a"] for each in players}
+    async with Cluster() as cluster:
+        nodes = [cluster.add_node(name, program, "--a2a", "127.0.0.1:0") for name in ("a", "b", "c")]
+        urls = {each.name: (await each.start())["a2a"] for each in nodes}
         for number in range(KILLS):
-            assert await eventually(lambda: all_see_all(players), NEVER_S)
+            assert await eventually(lambda: all_see_all(nodes), NEVER_S)
             watcher = Watcher()
             await watcher.begin(urls[rng.choice("abc")])
-            runner = await eventually(lambda id=watcher.id: runner_of(players[0], id), NEVER_S)
-            victim = next(each for each in players if each.name == runner)
-            others = [each for each in players if each.name != runner]
+            runner = await eventually(lambda id=watcher.id: runner_of(nodes[0], id), NEVER_S)
+            victim = next(each for each in nodes if each.name == runner)
+            others = [each for each in nodes if each.name != runner]
             first = runner if number % 2 else rng.choice(others).name
             own += first == runner
             await watcher.follow(urls[first], at=rng.randrange(5, ITEMS), then=victim.kill)
@@ -135,10 +135,10 @@ async def test_every_event_comes_once(tmp_path: Path) -> None:
     print(f"{KILLS} kills, {own} of them of the client's gateway; {repeated} items were emitted again")
 
 
-async def runner_of(player: Player, id: str) -> str:
+async def runner_of(node: NodeProcess, id: str) -> str:
     """The node that runs a task; "" while it waits for one."""
-    return str((await player.ask("task-show", id=id))["node"] or "")
+    return str((await node.ask("task-show", id=id))["node"] or "")
 
 
-async def all_see_all(players: list[Player]) -> bool:
-    return all([list((await each.states()).values()).count("alive") == len(players) for each in players])
+async def all_see_all(nodes: list[NodeProcess]) -> bool:
+    return all([list((await each.states()).values()).count("alive") == len(nodes) for each in nodes])

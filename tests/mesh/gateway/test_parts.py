@@ -18,8 +18,8 @@ from google.protobuf.json_format import MessageToJson, Parse
 from google.protobuf.struct_pb2 import Value
 
 from mesh import Part
-from mesh.gateway.a2a.parts import from_outside, to_outside
-from mesh.gateway.values import NoPlace, to_arguments, to_json
+from mesh.gateway.a2a.parts import from_a2a, to_a2a
+from mesh.gateway.values import NoParameter, to_arguments, to_json
 
 words = st.text(st.characters(exclude_categories=["Cs"]), max_size=8)
 plain = st.one_of(
@@ -55,7 +55,7 @@ def is_same(one: Any, other: Any) -> bool:
 
 @given(parts)
 def test_a_part_comes_back_as_it_was(part: Part) -> None:
-    assert is_same(from_outside(over_the_wire(to_outside(part))), part)
+    assert is_same(from_a2a(over_the_wire(to_a2a(part))), part)
 
 
 json = st.recursive(
@@ -75,7 +75,7 @@ def test_a_part_from_outside_goes_back_as_it_came(kind: str, word: str, value: A
     else:
         setattr(came, kind, word.encode() if kind == "raw" else word)
     came.metadata.update(metadata)
-    assert to_outside(from_outside(came)) == came
+    assert to_a2a(from_a2a(came)) == came
 
 
 @given(st.dictionaries(st.integers() | words, values, max_size=3))
@@ -86,7 +86,7 @@ def test_json_takes_every_value(value: Any) -> None:
 def test_infinity_has_a_name_in_json_and_comes_in_by_grpc() -> None:
     assert to_json([inf, -inf, {"x": nan}]) == ["Infinity", "-Infinity", {"x": "NaN"}]
     came = OutsidePart(data=Value(number_value=inf))  # which no JSON carries, but protobuf's own format does
-    assert from_outside(came).data == inf
+    assert from_a2a(came).data == inf
 
 
 SCHEMA = {
@@ -102,5 +102,5 @@ def test_text_goes_where_text_is_taken_and_data_by_name() -> None:
     }  # fmt: skip
     assert to_arguments([Part(text="tea")], {}, {}) == {}
     assert to_arguments([Part(text="tea")], SCHEMA, {"to": "m1", "other": "x"}) == {"text": "tea", "to": "m1"}
-    with pytest.raises(NoPlace, match="text, to, count"):
+    with pytest.raises(NoParameter, match="text, to, count"):
         to_arguments([Part(raw=b"x")], SCHEMA, {})

@@ -25,7 +25,7 @@ from mcp import Client, StdioServerParameters
 from mesh import Agent, TaskContext
 from mesh.gateway.a2a.executor import A2AExecutorAgent
 from mesh.gateway.a2a.gateway import A2AGateway
-from mesh.gateway.a2a.parts import from_outside
+from mesh.gateway.a2a.parts import from_a2a
 from tests.mesh.cli.conftest import nodes
 from tests.mesh.cli.nodes import LONG, Nodes, until
 from tests.mesh.gateway.agents import two_nodes
@@ -78,7 +78,7 @@ async def test_a2a_asks_one_question_after_the_other(nodes: Nodes, streaming: bo
         assert texts((await client.get_task(GetTaskRequest(id=id))).artifacts) == ["x" * LARGE]
         id = (await answers(client, message(skill="grid", data={})))[0].id
         (artifact,) = (await client.get_task(GetTaskRequest(id=id))).artifacts
-        assert from_outside(artifact.parts[0]).data == GRID
+        assert from_a2a(artifact.parts[0]).data == GRID
 
 
 async def test_a2a_keeps_a_question_open_while_another_branch_works() -> None:

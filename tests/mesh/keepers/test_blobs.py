@@ -182,10 +182,10 @@ def test_the_only_copy_stays_where_it_is_while_its_keepers_are_full(world: World
     (bare,) = world.spawn(1, data=None)
     ref = world.run(bare.node.blobs.put(NOISE[:500_000]))
     (full,) = world.spawn(1, config=config)
-    record_store(full.node, "blobs").has_room = lambda more, share=1.0: False
+    record_store(full.node, "blobs").has_space = lambda more, share=1.0: False
     world.run_for(20.0)
     assert world.run(full.node.blobs.get(ref)) == NOISE[:500_000]
-    del record_store(full.node, "blobs").has_room
+    del record_store(full.node, "blobs").has_space
     world.run_until(lambda: str(ref) in record_store(full.node, "blobs").sizes, within=70.0)
     world.run_until(lambda: str(ref) not in record_store(bare.node, "blobs").sizes, within=60.0)
     assert world.run(bare.node.blobs.get(ref)) == NOISE[:500_000]

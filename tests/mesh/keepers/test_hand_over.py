@@ -140,7 +140,7 @@ def test_a_member_that_stops_or_is_full_gets_no_new_copy(world: World, status: s
         assert world.run(world.nodes[at % 3].node.blobs.put(each, 3)).copies == 2
         assert world.run(records(world.nodes[at % 3].node).create("test", f"r{at}", 0, head={})).copies == 2
     world.run_for(70.0)
-    assert not any(holders([one], each) for each in DATA) and not [*records(one.node).kept("test")]
+    assert not any(holders([one], each) for each in DATA) and not [*records(one.node).list_local("test")]
     for each in others:
         each.stop()
     assert world.run(one.node.blobs.put(b"no other member can take it")).copies == 1

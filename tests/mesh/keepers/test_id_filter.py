@@ -12,9 +12,9 @@ steps = st.lists(st.tuples(st.booleans(), st.text("abcdefgh", min_size=1, max_si
 
 
 @given(steps, st.integers(1, 40))
-def test_an_id_that_is_there_is_never_denied(steps: list[tuple[bool, str]], places: int) -> None:
+def test_an_id_that_is_there_is_never_denied(steps: list[tuple[bool, str]], counters: int) -> None:
     """Also where many ids share a place, and where a place has more of them than it can count."""
-    before, id_filter.PLACES = id_filter.PLACES, places
+    before, id_filter.COUNTERS = id_filter.COUNTERS, counters
     full, id_filter.FULL = id_filter.FULL, 5
     try:
         ids, there = IdFilter(), list[str]()
@@ -27,7 +27,7 @@ def test_an_id_that_is_there_is_never_denied(steps: list[tuple[bool, str]], plac
                 there.remove(id)
             assert all(each in ids for each in there)
     finally:
-        id_filter.PLACES, id_filter.FULL = before, full
+        id_filter.COUNTERS, id_filter.FULL = before, full
 
 
 def test_a_new_id_is_mostly_known_to_be_new() -> None:

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from mesh import Busy, NodeId
 from mesh.keepers.batcher import LATER, MESSAGE_BYTES_MAX, WAITING_BYTES_MAX, encode_reply
-from mesh.keepers.questions import Questions
+from mesh.keepers.questions import QuestionBatcher
 from mesh.keepers.wire import DONE, Answer, Line, Offer, Read, decode_answers, decode_questions, encode
 from mesh.transport.tasks import start_later
 
@@ -30,7 +30,7 @@ async def test_a_full_queue_answers_at_once_and_what_it_holds_is_still_asked() -
         asked.extend(questions)
         return [Answer(DONE) for _ in questions]
 
-    questions = Questions(SimpleNamespace(id=ME), "keep", start_later, here)
+    questions = QuestionBatcher(SimpleNamespace(id=ME), "keep", start_later, here)
     raw = bytes(WAITING_BYTES_MAX // 4)
     answers = [questions.ask(ME, at, raw) for at in range(5)]
     assert answers[4].done() and isinstance(answers[4].result(), Busy)
@@ -60,5 +60,5 @@ async def test_answers_that_fit_only_without_the_markers_of_others_all_arrive() 
         requests += 1
         return encode_reply([answer] * len(decode_questions(raw))) if requests < 100 else b""
 
-    questions = Questions(SimpleNamespace(id=ME, request=request), "keep", start_later, None)
+    questions = QuestionBatcher(SimpleNamespace(id=ME, request=request), "keep", start_later, None)
     assert await asyncio.gather(*(questions.ask(OTHER, Read(f"r{at}", 0)) for at in range(30))) == [answer] * 30

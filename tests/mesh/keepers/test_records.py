@@ -34,7 +34,7 @@ def test_a_record_is_written_and_read_from_any_node(world: World, mesh) -> None:
     found = world.run(three.read("t", 1))
     assert [(each.seq, each.epoch, each.body) for each in found.entries] == [(2, epoch, "a"), (3, epoch, "b")]
     assert (found.notes, found.head, found.is_closed) == ({"wish": "pause"}, {"state": "running"}, False)
-    assert [each.id for each in one.kept("task")] == ["t"]
+    assert [each.id for each in one.list_local("task")] == ["t"]
     assert world.run(one.create("task", "t", {"n": 2}, head={})).seq == 3
     assert world.run(two.append("t", ["end"], epoch=epoch, after=3, head={"state": "done"}, close=True)) == 3
     found, silent = world.run(three.list("task"))
@@ -135,7 +135,7 @@ def test_a_node_without_a_disk_keeps_only_where_nobody_has_one(world: World) -> 
     assert one.keepers("t") == [bare.node.id]
     (able,) = world.spawn(1)
     world.run_until(lambda: one.keepers("t") == [able.node.id], within=5.0)
-    world.run_until(lambda: not [*one.kept("task")] and [*records(able.node).kept("task")], within=5.0)
+    world.run_until(lambda: not [*one.list_local("task")] and [*records(able.node).list_local("task")], within=5.0)
     assert world.run(one.read("t")).seq == 1
 
 
@@ -182,7 +182,7 @@ def test_many_records_cost_no_task_and_no_memory_once_they_are_closed(world: Wor
     world.run(one.create("task", "first", 1, head={}))
     world.run(one.append("first", [2], epoch=(1, "a"), after=1, head={}, close=True))
     assert world.run(all_of_them()) <= 1
-    assert not [*one.kept("task")] and len(world.run(one.list("task"))[0]) == 501
+    assert not [*one.list_local("task")] and len(world.run(one.list("task"))[0]) == 501
 
 
 def test_a_damaged_copy_is_replaced_by_another(world: World, mesh) -> None:
@@ -227,7 +227,9 @@ def test_a_record_of_any_length_is_read_and_copied(shape: tuple[int, int], owner
         for number in range(notes):
             world.run(outside.note("r", f"note {number}", bytes(16_000)))
         (second,) = world.spawn(1)
-        world.run_until(lambda: [each.seq for each in records(second.node).kept("test")] == [count + 1], within=30.0)
+        world.run_until(
+            lambda: [each.seq for each in records(second.node).list_local("test")] == [count + 1], within=30.0
+        )
         first.kill()
         assert [each.body for each in world.run(outside.claim("r", (2, owner))).entries] == ["first", *bodies]
 
