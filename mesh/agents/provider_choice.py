@@ -2,7 +2,7 @@
 
 A score is 0.4 performance + 0.4 match + 0.2 free capacity, each from 0 to 1. Two of the best are drawn at random and
 the better one is taken (Mitzenmacher 2001, "The power of two choices"), so that many callers with the same view do not
-all choose the same provider. What was seen long ago counts less and less, so a provider that was slow is tried again.
+all choose the same provider. Old measurements decay, so a provider that was slow is tried again.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from typing import Generic, TypeVar
 K = TypeVar("K", bound=Hashable)
 
 SECOND = 1_000_000_000
-HALF_LIFE_NS = 5 * SECOND  # an observation counts half after so long: a change shows within ten seconds
-NEAR = 0.1  # scores that differ by less are equally good: what is seen of a provider scatters that much (a guess)
-EQUAL = 0.01  # of two that differ by less, chance decides
+HALF_LIFE_NS = 5 * SECOND  # of a measurement's weight: a change shows within ten seconds
+NEAR = 0.1  # scores that differ by less are equally good: measurements vary that much (a guess)
+EQUAL = 0.01  # between two scores that differ by less, the choice is random
 SMOOTHING = 0.3  # the weight of the newest call
-LIMIT_USUAL = 64  # calls at once that a provider without a limit is taken to handle well (a guess)
-SEEN_MAX = 4096  # providers remembered; the one used longest ago is forgotten first
+LIMIT_USUAL = 64  # concurrent calls that a provider without a limit is assumed to handle well (a guess)
+SEEN_MAX = 4096  # providers tracked; the least recently used one is dropped first
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class Weights:
 
 @dataclass(frozen=True, slots=True)
 class Provider(Generic[K]):
-    """Somebody who offers what is wanted. ``key`` names it, and decides ties. ``match``: how well it fits, 0 to 1."""
+    """A candidate for a call. ``key`` identifies it and breaks ties. ``match`` is how well it fits, from 0 to 1."""
 
     key: K
     match: float = 1.0
@@ -58,15 +58,15 @@ class Score(Generic[K]):
 
 
 @dataclass(slots=True)
-class _Seen:
-    """What this node has seen of one provider."""
+class _Stats:
+    """This node's measurements of one provider."""
 
     latency_ns: float = 0.0
     success: float = 1.0
     called_ns: int = 0  # when a call ended last
-    running: int = 0  # as the provider said last, of all its callers
-    said_ns: int = 0
-    mine: int = 0  # calls of this node under way
+    running: int = 0  # from all callers, as the provider last reported
+    reported_ns: int = 0
+    in_flight: int = 0  # calls from this node in flight
 
 
 class Scheduler(Generic[K]):
@@ -74,37 +74,40 @@ class Scheduler(Generic[K]):
 
     def __init__(self, weights: Weights | None = None) -> None:
         self.weights = weights or Weights()
-        self._seen: OrderedDict[K, _Seen] = OrderedDict()
+        self._seen: OrderedDict[K, _Stats] = OrderedDict()
 
     def began(self, key: K) -> None:
-        """A call to ``key`` is under way."""
-        self._of(key).mine += 1
+        """Record that a call to ``key`` has started."""
+        self._of(key).in_flight += 1
 
-    def ended(self, key: K, now: int, *, took_ns: int | None, is_well: bool, running: int | None = None) -> None:
-        """It ended. ``took_ns``: None if that says nothing of the provider's speed (it refused); ``running``: how many
-        calls the provider says it has."""
+    def ended(self, key: K, now: int, *, took_ns: int | None, succeeded: bool, running: int | None = None) -> None:
+        """Record that a call to ``key`` has ended.
+
+        ``took_ns`` is None if the duration does not measure the provider's speed, as after a refusal. ``running`` is
+        the number of calls that the provider reported.
+        """
         seen = self._of(key)
-        seen.mine = max(0, seen.mine - 1)
+        seen.in_flight = max(0, seen.in_flight - 1)
         if took_ns is not None:
             fresh = self._freshness(seen.called_ns, now) if seen.called_ns else 0.0
             old = (1 - SMOOTHING) * fresh
             seen.latency_ns = old * seen.latency_ns + (1 - old) * took_ns
-            seen.success = old * seen.success + (1 - old) * is_well
+            seen.success = old * seen.success + (1 - old) * succeeded
             seen.called_ns = now
         if running is not None:
-            seen.running, seen.said_ns = running, now
+            seen.running, seen.reported_ns = running, now
 
     def scores(self, providers: Sequence[Provider[K]], now: int) -> list[Score[K]]:
         """Each provider's score, the best first; a fixed order decides ties."""
         known = [seen for each in providers if (seen := self._seen.get(each.key)) and seen.called_ns]
         best_ns = min([seen.latency_ns for seen in known if seen.latency_ns], default=0.0)
         last_ns = max([seen.called_ns for seen in known], default=now)
-        half_ns = max(HALF_LIFE_NS, now - last_ns)  # who calls rarely forgets by the call, not by the second
+        half_ns = max(HALF_LIFE_NS, now - last_ns)  # if calls are rare, measurements decay per call, not per second
         scores = [self._score(each, best_ns, now, half_ns) for each in providers]
         return sorted(scores, key=lambda each: (-each.total, repr(each.provider.key)))
 
     def order(self, providers: Sequence[Provider[K]], now: int, rng: Random) -> list[Score[K]]:
-        """Whom to ask first, second …"""
+        """Return the providers in the order in which to try them."""
         scores = self.scores(providers, now)
         best = [each for each in scores if each.total > scores[0].total - NEAR]
         if len(best) > 1:
@@ -119,8 +122,8 @@ class Scheduler(Generic[K]):
             if seen.called_ns:
                 measured = seen.success * (best_ns / seen.latency_ns if seen.latency_ns else 1.0)
                 performance = 1.0 - self._freshness(seen.called_ns, now, half_ns) * (1.0 - measured)
-            said = seen.running * self._freshness(seen.said_ns, now) if seen.said_ns else 0.0
-            free = 1.0 - min(1.0, max(said, seen.mine) / (provider.limit or LIMIT_USUAL))
+            reported = seen.running * self._freshness(seen.reported_ns, now) if seen.reported_ns else 0.0
+            free = 1.0 - min(1.0, max(reported, seen.in_flight) / (provider.limit or LIMIT_USUAL))
         weights = self.weights
         whole = weights.performance + weights.match + weights.free
         total = (weights.performance * performance + weights.match * provider.match + weights.free * free) / whole
@@ -129,11 +132,11 @@ class Scheduler(Generic[K]):
     def _freshness(self, since_ns: int, now: int, half_ns: int = HALF_LIFE_NS) -> float:
         return float(0.5 ** (max(0, now - since_ns) / half_ns))
 
-    def _of(self, key: K) -> _Seen:
+    def _of(self, key: K) -> _Stats:
         seen = self._seen.get(key)
         if seen is None:
-            seen = self._seen[key] = _Seen()
-            while len(self._seen) > SEEN_MAX and not next(iter(self._seen.values())).mine:
+            seen = self._seen[key] = _Stats()
+            while len(self._seen) > SEEN_MAX and not next(iter(self._seen.values())).in_flight:
                 self._seen.popitem(last=False)
         else:
             self._seen.move_to_end(key)

@@ -1,4 +1,4 @@
-"""The command for large values. Nothing heavy is imported up here: help must answer at once."""
+"""The command for large values. Slow imports are deferred, so that help answers at once."""
 
 from __future__ import annotations
 
@@ -51,19 +51,19 @@ def _put(client: Client, file: Path, copies: int, keep: float | None, out: Outpu
 
     spool: Path | None = None
     try:
-        if file == STDIN:  # the node reads files, and sends what it has read twice
+        if file == STDIN:  # the node needs a file, because it reads the data twice
             handle, name = tempfile.mkstemp(prefix="gossamer-")
             spool = file = Path(name)
             with os.fdopen(handle, "wb") as target:
                 shutil.copyfileobj(sys.stdin.buffer, target)
         path = str(file.expanduser().absolute())
-        kept = client.ask("blob-put", wait=PUT_WAIT_S, path=path, copies=copies, keep=keep)
+        stored = client.ask("blob-put", wait=PUT_WAIT_S, path=path, copies=copies, keep=keep)
     finally:
         if spool is not None:
             spool.unlink(missing_ok=True)
-    out.value(kept, kept["ref"])
-    if kept["copies"] < copies:
-        click.echo(f"on {kept['copies']} of {copies} members: no more with a disk and room are reached", err=True)
+    out.value(stored, stored["ref"])
+    if stored["copies"] < copies:
+        click.echo(f"on {stored['copies']} of {copies} members: no more with a disk and room are reached", err=True)
 
 
 def _get(client: Client, ref: str, output: Path | None) -> None:

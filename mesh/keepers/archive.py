@@ -1,4 +1,4 @@
-"""One node's share of all records, or of all blobs: what it stores, repairs and asks others for."""
+"""One node's share of all records or of all blobs: it stores and repairs them, and queries other members."""
 
 from __future__ import annotations
 
@@ -12,27 +12,30 @@ from mesh import Closed, MeshError, Node, NodeId, Request, StorageFault
 from mesh.extension import Context
 from mesh.keepers.batcher import encode_reply
 from mesh.keepers.copies import Copies
-from mesh.keepers.following import Following
+from mesh.keepers.following import Watches
 from mesh.keepers.keeper import Keeper
 from mesh.keepers.placement import Placement
-from mesh.keepers.questions import Questions
+from mesh.keepers.questions import QuestionBatcher
 from mesh.keepers.record_store import RecordStore
-from mesh.keepers.records import KeptRecords
+from mesh.keepers.records import ReplicatedRecords
 from mesh.keepers.repair import Repair
 from mesh.keepers.wire import Answer, Changed, Header, Names, Question, Read, decode_questions, encode
 
-LOOK_EVERY_S = 2.0  # at what has to be repaired, and at what has expired
-SETTLED_S = 0.5  # members often come and go together: copies move once they stood still for so long …
-SETTLING_MAX = 10  # … or after so many of these pauses
-WAKE_EVERY = 5  # looks: how often readers ask although nothing was said to have changed
-CLOSED_MAX = 100_000  # closed records of one node; past it those go first whose time is over first
-LIST_BYTES = 64 << 10  # of headers at a time
+UPKEEP_EVERY_S = 2.0  # interval of the upkeep, which repairs copies and removes expired records
+SETTLED_S = 0.5  # members often join and leave together, so copies move only after this long without a change …
+SETTLING_MAX = 10  # … or after this many such pauses
+WAKE_EVERY = 5  # upkeep rounds between two polls by readers that received no notification
+CLOSED_MAX = 100_000  # closed records on one node; beyond it, those that expire first are removed
+LIST_BYTES = 64 << 10  # of headers in one page
 
 log = logging.getLogger("gossamer.keepers")
 
 
 class Archive:
-    """``name`` stands in its requests and its store. ``bytes_max``: what it keeps at most, None: as much as comes."""
+    """The records or the blobs on one node.
+
+    ``name`` is part of the names of its requests and its store. ``bytes_max`` limits its size; None means no limit.
+    """
 
     keeper_type: ClassVar[type[Keeper]] = Keeper
 
@@ -41,17 +44,19 @@ class Archive:
     ) -> None:
         names, clock = Names(name), context.now_ms
         self.context, self.placement = context, placement
-        self._loaded, self._moved = asyncio.Event(), asyncio.Event()
+        self._loaded, self._members_changed = asyncio.Event(), asyncio.Event()
         self.store = RecordStore(node.store(names.store), self._on_written, clock(), bytes_max)
         self.store.on_damage = self._on_damage
-        self.questions = Questions(node, names.ask, context.spawn, self._ask)
+        self.questions = QuestionBatcher(node, names.ask, context.spawn, self._ask)
         self._copies = Copies(node, names.push, placement, self.questions)
-        self._following = Following(node.id, self.store, self._copies, self.questions)
-        self.keeper = self.keeper_type(self.store, clock, self._following.watch, self._following.wake)
+        self._watches = Watches(node.id, self.store, self._copies, self.questions)
+        self.keeper = self.keeper_type(self.store, clock, self._watches.watch, self._watches.wake)
         self.repair = Repair(
             context, self.store, self.keeper, self.questions, placement, is_periodic=bytes_max is not None
         )
-        self.records = KeptRecords(node, names.list, self.store, self.questions, self._copies, self._following, clock)
+        self.records = ReplicatedRecords(
+            node, names.list, self.store, self.questions, self._copies, self._watches, clock
+        )
         node.on(names.push)(self.repair.on_push)
         node.on(names.list)(self._on_list)
         placement.on_change.add(self._on_members)
@@ -59,13 +64,13 @@ class Archive:
         self._upkeep = context.spawn(self._run(), f"kept {name}")
 
     def close(self) -> None:
-        """The node ends."""
-        self._following.close()
+        """Wake the readers and cancel the background tasks."""
+        self._watches.close()
         for each in (*self._tasks, self._upkeep):
             each.cancel()
 
     async def begin_hand_over(self) -> dict[str, int]:
-        """End the upkeep, which would send the same copies. Returns the sizes of the records here."""
+        """Stop the upkeep, which would send the same copies. Returns the sizes of the local records."""
         await self._loaded.wait()
         self._upkeep.cancel()
         with suppress(StorageFault):  # those changes were not acknowledged
@@ -91,33 +96,33 @@ class Archive:
         self._copies.hint(id)
 
     def _on_written(self, changed: dict[str, Header], written: dict[str, Any]) -> None:
-        self.repair.look(changed.values())
-        self._following.tell(changed, written)
-        self.records.tell(changed.values())
+        self.repair.check_changed(changed.values())
+        self._watches.notify(changed, written)
+        self.records.notify(changed.values())
 
     def _on_members(self) -> None:
-        self._moved.set()
-        self._following.wake()
+        self._members_changed.set()
+        self._watches.wake()
 
     async def _run(self) -> None:
-        """Look after what is kept here, for as long as the node runs."""
+        """Load the local records, then prune and repair them until the node stops."""
         await self.store.load()
         self._loaded.set()
-        self.records.tell(self.store.open())
+        self.records.notify(self.store.open())
         await self.store.count()
-        rng, looks = self.context.rng("keepers"), 0
+        rng, rounds = self.context.rng("keepers"), 0
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_EVERY_S):
-                    await self._moved.wait()
+                async with asyncio.timeout(UPKEEP_EVERY_S):
+                    await self._members_changed.wait()
             for _ in range(SETTLING_MAX):
-                if not self._moved.is_set():
+                if not self._members_changed.is_set():
                     break
-                self._moved.clear()
+                self._members_changed.clear()
                 await asyncio.sleep(SETTLED_S)
-            looks += 1
-            if not looks % WAKE_EVERY:
-                self._following.wake()
+            rounds += 1
+            if not rounds % WAKE_EVERY:
+                self._watches.wake()
             try:
                 await self._prune()
                 if self.repair.is_due:
@@ -130,7 +135,7 @@ class Archive:
         await self.store.forget(self.context.now_ms(), CLOSED_MAX)
 
     async def _on_list(self, request: Request[str]) -> AsyncIterator[bytes]:
-        """All headers of a kind."""
+        """Stream the headers of all local records of a kind."""
         await self._loaded.wait()
         page, size = list[Header](), 0
         async for header in self.store.headers():

@@ -1,4 +1,4 @@
-"""Says without the disk that an id is not there, as nearly always when a record is created.
+"""Detects without a disk read that an id is absent, which is the usual case when a record is created.
 
 Source: the counting filter of Fan et al. 2000, "Summary cache", section 5.3, with one hash.
 """
@@ -7,27 +7,27 @@ from __future__ import annotations
 
 from zlib import crc32
 
-PLACES = 1 << 18  # a byte each; among 25,000 ids a new one is taken for one of them in 9 % of all cases
-FULL = 255  # such a place counts no more
+COUNTERS = 1 << 18  # one byte each; with 25,000 ids, 9 % of new ones are false positives
+FULL = 255  # a counter that reaches this value stays there
 
 
 class IdFilter:
-    """A set of ids that may answer "perhaps", and never "no" for one that it has."""
+    """A set of ids with false positives, but no false negatives."""
 
     def __init__(self) -> None:
-        self._counts = bytearray(PLACES)
+        self._counts = bytearray(COUNTERS)
 
     def __contains__(self, id: str) -> bool:
-        return self._counts[crc32(id.encode()) % PLACES] > 0
+        return self._counts[crc32(id.encode()) % COUNTERS] > 0
 
     def add(self, id: str) -> None:
-        """Take it in, once more if it is there."""
-        place = crc32(id.encode()) % PLACES
-        if self._counts[place] < FULL:
-            self._counts[place] += 1
+        """Add an id. Repeated additions are counted."""
+        index = crc32(id.encode()) % COUNTERS
+        if self._counts[index] < FULL:
+            self._counts[index] += 1
 
     def remove(self, id: str) -> None:
-        """Take back one ``add``."""
-        place = crc32(id.encode()) % PLACES
-        if 0 < self._counts[place] < FULL:
-            self._counts[place] -= 1
+        """Undo one ``add``."""
+        index = crc32(id.encode()) % COUNTERS
+        if 0 < self._counts[index] < FULL:
+            self._counts[index] -= 1

@@ -21,20 +21,20 @@ from a2a.types import (
 )
 
 from mesh import Agent, Fatal, Part, TaskContext
-from mesh.gateway.a2a.parts import to_outside
+from mesh.gateway.a2a.parts import to_a2a
 from mesh.gateway.a2a.raw import fragments, packed, unpacked
 from mesh.gateway.a2a.task_view import ASKING, ENDED
 from mesh.gateway.external_functions import as_word
 from mesh.gateway.values import to_parts
 
-CANCEL_S = 2.0  # an executor has so long to clean up
+CANCEL_S = 2.0  # time for an executor to clean up
 
 
 class A2AExecutorAgent(Agent):
-    """``node.add(A2AExecutorAgent(MyAgentExecutor(), card))``: each skill of the card is a task.
+    """An agent that runs an A2A executor: ``node.add(A2AExecutorAgent(MyAgentExecutor(), card))``.
 
-    The executor runs as it did in its own server, and its events reach clients as they are. Beyond that its tasks do
-    not end with their node: another one that has the same agent begins the turn anew.
+    Each skill of the card becomes a task. The executor runs as it did in its own server, and its events reach clients
+    unchanged. If its node fails, another node with the same agent restarts the turn.
     """
 
     def __init__(self, executor: AgentExecutor, card: Any, *, namespace: str = "default") -> None:
@@ -48,15 +48,15 @@ class A2AExecutorAgent(Agent):
             ctx: TaskContext, text: str = "", parts: list[Part] | None = None, context_id: str = "",
             a2a_message: bytes = b"",
         ) -> Any:  # fmt: skip
-            is_outside = bool(a2a_message)  # else a member sent it
-            message = Message.FromString(a2a_message) if is_outside else _user(parts or [Part(text=text)])
+            is_external = bool(a2a_message)  # else a member sent it
+            message = Message.FromString(a2a_message) if is_external else _user(parts or [Part(text=text)])
             return await self._run(ctx, message, context_id or ctx.id)
 
         run.__doc__ = text
         return run
 
     async def _run(self, ctx: TaskContext, message: Any, context_id: str) -> Any:
-        """One turn after the other, until the executor has ended the task."""
+        """Run turns until the executor has ended the task."""
         queue, turn = _Queue(ctx, context_id), 0
         while True:
             turn += 1
@@ -79,14 +79,14 @@ class A2AExecutorAgent(Agent):
                     raise Fatal(get_message_text(queue.current.status.message) or TaskState.Name(state))
                 return None
             if state not in ASKING:
-                return None  # it said nothing of its end
+                return None  # it reported no final state
             asked = TaskStatusUpdateEvent(task_id=ctx.id, context_id=context_id, status=queue.current.status)
             answer = await ctx.ask(get_message_text(asked.status.message) or "?", packed(asked), name=f"turn {turn}")
             message = unpacked(answer) or _user(to_parts(answer))
 
 
 class _Queue(EventQueue):
-    """Where an executor puts its events: they go to all who follow the task."""
+    """Forwards an executor's events to all watchers of the task."""
 
     def __init__(self, ctx: TaskContext, context_id: str) -> None:
         self._ctx = ctx
@@ -107,7 +107,7 @@ class _Queue(EventQueue):
                 self._emit(event)
             case TaskStatusUpdateEvent():
                 self.current.status.CopyFrom(event.status)
-                if event.status.state not in ASKING:  # that one is asked when the turn has ended
+                if event.status.state not in ASKING:  # a question is asked only when the turn has ended
                     self._emit(event)
 
     def _emit(self, event: Any) -> None:
@@ -116,4 +116,4 @@ class _Queue(EventQueue):
 
 
 def _user(parts: list[Part]) -> Any:
-    return new_message([to_outside(each) for each in parts], role=Role.ROLE_USER)
+    return new_message([to_a2a(each) for each in parts], role=Role.ROLE_USER)

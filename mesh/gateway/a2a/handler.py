@@ -28,7 +28,7 @@ from a2a.utils.task import apply_history_length, validate_history_length
 from mesh import BodyInvalid, MeshError, Node, NoProvider
 from mesh.gateway.a2a.conversations import Conversations
 from mesh.gateway.a2a.listing import listed
-from mesh.gateway.a2a.parts import from_outside, to_outside
+from mesh.gateway.a2a.parts import from_a2a, to_a2a
 from mesh.gateway.a2a.push_targets import PushTargets
 from mesh.gateway.a2a.request_info import RequestInfo, arguments_for, takes_messages, wanted
 from mesh.gateway.a2a.task_view import CONTROL, OUTPUT, View, status
@@ -39,8 +39,10 @@ from mesh.gateway.values import to_parts
 
 
 class Handler(RequestHandler):
-    """Answers for all agents of one node's mesh. ``context.state["info"]`` says who asks for what; ``card`` makes the
-    card that somebody may see."""
+    """Handles requests for all agents of the mesh.
+
+    ``context.state["info"]`` has the caller and the addressed agent. ``card`` returns the card that a caller may see.
+    """
 
     def __init__(
         self,
@@ -58,13 +60,13 @@ class Handler(RequestHandler):
 
     @validate_request_params
     async def on_message_send(self, params: Any, context: Any) -> Any:
-        """Answers when there is something to say: the task has ended, or asks. With ``return_immediately``: at once."""
+        """Answer when the task has ended or asks a question, or at once with ``return_immediately``."""
         info: RequestInfo = context.state["info"]
         offer = await self._wanted(info, params)
         if offer is None or offer.is_task:
             config = params.configuration
             validate_history_length(config)
-            async with aclosing(self._sent(info, offer, params, context)) as events:
+            async with aclosing(self._send(info, offer, params, context)) as events:
                 async for task, view, _ in events:  # noqa: B007 - the last ones are needed
                     if config.return_immediately:
                         break
@@ -76,12 +78,12 @@ class Handler(RequestHandler):
                 async with aclosing(access.stream(offer.name, arguments)) as items:
                     value: Any = _joined([item async for item in items])
             else:
-                talk = self._conversations.get(info.name_for("talk", context_id))
-                before = talk.saved
-                value = await access.call(offer.name, arguments, talk)
-                await self._conversations.keep(talk, before)
+                conversation = self._conversations.get(info.name_for("talk", context_id))
+                before = conversation.saved
+                value = await access.call(offer.name, arguments, conversation)
+                await self._conversations.keep(conversation, before)
         except MeshError as failed:
-            raise _outside(failed) from failed
+            raise _a2a_error(failed) from failed
         return _reply(info, params.message, context_id, value)
 
     @validate_request_params
@@ -89,7 +91,7 @@ class Handler(RequestHandler):
         info: RequestInfo = context.state["info"]
         offer = await self._wanted(info, params)
         if offer is None or offer.is_task:
-            async with aclosing(self._sent(info, offer, params, context)) as sent:
+            async with aclosing(self._send(info, offer, params, context)) as sent:
                 async for _, view, event in sent:
                     if view.message is not None:
                         yield view.message
@@ -104,26 +106,28 @@ class Handler(RequestHandler):
             yield await self.on_message_send(params, context)
 
     async def _wanted(self, info: RequestInfo, params: Any) -> Offer | None:
-        """What a message calls; None if it is for a task that there is."""
+        """Return the skill that a message calls, or None if the message is for an existing task."""
         return None if params.message.task_id else await wanted(info, self._node, params)
 
     def _read(self, info: RequestInfo, offer: Offer, message: Any) -> tuple[str, dict[str, Any]]:
         context_id = message.context_id or info.name_for("context", message.message_id)
-        return context_id, arguments_for(offer, message, [from_outside(each) for each in message.parts], context_id)
+        return context_id, arguments_for(offer, message, [from_a2a(each) for each in message.parts], context_id)
 
-    async def _sent(
+    async def _send(
         self, info: RequestInfo, offer: Offer | None, params: Any, context: Any
     ) -> AsyncGenerator[tuple[Any, View, Any], None]:
-        """Give a task its first message, or another one. Each update until it has ended or asks something, and before
-        them the task as it is, unless the message goes on with one that its caller knows."""
+        """Send a message to a new or existing task, and yield its updates until it ends or asks a question.
+
+        The current task is yielded first, unless the message continues a task that its caller already knows.
+        """
         message = params.message
         held: list[Any] | None = None
         is_new = True
         if offer is None:
             task, origin = await self._tasks.named(info, message.task_id)
             before = task.known.seq
-            if await self._tasks.tell(info, task, origin, message):
-                before += 1  # what it asked is answered, even if it does not know that yet
+            if await self._tasks.deliver(info, task, origin, message):
+                before += 1  # its question is answered, even if the task has not seen that yet
                 is_new = False
         else:
             context_id, arguments = self._read(info, offer, message)
@@ -137,7 +141,7 @@ class Handler(RequestHandler):
         following = self._tasks.follow(task, origin, control=control, least=before, is_new=is_new)
         async with aclosing(following) as events:
             async for view, event in events:
-                if held is not None and not view.has_spoken and not view.is_over:
+                if held is not None and not view.has_executor_event and not view.is_over:
                     held.append(event)  # an executor may answer with a message: then there never was a task
                     continue
                 for each in held or () if view.message is None else ():
@@ -153,7 +157,7 @@ class Handler(RequestHandler):
     async def _stream(
         self, info: RequestInfo, offer: Offer, arguments: dict[str, Any], message: Any, context_id: str
     ) -> AsyncGenerator[Any, None]:
-        """What a function yields, as the artifact of a task that lives as long as the stream."""
+        """Yield the items of a function as the artifact of a task that lasts as long as the stream."""
         ids = {"task_id": info.name_for("stream", message.message_id), "context_id": context_id}
         items = NodeAccess(self._node, info.caller.namespace).stream(offer.name, arguments)
         async with aclosing(items):
@@ -161,7 +165,7 @@ class Handler(RequestHandler):
             count = 0
             try:
                 async for item in items:
-                    artifact = Artifact(artifact_id=OUTPUT, parts=[to_outside(each) for each in to_parts(item)])
+                    artifact = Artifact(artifact_id=OUTPUT, parts=[to_a2a(each) for each in to_parts(item)])
                     yield TaskArtifactUpdateEvent(artifact=artifact, append=count > 0, **ids)
                     count += 1
             except MeshError as failed:
@@ -189,8 +193,11 @@ class Handler(RequestHandler):
 
     @validate_request_params
     async def on_subscribe_to_task(self, params: Any, context: Any) -> AsyncGenerator[Any, None]:
-        """The task as it is now, then its updates until it ends. With the extension, and the header ``Last-Event-ID``
-        with a ``seq``: as it was then, and all updates since, also of one that has ended."""
+        """Yield the current task, then its updates until it ends.
+
+        With the extension and a ``seq`` in the header ``Last-Event-ID``, start from the task as it was at that event.
+        This also works for a task that has ended.
+        """
         task, origin = await self._tasks.named(context.state["info"], params.id)
         control = CONTROL in context.requested_extensions
         last = context.state["headers"].get("last-event-id", "") if control else ""
@@ -242,15 +249,15 @@ def _joined(items: list[Any]) -> Any:
 
 
 def _reply(info: RequestInfo, message: Any, context_id: str, value: Any) -> Any:
-    """The answer to a message; its id is the same whenever the message comes again."""
+    """Return the answer to a message. A repeated message gets the same id."""
     return Message(
         message_id=info.name_for("answer", message.message_id), context_id=context_id, role=Role.ROLE_AGENT,
-        parts=[to_outside(each) for each in to_parts(value)],
+        parts=[to_a2a(each) for each in to_parts(value)],
     )  # fmt: skip
 
 
-def _outside(failed: MeshError) -> Exception:
-    """What an A2A client gets of an error."""
+def _a2a_error(failed: MeshError) -> Exception:
+    """Convert an error of the mesh to an A2A error."""
     if isinstance(failed, BodyInvalid | NoProvider):
         return InvalidParamsError(str(failed))
     return InternalError(str(failed))

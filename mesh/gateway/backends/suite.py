@@ -28,7 +28,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.fixture
 async def backend(request: pytest.FixtureRequest) -> AsyncIterator[Backend]:
-    """The one that was named."""
+    """The backend that ``--backend`` names."""
     module, _, name = (request.config.getoption("--backend", default=None) or "").partition(":")
     if not name:
         pytest.skip("needs --backend package:Class")
@@ -38,7 +38,7 @@ async def backend(request: pytest.FixtureRequest) -> AsyncIterator[Backend]:
 
 
 def partner() -> Agent:
-    """Says what it heard, and in which conversation; fails and hangs if it is told to."""
+    """An agent that echoes its input and its conversation. It fails on "fail", and hangs on "hang"."""
     agent = Agent(PARTNER)
 
     @agent.capability("talk")
@@ -49,18 +49,18 @@ def partner() -> Agent:
 
 
 async def heard(parts: Any, context: str) -> str:
-    """What the partner answers."""
-    said = [each.text or "" for each in parts]
-    if "fail" in said:
+    """Return the partner's answer."""
+    texts = [each.text or "" for each in parts]
+    if "fail" in texts:
         raise ValueError("out of tea")
-    if "hang" in said:
+    if "hang" in texts:
         await asyncio.Event().wait()
-    return f"{context}: {' | '.join(said)}"
+    return f"{context}: {' | '.join(texts)}"
 
 
 @pytest.fixture
 async def talk(backend: Any) -> Any:
-    """Begins a conversation with the partner."""
+    """Return a function that starts a conversation with the partner."""
     if hasattr(backend, "spawn_local_agent"):
         await backend.spawn_local_agent(partner())
     else:
@@ -78,7 +78,7 @@ async def test_an_answer_has_one_shape(talk: Any) -> None:
     assert [each.text for each in reply.parts] == ["c1: hello"]
 
 
-async def test_an_agent_that_nobody_knows(backend: Backend, talk: Any) -> None:
+async def test_an_unknown_agent_is_reported(backend: Backend, talk: Any) -> None:
     with pytest.raises(NoEndpoint, match="nobody"):
         await backend.connect("nobody")
     reply = await Remote(backend, "nobody", "c1").reply("hello")

@@ -20,7 +20,7 @@ from mesh.gateway.http.callers import Caller
 log = logging.getLogger("gossamer.gateway")
 
 FILE_BYTES_MAX = 1 << 20
-CLIENT = "gossamer.client"  # under which the state of a connection has the name in the client's certificate
+CLIENT = "gossamer.client"  # the key in a connection's state for the name in the client's certificate
 KEY = re.compile(rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.+?-----END \1-----", re.DOTALL)
 
 File = str | PathLike[str]
@@ -42,7 +42,7 @@ class Tls:
 
     def __init__(self, certificate: File, key: File | None = None, *, clients: File | None = None) -> None:
         self._files = certificate, key, clients
-        self._versions, self._latest = self._look(), self
+        self._versions, self._latest = self._stat_files(), self
         self.chain = _read(certificate)
         self.key = self.chain if key is None else _read(key)
         own, *_ = _certificates(self.chain, certificate)
@@ -70,14 +70,14 @@ class Tls:
             _certificates(self.clients, clients)
         self._paths = fspath(certificate), fspath(key or certificate)
 
-    def _look(self) -> list[tuple[int, int, int]]:
+    def _stat_files(self) -> list[tuple[int, int, int]]:
         there = [Path(each) for each in self._files if each is not None]
         found = [each.stat() for each in there if each.exists()]
         return [(each.st_ino, each.st_size, each.st_mtime_ns) for each in found]
 
     def latest(self) -> Tls:
         """Return the settings with the current content of the files, or the last valid ones."""
-        versions = self._look()
+        versions = self._stat_files()
         if versions != self._versions:
             self._versions = versions
             certificate, key, clients = self._files
@@ -114,10 +114,10 @@ class Tls:
 
 
 class Certificates:
-    """Callers known by their certificates, which ``Tls(clients=…)`` has checked.
+    """Identifies callers by their client certificates, which ``Tls(clients=…)`` has verified.
 
-    The name is the common name, or the first alternative name (a URI, a host or a mail address) if there is none.
-    ``namespaces``: by caller; all others use ``default``.
+    The name is the common name or, without one, the first alternative name (a URI, a host or a mail address).
+    ``namespaces`` maps callers to namespaces; all others use ``default``.
     """
 
     scheme = "mtls"
@@ -126,13 +126,13 @@ class Certificates:
         self._namespaces = dict(namespaces or {})
 
     async def identify(self, headers: Mapping[str, str], scope: Mapping[str, Any]) -> Caller | None:
-        """Who sent this request; None if its certificate has no name."""
+        """Return the caller that sent this request, or None if its certificate has no name."""
         name = scope.get("state", {}).get(CLIENT, "")
         return Caller(name, self._namespaces.get(name, "default")) if name else None
 
 
 def name_in(certificate: x509.Certificate) -> str:
-    """Whom it names; "" if nobody."""
+    """Return the name in a certificate, or "" if it has none."""
     for each in certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME):
         return str(each.value)
     try:
@@ -151,7 +151,7 @@ def _read(path: File) -> bytes:
 
 
 def _certificates(raw: bytes, path: File) -> list[x509.Certificate]:
-    """Those in a file, all of them valid now."""
+    """Return the certificates in a file. Raises ``ValueError`` unless all of them are valid now."""
     try:
         found = x509.load_pem_x509_certificates(raw)
     except ValueError:
