@@ -58,6 +58,8 @@ class Agent:
     - ``max_concurrency``: the limit of concurrent calls of all its functions. Further calls go to another provider.
     - ``callers``: the names of the agents whose nodes may call it. Nodes without any agent may always call it. None
       allows all nodes.
+
+    Internal: ``functions``, ``tasks``, ``loops``, ``starts``, ``warmups``, ``checks``.
     """
 
     _is_value = True  # not bound to a node's loop: the blocking form returns it without a proxy

@@ -39,6 +39,8 @@ class Quota:
     The same name refers to the same limit on every node.
 
     With ``per``, it is a rate limit: used units become free again after ``per`` seconds. With None, they stay used.
+
+    Internal: ``ledger``, ``reclaimer``.
     """
 
     def __init__(self, quotas: Quotas, key: str, per: float | None) -> None:

@@ -19,11 +19,11 @@ BUCKETS_MAX = 10_000  # callers whose rate is tracked; the least recent one is d
 class Limits:
     """The limits of one gateway on the size, rate and number of requests. The defaults suit calls that take seconds."""
 
-    body_bytes_max: int = 4 << 20
+    body_bytes_max: int = 4 << 20  # bytes in the body of one request
     requests_per_s: float = 50.0  # of one caller, on average
     burst: int = 200  # of one caller, at once
     open_max: int = 256  # requests and streams of one caller that are not answered yet
-    open_total_max: int = 2048
+    open_total_max: int = 2048  # unanswered requests and streams of all callers together
 
     def __post_init__(self) -> None:
         if min(self.body_bytes_max, self.requests_per_s, self.burst, self.open_max, self.open_total_max) <= 0:
