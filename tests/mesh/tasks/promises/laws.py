@@ -85,9 +85,12 @@ class Task:
         return Task(replace(self.history, entries=entries), self.number)
 
     def may_be_duplicated(self) -> bool:
-        """Whether its key was submitted several times, and once while a fault could hide a majority of the keepers."""
+        """Whether its key was submitted several times, and once while a fault could hide a majority of the keepers,
+        or by a node that froze in the call until the key had expired."""
         history, submits = self.history, self.of("submit")
         for each in submits if len(submits) > 1 else ():
+            if each.at - each.began > history.keep:
+                return True
             faults = [*history.during(each.began, each.at, "Cut", "Freeze", "Kill", "PowerCut", "Stop", "Restore")]
             if sum(2 if fault.kind == "Cut" else len(fault.nodes) for fault in faults) > (history.nodes >= 3):
                 return True
