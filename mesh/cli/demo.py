@@ -100,7 +100,7 @@ async def run_chapters(reporter: Reporter, cluster: Cluster) -> None:
     await reporter.step("both sides go on writing, also to the same keys", lambda: _write_apart(ann, ben, cal))
     await reporter.step("and do not see each other's writes: the cut is real", lambda: _apart(ann, ben, cal))
 
-    reporter.chapter("heal", "The deny lists are lifted. Nobody decides who was right.")
+    reporter.chapter("heal", "The deny lists are lifted. The replicas merge without a leader.")
     await reporter.step("all three list each other as alive again", lambda: _heal(all_nodes))
     joined = {
         "visits": 6 + 100 + 20 + 3, "colours": ["red", "blue", "green", "yellow"],
@@ -127,7 +127,7 @@ async def run_chapters(reporter: Reporter, cluster: Cluster) -> None:
         lambda: _agree(all_nodes, {**joined, "visits": 130, "kept": total}),
     )
     await failover(reporter, cluster, ann)
-    await reporter.step("told to end, each says goodbye and exits with 0", lambda: _all_leave(all_nodes))
+    await reporter.step("on a stop request, each leaves and exits with 0", lambda: _all_leave(all_nodes))
 
 
 # -- the checks: each queries the nodes, and raises ``StepFailed`` with their answers ----------------------------------

@@ -32,7 +32,7 @@ def join_both_ways(doc: Document, snapshot: bytes) -> None:
 
 
 def write(rng: random.Random) -> Callable[[Document], Any]:
-    """One thing to do, the same for whoever does it."""
+    """One operation, the same on any replica."""
     place, key = rng.choice(("", "m", "m", "o")), f"k{rng.randrange(16)}"
     kind, number = rng.randrange(14), rng.randrange(5)
 
