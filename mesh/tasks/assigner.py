@@ -25,7 +25,7 @@ from mesh.extension import Context
 from mesh.keepers.base import Record
 from mesh.keepers.base import Records as Format2Records
 from mesh.records.members import UNKNOWN_S, VERSION
-from mesh.records.wire import Header, Row, encode
+from mesh.records.wire import CREATED, Header, Row, encode
 from mesh.tasks import format_2
 from mesh.tasks.decisions import Assign, Decision, Finish, Owner, Situation, decide
 from mesh.tasks.entries import StateChanged
@@ -38,6 +38,7 @@ from mesh.tasks.wire import FREE, HELD, HELD_MAX, OFFER, OFFERS_MAX, Free, Offer
 LOOK_EVERY_S = 1.0  # at agents, and at tasks whose time may have come
 ASK_EVERY_S = 5.0  # owners, whether they still run what they own
 ANSWER_S = 5.0
+GRANT_S = 0.5  # a node that got a task from the former coordinator writes its start within this time
 ORPHAN_S = 3.0  # a node that has just come may add its agents within this time
 
 log = logging.getLogger("gossamer.tasks")
@@ -51,8 +52,9 @@ node_id = lru_cache(4096)(NodeId.parse)
 class Open:
     """A task that this node coordinates. ``header``: None in format 2. ``given``: the node that has accepted it, and
     has not written that yet. ``died``: what became of such a node, if it began without a claim. ``lost``: the epoch of
-    an owner that does not run it. ``released``: since when it waits after a release. ``look``: when to judge it again,
-    by the shared clock in ms, or in seconds of the monotonic one."""
+    an owner that does not run it. ``released``: since when it waits after a release. ``not_before``: until when a node
+    may have begun it unknown to this one. ``look``: when to judge it again, by the shared clock in ms, or in seconds of
+    the monotonic one."""
 
     id: str
     head: Head
@@ -64,6 +66,7 @@ class Open:
     lost: int = -1
     cause: str = ""
     released: float = 0.0
+    not_before: float = 0.0
     look_ms: int | None = None
     look_s: float | None = None
 
@@ -154,6 +157,8 @@ class Assigner:
             self._wake.set()
             if head.owner:
                 self._asked_at = -ASK_EVERY_S
+            elif header is not None and (header.config.keepers[0] != self._members.me or header.term != CREATED):
+                task.not_before = task.released + GRANT_S  # another node may have been its coordinator
         elif head is not task.head:
             if head.epoch > task.head.epoch or (head.count != task.head.count and (head.left or head.state in ENDED)):
                 task.given, task.died = None, "none"  # the node that accepted it has written
@@ -289,6 +294,8 @@ class Assigner:
         """Whether other nodes may be continuing the task, unknown to this one, or may have better clocks."""
         members, header = self._members, task.header
         is_new = self._context.clock() - self._context.began < UNKNOWN_S
+        if not task.head.owner and self._context.clock() < task.not_before:
+            return True
         if task.head.owner and is_new and members.peer(node_id(task.head.owner)) is None:
             return True
         if header is None:

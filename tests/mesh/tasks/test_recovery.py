@@ -9,7 +9,19 @@ import pytest
 
 from mesh import Agent, TaskContext, TaskFailed, Uncertain
 from sim import World
-from tests.mesh.tasks.support import Press, add, events_of, owner_of
+from tests.mesh.tasks.support import (
+    Press,
+    Shop,
+    add,
+    events_of,
+    holders_of,
+    keepers_of,
+    owner_of,
+    result_of,
+    start,
+    step_until,
+    submit,
+)
 
 
 def test_a_report_is_finished_by_the_other_machine(world: World, mesh) -> None:
@@ -158,3 +170,18 @@ def test_in_a_short_cut_one_side_goes_on(world: World, mesh) -> None:
     assert set(repeated) == set(range(20)) and sum(repeated.values()) <= 26, ran
     alone = [at for at, name in ran if name == owner.name]
     assert len(alone) < 12 and alone == sorted(alone)
+
+
+@pytest.mark.parametrize("after_ms", range(0, 60, 10))
+@pytest.mark.parametrize("end", ["begin_stop", "kill"])
+def test_a_task_that_has_just_begun_stays_when_its_coordinator_ends(world: World, end: str, after_ms: int) -> None:
+    """Its owner has not written the start yet, so the next coordinator does not know of it."""
+    shop = Shop()
+    nodes = start(world, 5, shop)
+    task = submit(world, nodes[0], steps=1)
+    step_until(world, lambda: shop.ran)
+    coordinator = keepers_of(world, holders_of(world, task)[0], task)[0]
+    world.run_for(after_ms / 1000)
+    getattr(coordinator, end)()
+    assert result_of(world, next(each for each in nodes if each is not coordinator), task) == "pay"
+    assert shop.ran == {"step 0": 1, "pay": 1}
