@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import builtins
+from collections.abc import Callable
 from dataclasses import asdict, dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from mesh import Member
 from mesh.tasks.entries import PRIORITIES
 from mesh.tasks.status import Head, State
+
+if TYPE_CHECKING:
+    from mesh.tasks.store import TaskStore
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +50,17 @@ class TaskList(builtins.list[TaskSummary]):
     """
 
     silent: tuple[Member, ...] = ()
+
+
+async def list_tasks(
+    store: TaskStore, members: Callable[[], list[Member]], state_of: Callable[[State, str, bool], State]
+) -> TaskList:
+    """All tasks, the newest first. ``state_of`` adds what this node knows of an owner."""
+    heads, silent = await store.list()
+    found = [summary(id, head, state_of(head.state, head.owner, bool(head.left))) for id, head in heads]
+    listed = TaskList(sorted(found, key=lambda each: (-each.at_ms, each.id)))
+    listed.silent = tuple(each for each in members() if each.id in silent)
+    return listed
 
 
 def summary(id: str, head: Head, state: State) -> TaskSummary:

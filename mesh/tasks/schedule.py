@@ -8,11 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING
 
-from mesh import MeshError, Node, StorageFault
-from mesh.agents.cron import Cron, when
+from mesh import KeepersUnreachable, MeshError, Node, StorageFault
+from mesh.agents.cron import when
+from mesh.agents.task_function import TaskFunction
 from mesh.records.clock import SharedClock
+from mesh.tasks.errors import KeyTaken, UnknownTask
+from mesh.tasks.wire import id_of
+
+if TYPE_CHECKING:
+    from mesh.tasks.tasks import Tasks
 
 SPACE = "mesh.schedules"
 SETTLE_S = 5.0  # a node that starts, or is late, hears from the others before it makes up for anything
@@ -24,20 +31,13 @@ log = logging.getLogger("gossamer.tasks")
 
 
 class Schedule:
-    """The schedule called ``name``. ``submit`` submits the run of a time; ``is_active`` says whether that run is known
-    not to have ended."""
+    """The schedule of one task function."""
 
-    def __init__(
-        self,
-        node: Node,
-        clock: SharedClock,
-        name: str,
-        cron: Cron,
-        submit: Callable[[int], Awaitable[object]],
-        is_active: Callable[[int], Awaitable[bool]],
-    ) -> None:
-        self._node, self._clock, self._cron, self._submit, self._is_active = node, clock, cron, submit, is_active
-        self._last_key, self._run_key = name, f"{name}/run"
+    def __init__(self, node: Node, clock: SharedClock, namespace: str, function: TaskFunction, tasks: Tasks) -> None:
+        assert function.cron is not None
+        self._node, self._clock, self._cron, self._tasks = node, clock, function.cron, tasks
+        self._namespace, self._name = namespace, function.name
+        self._last_key, self._run_key = f"{namespace}/{function.name}", f"{namespace}/{function.name}/run"
         self._own: dict[str, int] = {}  # what this node could not store, while writing to its disk fails
 
     async def run(self) -> None:
@@ -77,6 +77,18 @@ class Schedule:
                 "the run of %s at %s is left out: that of %s has not ended", self._last_key, when(due), when(before)
             )
         self._set(self._last_key, max(due, self._get(self._last_key) or due))
+
+    async def _submit(self, at_ms: int) -> None:
+        with suppress(KeyTaken):  # a person has submitted this run already
+            await self._tasks.submit(
+                self._name, None, key=when(at_ms), namespace=self._namespace, at_ms=at_ms, by="schedule"
+            )
+
+    async def _is_active(self, at_ms: int) -> bool:
+        """A run that no present member knows of counts as ended: a schedule waits for no member that is down."""
+        with suppress(UnknownTask, KeepersUnreachable):
+            return not (await self._tasks.task(id_of(self._namespace, self._name, when(at_ms))).refresh()).is_over
+        return False
 
     def _get(self, key: str) -> int | None:
         space = self._node.space(SPACE)

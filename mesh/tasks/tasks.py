@@ -4,15 +4,11 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Callable
-from contextlib import suppress
-from functools import partial
-from hashlib import blake2b
 from typing import Any
 
 from msgspec import Raw
 
-from mesh import KeepersUnreachable, Node
-from mesh.agents.cron import when
+from mesh import Node
 from mesh.agents.directory import Directory
 from mesh.agents.records import check_word
 from mesh.agents.runner import Runner
@@ -23,14 +19,15 @@ from mesh.records.records import Records
 from mesh.tasks import values
 from mesh.tasks.assigner import Assigner, node_id
 from mesh.tasks.entries import PRIORITIES, Priority, Submitted
-from mesh.tasks.errors import KeyTaken, UnknownTask
+from mesh.tasks.errors import KeyTaken
 from mesh.tasks.handle import TaskHandle
-from mesh.tasks.listing import TaskList, summary
+from mesh.tasks.listing import TaskList, list_tasks
 from mesh.tasks.operations import encoded
 from mesh.tasks.pending_count import PendingCount
 from mesh.tasks.schedule import Schedule
 from mesh.tasks.status import ENDED, State, Status
 from mesh.tasks.store import TaskStore
+from mesh.tasks.wire import id_of
 from mesh.tasks.worker import Worker
 
 TTL_MAX_S = 1e11  # 3,000 years: a longer time is as long
@@ -56,11 +53,9 @@ class Tasks:
     def add(self, runner: Runner) -> None:
         """Run the tasks of an agent here, and submit those that have a schedule."""
         self.worker.add(runner)
-        namespace, clock = runner.agent.namespace, self.store.records.clock
         for each in runner.agent.tasks:
             if each.cron is not None:
-                submit, is_active = (partial(it, namespace, each.name) for it in (self._submit_run, self._is_active))
-                schedule = Schedule(self._node, clock, f"{namespace}/{each.name}", each.cron, submit, is_active)
+                schedule = Schedule(self._node, self.store.records.clock, runner.agent.namespace, each, self)
                 self._schedules.append(self.spawn(schedule.run(), f"schedule of {each.name}"))
 
     def drain(self) -> None:
@@ -152,25 +147,9 @@ class Tasks:
         """The task of that id, wherever it is."""
         return TaskHandle(self, id)
 
-    async def list(self) -> TaskList:
-        """All tasks, the newest first."""
-        heads, silent = await self.store.list()
-        found = [summary(id, head, self._state(head.state, head.owner, bool(head.left))) for id, head in heads]
-        listed = TaskList(sorted(found, key=lambda each: (-each.at_ms, each.id)))
-        listed.silent = tuple(each for each in self._node.members() if each.id in silent)
-        return listed
-
-    # -- schedules ---------------------------------------------------------------------------------------------------
-
-    async def _submit_run(self, namespace: str, name: str, at_ms: int) -> Any:
-        with suppress(KeyTaken):  # a person has submitted this run already
-            await self.submit(name, None, key=when(at_ms), namespace=namespace, at_ms=at_ms, by="schedule")
-
-    async def _is_active(self, namespace: str, name: str, at_ms: int) -> Any:
-        """A run that no present member knows of counts as ended: a schedule waits for no member that is down."""
-        with suppress(UnknownTask, KeepersUnreachable):
-            return not (await self.task(id_of(namespace, name, when(at_ms))).refresh()).is_over
-        return False
+    async def list(self, **filters: Any) -> TaskList:
+        """The tasks that match, the newest first."""
+        return await list_tasks(self.store, self._node.members, self._state, **filters)
 
     # -- in words ----------------------------------------------------------------------------------------------------
 
@@ -232,8 +211,3 @@ class Tasks:
             states = ", ".join(dict.fromkeys(each.state if each.ready else "not ready" for each in fit))
             return f"no agent that offers it takes tasks now: {states}"
         return "the agents that offer it are full, or about to begin it"
-
-
-def id_of(namespace: str, name: str, key: str) -> str:
-    """The id of a task with a key: all who submit it mean the same one."""
-    return blake2b("\0".join((namespace, name, key)).encode(errors="surrogatepass"), digest_size=10).hexdigest()

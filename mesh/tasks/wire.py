@@ -6,6 +6,7 @@ full sends ``FREE`` later, to the coordinator whose task is first in line. ``HEL
 
 from __future__ import annotations
 
+from hashlib import blake2b
 from typing import Annotated, TypeAlias
 
 import msgspec
@@ -51,3 +52,8 @@ class Taken(msgspec.Struct, array_like=True, frozen=True):
 
     ids: list[Id]
     free: list[Free]
+
+
+def id_of(namespace: str, name: str, key: str) -> str:
+    """The id of a task with a key: all who submit it mean the same one."""
+    return blake2b("\0".join((namespace, name, key)).encode(errors="surrogatepass"), digest_size=10).hexdigest()
