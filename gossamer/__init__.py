@@ -40,6 +40,7 @@ __all__ = [
     "ClockAhead",
     "Closed",
     "Conversation",
+    "CoreNode",
     "Counter",
     "CrdtError",
     "Cursor",
@@ -195,18 +196,17 @@ if TYPE_CHECKING:
         TransactionOpen,
         TypeClash,
     )
-    from mesh.agents.agent import Agent
+    from mesh.agent_types import Agent
     from mesh.agents.call import Call
     from mesh.agents.caller import Answers
     from mesh.agents.conversation import Conversation
     from mesh.agents.errors import NoProvider, ProvidersBusy, QuotaExceeded
+    from mesh.agents.events import QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
     from mesh.agents.namespace import Namespace
     from mesh.agents.pools import Pool
     from mesh.agents.quota import Quota
     from mesh.agents.records import AgentRecord, Capability
-    from mesh.blocking_types import BlockingNode
-    from mesh.config import NodeConfig
-    from mesh.errors import (
+    from mesh.base.errors import (
         AmbiguousName,
         AnotherLoop,
         AnotherThread,
@@ -243,6 +243,11 @@ if TYPE_CHECKING:
         UnknownMember,
         ValueRefused,
     )
+    from mesh.base.state_config import StateConfig
+    from mesh.blocking_types import BlockingNode
+    from mesh.core.config import NodeConfig
+    from mesh.core.membership import Member
+    from mesh.core.node import CoreNode
     from mesh.gateway.backends.base import Backend, NoEndpoint, NotAMessage, NotSupported, Reply, Turn
     from mesh.gateway.backends.local import LocalBackend
     from mesh.gateway.backends.on_mesh import MeshBackend
@@ -257,7 +262,6 @@ if TYPE_CHECKING:
         UnknownBlob,
         UnknownRecord,
     )
-    from mesh.membership import Member
     from mesh.messaging.calls.hooks import CallInfo
     from mesh.messaging.config import MessagingConfig
     from mesh.messaging.content.metadata import Context as MessageContext
@@ -279,7 +283,6 @@ if TYPE_CHECKING:
         LinkOpened,
         LogForked,
         LogRenewed,
-        MajorityOverridden,
         MemberDown,
         MemberSuspect,
         MemberUp,
@@ -288,14 +291,10 @@ if TYPE_CHECKING:
         PartitionSuspected,
         PeerMisbehaved,
         PeerRefused,
-        QuotaOverdrawn,
-        QuotaReclaimed,
-        QuotaRevoked,
         SpaceRemoved,
         SpaceStalled,
         StateDamaged,
         StateLost,
-        TaskDuplicated,
         WritesLost,
         WritesRefused,
     )
@@ -309,7 +308,7 @@ if TYPE_CHECKING:
     from mesh.protocol.suspicion import SuspicionConfig
     from mesh.protocol.swim import SwimConfig
     from mesh.records.errors import NoQuorum
-    from mesh.state.config import StateConfig
+    from mesh.records.events import MajorityOverridden, TaskDuplicated
     from mesh.state.replica.rejected_writes import LostWrite
     from mesh.state.replica.watch import Watch
     from mesh.state.space import Space, Transaction
@@ -356,6 +355,7 @@ else:
         "BlockingNode": "mesh.blocking_types.BlockingNode",
         "Bounded": "crdt.Bounded",
         "Capability": "mesh.agents.records.Capability",
+        "CoreNode": "mesh.core.node.CoreNode",
         "Counter": "crdt.Counter",
         "Cursor": "crdt.Cursor",
         "Env": "mesh.transport.base.Env",

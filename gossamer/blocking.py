@@ -9,7 +9,7 @@ else:
 
     def __getattr__(name):
         import gossamer
-        from mesh.blocking import blocking_class, is_loop_bound
+        from mesh.core.blocking import blocking_class, is_loop_bound
 
         cls = getattr(gossamer, name.removeprefix("Blocking"), None) if name.startswith("Blocking") else None
         if not isinstance(cls, type) or not is_loop_bound(cls):

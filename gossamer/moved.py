@@ -17,13 +17,14 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, TypeVar
 
-PACKAGES = ("crdt", "sim", "mesh.messaging", "mesh.state")  # whose modules moved into folders
+PACKAGES = ("crdt", "sim", "mesh.gateway", "mesh.messaging", "mesh.state")  # whose modules moved into folders
 RENAMED = {  # modules that also have another name now, by package
     "crdt": {
         "cells": "types.set_elements", "rows": "types.counter_rows", "sets": "types.add_wins_set",
         "plain": "engine.json_values", "strict": "types.remove_wins_set",
     },
-    "mesh.cli": {"desk": "answers", "news": "event_lines", "places": "data_directories", "stage": "demo_nodes"},
+    "mesh.cli": {"news": "event_lines", "stage": "demo_nodes"},
+    "mesh.keepers": {"following": "watches", "lazy": "archives"},
     "mesh.messaging": {
         "called": "content.received", "cause": "content.trace", "context": "content.metadata",
         "direct": "calls.requests", "faults": "content.failures", "feed": "calls.stream_sender",
@@ -53,6 +54,30 @@ RENAMED |= {f"mesh.{package}": RENAMED[package] for package in ("transport", "tr
 MOVED = {  # modules that are in another package now
     f"mesh.agents.tasks.{name}": f"mesh.{'agents' if name == 'cron' else 'tasks'}.{name}"
     for name in ("context", "cron", "errors", "handle", "listing", "status")
+}
+MOVED |= {
+    f"mesh.{name}": f"mesh.{folder}.{name}"
+    for folder, names in {
+        "base": "callbacks dispatch errors messages own_loop reader wire",
+        "core": "blocking config delivery diagnosis handles listening membership messenger runtime serving timers",
+    }.items()
+    for name in names.split()
+}
+MOVED |= {
+    f"mesh.cli.{old}": f"mesh.control.{new}"
+    for old, new in {
+        "answers": "node_requests", "control": "connection", "data_directories": "data_directories",
+        "desk": "node_requests", "errors": "errors", "places": "data_directories", "requests": "requests",
+        "server": "server", "version": "version",
+    }.items()
+}  # fmt: skip
+MOVED |= {
+    "mesh.cli.task_answers": "mesh.tasks.control",
+    "mesh.external_agents": "mesh.node",
+    "mesh.hosting": "mesh.node",
+    "mesh.state.config": "mesh.base.state_config",
+    "sim.checkers.convergence": "sim.convergence",
+    "sim.checkers.verdict": "sim.base.verdict",
 }
 INSIDE = frozenset({"gossamer", "mesh", "crdt", "sim", "dataclasses"})  # where no program is warned
 

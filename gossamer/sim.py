@@ -6,7 +6,7 @@ replayed from its seed. ``schedules`` needs the package ``hypothesis``.
 
 from typing import TYPE_CHECKING
 
-from mesh.messages import LinkMessage
+from mesh.base.messages import LinkMessage
 from sim import (
     Deadlock,
     Fault,
@@ -34,8 +34,8 @@ from sim.chaos.crash_points import arm
 from sim.chaos.draws import draw_plan
 from sim.chaos.nemesis import Nemesis
 from sim.chaos.versions import newer, older
-from sim.checkers.convergence import everybody_sees_everybody
 from sim.checkers.linearizability import Answer, Operation, linearizable
+from sim.convergence import everybody_sees_everybody
 from sim.loop.loop import SimLoop
 from sim.machine.ambient import Logged
 from sim.machine.machine import Process

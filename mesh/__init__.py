@@ -53,10 +53,12 @@ __all__ = [
 
 if TYPE_CHECKING:
     import mesh.agents.errors
-    import mesh.errors
+    import mesh.agents.events
+    import mesh.base.errors
     import mesh.keepers.errors
     import mesh.protocol.facts
     import mesh.records.errors
+    import mesh.records.events
     import mesh.tasks.errors
     from crdt.core.errors import (
         BoundExceeded,
@@ -67,15 +69,17 @@ if TYPE_CHECKING:
         TransactionOpen,
         TypeClash,
     )
-    from mesh.agents.agent import Agent
+    from mesh.agent_types import Agent
     from mesh.agents.call import Call
     from mesh.agents.conversation import Conversation
     from mesh.agents.errors import *  # noqa: F403
+    from mesh.agents.events import *  # noqa: F403
     from mesh.agents.records import AgentRecord
-    from mesh.config import NodeConfig
-    from mesh.errors import *  # noqa: F403
+    from mesh.base.errors import *  # noqa: F403
+    from mesh.base.state_config import StateConfig
+    from mesh.core.config import NodeConfig
+    from mesh.core.membership import Member
     from mesh.keepers.errors import *  # noqa: F403
-    from mesh.membership import Member
     from mesh.messaging.calls.hooks import CallInfo
     from mesh.messaging.config import MessagingConfig
     from mesh.messaging.content.metadata import Trace
@@ -88,7 +92,7 @@ if TYPE_CHECKING:
     from mesh.protocol.reasons import DropReason
     from mesh.protocol.stack import StackConfig
     from mesh.records.errors import *  # noqa: F403
-    from mesh.state.config import StateConfig
+    from mesh.records.events import *  # noqa: F403
     from mesh.state.space import Space
     from mesh.state.store import Store
     from mesh.tasks.context import TaskContext
@@ -101,8 +105,10 @@ if TYPE_CHECKING:
     from mesh.transport.identity import NodeId
     from mesh.transport.lanes import LanesConfig
 
-    __all__ += mesh.errors.__all__
+    __all__ += mesh.base.errors.__all__
     __all__ += mesh.agents.errors.__all__
+    __all__ += mesh.agents.events.__all__
+    __all__ += mesh.records.events.__all__
     __all__ += mesh.tasks.errors.__all__
     __all__ += mesh.keepers.errors.__all__
     __all__ += mesh.records.errors.__all__
@@ -118,19 +124,19 @@ else:
         "DialerConfig": "mesh.transport.config",
         "DropReason": "mesh.protocol.reasons",
         "LanesConfig": "mesh.transport.lanes",
-        "Member": "mesh.membership",
+        "Member": "mesh.core.membership",
         "Message": "mesh.messaging.content.received",
         "MessagingConfig": "mesh.messaging.config",
         "Misuse": "mesh.transport.errors",
         "Node": "mesh.node",
-        "NodeConfig": "mesh.config",
+        "NodeConfig": "mesh.core.config",
         "NodeId": "mesh.transport.identity",
         "PendingLetter": "mesh.messaging.durable.message",
         "Part": "mesh.messaging.content.part",
         "Request": "mesh.messaging.content.received",
         "Space": "mesh.state.space",
         "StackConfig": "mesh.protocol.stack",
-        "StateConfig": "mesh.state.config",
+        "StateConfig": "mesh.base.state_config",
         "Store": "mesh.state.store",
         "Subscription": "mesh.messaging.topics.subscription",
         "TaskContext": "mesh.tasks.context",
@@ -142,8 +148,8 @@ else:
     }
     _HOMES |= {name: "crdt.core.errors" for name in __all__ if name not in _HOMES}
     _MODULES = (  # all that their ``__all__`` names
-        "mesh.errors", "mesh.protocol.facts", "mesh.agents.errors", "mesh.tasks.errors", "mesh.keepers.errors",
-        "mesh.records.errors",
+        "mesh.base.errors", "mesh.protocol.facts", "mesh.agents.errors", "mesh.tasks.errors", "mesh.keepers.errors",
+        "mesh.records.errors", "mesh.agents.events", "mesh.records.events",
     )  # fmt: skip
     del __all__  # ``import *`` asks ``__getattr__`` for it, and gets all that type checkers see
 

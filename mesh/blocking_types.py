@@ -1,6 +1,6 @@
 """The type of a node in its blocking form. Type checkers read the generated stub beside this file."""
 
-from mesh.blocking import blocking_class
+from mesh.core.blocking import blocking_class
 from mesh.node import Node
 
 BlockingNode = blocking_class(Node)

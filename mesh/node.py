@@ -1,4 +1,4 @@
-"""``Node``: its arguments, start and stop.
+"""``Node``: the core, and the methods that forward to its extensions. No extension imports this module.
 
 async with Node("kitchen", secret="…") as node:
     await node.wait_for_members(2)
@@ -7,50 +7,42 @@ async with Node("kitchen", secret="…") as node:
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import errno
-from collections.abc import Iterable
-from functools import partial
-from itertools import islice
-from os import PathLike
-from pathlib import Path
+import builtins
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, overload
 
-from mesh.config import DEFAULT, NodeConfig
-from mesh.errors import AnotherLoop, Closed
-from mesh.extension import Context
-from mesh.external_agents import ExternalAgents
-from mesh.handles import SharedState
-from mesh.hosting import AgentsApi
-from mesh.listening import listen
-from mesh.membership import Membership
-from mesh.messaging.content.received import Message, at_work, handling
-from mesh.messenger import Messenger
-from mesh.own_loop import check_home
-from mesh.runtime import Runtime
-from mesh.state.disk.memory import open_storage
-from mesh.state.replica.secret_change import META, belong, name_of
-from mesh.transport.address import ALL_INTERFACES, is_loopback, read_address, read_addresses
-from mesh.transport.base import SECOND, Announcement, Env, Listener, Put, Storage, Thread
-from mesh.transport.discovery.bootstrap import Bootstrap
-from mesh.transport.identity import Identity, Mesh, NodeId, verify
-from mesh.transport.mesh_keys import admission
-from mesh.transport.offload import offloaded
+from crdt import Map
+from gossamer.moved import warn_renamed
+from mesh.agents.extension import CALL_S, AgentsExtension
+from mesh.agents.quota_service import QuotaExtension
+from mesh.core.node import CoreNode
+from mesh.gateway.extension import GatewayExtension
+from mesh.keepers.extension import KeepersExtension
+from mesh.records.extension import RecordsExtension
+from mesh.tasks.extension import TasksExtension
 
 if TYPE_CHECKING:
+    from ssl import SSLContext
+
+    from mesh.agent_types import Agent
+    from mesh.agents.agent import Agent as AnyAgent
+    from mesh.agents.caller import Answers
+    from mesh.agents.conversation import Conversation
+    from mesh.agents.namespace import Namespace
+    from mesh.agents.records import AgentRecord
     from mesh.blocking_types import BlockingNode
+    from mesh.gateway.backends.base import Backend
+    from mesh.gateway.backends.remote import Remote
+    from mesh.keepers.blobs import Blobs
+    from mesh.tasks.entries import Priority
+    from mesh.tasks.handle import TaskHandle
+    from mesh.tasks.listing import TaskList
 
-DEFAULT_MESH = type("str", (str,), {})("default")  # equal to the name, and known as the one that nobody gave
-SCOUT = b"scout"  # the purpose under which discovery's datagrams are signed
-LOOPBACK = "127.0.0.1"
-KNOWN = "known"  # a table: where others were reached
-SLEPT_NS = 5 * SECOND  # wall time that passed beside monotonic time: the machine slept, or its clock was set
-KNOWN_MAX = 256  # peers remembered for the next start
+A = TypeVar("A", bound="AnyAgent")
 
 
-class Node(AgentsApi, ExternalAgents, SharedState, Messenger, Membership):
+class Node(CoreNode):
     """One node of a mesh. It finds the other nodes, proves its identity, and shares state with them.
 
     Run it with ``async with Node(…) as node``, or without asyncio with ``with Node(…) as node``.
@@ -73,336 +65,222 @@ class Node(AgentsApi, ExternalAgents, SharedState, Messenger, Membership):
     ``DataOfAnotherMesh``, and ``CannotListen`` (an ``OSError``). After an error, nothing is left running.
     """
 
-    def __init__(
-        self,
-        name: str | None = None,
-        *,
-        mesh: str = DEFAULT_MESH,
-        secret: str | bytes | None = None,
-        open: bool = False,
-        listen: str | None = None,
-        bootstrap: str | Iterable[str] = (),
-        discovery: bool = True,
-        data: str | PathLike[str] | None = None,
-        config: NodeConfig | None = None,
-        env: Env | None = None,
-    ) -> None:
-        for what, given, kinds in (
-            ("name", name, (str,)), ("mesh", mesh, (str,)), ("secret", secret, (str, bytes)),
-            ("listen", listen, (str,)), ("data", data, (str, PathLike)), ("config", config, (NodeConfig,)),
-        ):  # fmt: skip
-            if not isinstance(given, kinds) and (given is not None or what == "mesh"):
-                wanted = " or ".join(each.__name__ for each in kinds)
-                raise TypeError(f"{what} must be {wanted}, not {type(given).__name__}")
-        if secret is not None and open:
-            raise ValueError("secret=… and open=True cannot be combined")
-        if isinstance(secret, str):
-            secret = secret.encode()
-        if secret is not None and not (secret := secret.strip()):
-            raise ValueError("the secret is empty: make one with 'gossamer secret > FILE'")
-        if listen is not None:
-            listen = read_address(listen)
-            if secret is None and not open and not is_loopback(listen):
-                raise ValueError(
-                    f"listening at {listen} without a secret would admit anyone: "
-                    "give secret=…, or open=True to allow that"
-                )
-        if isinstance(data, str) and not data.strip():
-            raise ValueError("data is empty: name a directory, or leave it out to keep everything in memory")
-        self._given_name = name
-        self._mesh_name, self._secret, self._open = mesh, secret, open
-        self._listen_at = listen
-        self._bootstrap = read_addresses(bootstrap)
-        self._discover = discovery
-        self._data = None if data is None else str(Path(data).expanduser())
-        self._config = config or DEFAULT
-        Messenger.__init__(self)
-        AgentsApi.__init__(self)
-        Membership.__init__(self, self._config.events_max)
-        self._given_env = env
-        self._env: Env | None = None  # while it runs, and before and after that as long as it is under way
-        self._opened: contextlib.AsyncExitStack | None = None  # what stop() closes, in reverse order
-        self._under_way: asyncio.Event | None = None  # a start, or a stop; set at its end
-        self._starting: asyncio.Timeout | None = None  # what calls off the start that is under way
-        self._known: list[Put] = []  # as last written down
-        self._storage: Storage | None = None
-        self._runtime: Runtime | None = None
-        self._listener: Listener | None = None
-        self._id: NodeId | None = None
-        self._blocking: Any = None
-
-    # -- life ------------------------------------------------------------------------------------------------------
-
-    async def __aenter__(self) -> Node:
-        await self.start()
-        return self
-
-    async def __aexit__(self, kind: type[BaseException] | None, wrong: BaseException | None,
-                        trace: TracebackType | None) -> None:  # fmt: skip
-        await self.stop()
+    _EXTENSIONS = (QuotaExtension, KeepersExtension, RecordsExtension, AgentsExtension, TasksExtension)
 
     def __enter__(self) -> BlockingNode:
         """Start the node in a thread of its own, for programs without asyncio. See ``BlockingNode``."""
-        from mesh.blocking import begin
+        from mesh.core.blocking import begin
 
         blocking: BlockingNode = begin(self)
-        self._blocking = blocking
+        self._blocking: Any = blocking
         return blocking
 
     def __exit__(self, kind: type[BaseException] | None, wrong: BaseException | None,
                  trace: TracebackType | None) -> None:  # fmt: skip
-        from mesh.blocking import end
+        from mesh.core.blocking import end
 
         end(self._blocking)
 
-    async def start(self) -> None:
-        """Open the data directory, listen, and search for other nodes. ``async with`` does this.
+    # -- agents -------------------------------------------------------------------------------------------------------
 
-        If a ``stop`` is running, this waits for it. If the start is cancelled, or the node is stopped meanwhile (this
-        then raises ``Closed``), nothing is left running.
+    def add(self, agent: A) -> A:
+        """Run ``agent`` on this node, so that every member can call it, and return it.
+
+        If the node is not running yet, the agent starts with it.
         """
-        if self._env is not None:
-            check_home(self._env, "node.start()")
-        while self._under_way is not None and self._starting is None:
-            await self._under_way.wait()
-        if self._env is not None:
-            raise RuntimeError("this node is already running")
-        self._env = env = self._given_env or _system_env(self._config)
-        self._under_way, self._starting = asyncio.Event(), asyncio.timeout(None)
-        try:
-            async with self._starting as called_off, contextlib.AsyncExitStack() as opened:
-                if env is not self._given_env:
-                    opened.push_async_callback(env.close)
-                await self._start(env, opened)
-                self._opened = opened.pop_all()
-        except TimeoutError:
-            if called_off.expired():
-                raise Closed("node.start()", "the node was stopped while it was starting") from None
-            raise
-        finally:
-            self._settle()
+        if self._runtime is not None:
+            self._running("node.add()")
+        AgentsExtension.of(self).add(agent)
+        return agent
 
-    def _settle(self) -> None:
-        """A start or a stop is over: those who wait for that go on."""
-        if self._opened is None:
-            self._env = None
-        if self._under_way is not None:
-            self._under_way.set()
-        self._under_way = self._starting = None
+    def agents(
+        self, capability: str | None = None, *, type: str | None = None, tag: str | None = None,
+        namespace: str | None = None,
+    ) -> builtins.list[AgentRecord]:  # fmt: skip
+        """Return the agents of all nodes that match the given filters. This reads the local directory, and sends
+        nothing.
 
-    async def _start(self, env: Env, opened: contextlib.AsyncExitStack) -> None:
-        """Open one thing after another; what was opened closes in the reverse order, also when a later one fails."""
-        self._storage = None
-        opened.push_async_callback(offloaded, env, self._close_storage, Thread.DISK)  # behind what is being written
-        storage = await offloaded(env, partial(self._open_storage, env), Thread.DISK)  # a large one is looked through
-        if self._mesh_name is DEFAULT_MESH:
-            self._mesh_name = name_of(storage) or DEFAULT_MESH
-        mesh = await offloaded(env, partial(admission, self._mesh_name, secret=self._secret, open=self._secret is None))
-        identity = Identity(env.load_seed(self._data), env.suite)
-        self._id = identity.id
-        await offloaded(env, partial(belong, storage, identity, mesh, self._data or "", env.entropy), Thread.DISK)
-        incarnation = int.from_bytes(storage.get(META, b"incarnation") or b"\0", "big") + 1
-        storage.commit([(META, b"incarnation", incarnation.to_bytes(8, "big"))])
-        runtime = Runtime(
-            env, identity, mesh, storage, self._config, name=self.name, incarnation=incarnation,
-            durable=self._data is not None, tell=self._tell, dropped=self._dropped,
-            registry=self._registry,
-        )  # fmt: skip
-        opened.push_async_callback(runtime.close, leave=False)
-        await runtime.open()
-        listener = self._listener = await listen(
-            env.transport, runtime.dialer.accept, address=self._listen_at, port=self._config.port,
-            host=LOOPBACK if self.is_loopback_only else ALL_INTERFACES,
-        )  # fmt: skip
-        opened.push_async_callback(listener.close)
-        if not listener.addresses:
-            raise OSError(errno.ENETDOWN, "no network interface of this machine is up, not even loopback (lo)")
-        runtime.start(listener.addresses)
-        known = [(NodeId(key), value.decode().split("\n")) for key, value in storage.scan(KNOWN, b"")]
-        await self._find(opened, env, mesh, identity, runtime, known)
-        opened.push_async_callback(runtime.close)  # says goodbye, before the slow farewells of discovery
-        if runtime.spaces.has_own_log and (known or self._bootstrap):
-            # A restored backup that wrote at once would sign a second history of its log, and lose both.
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self._config.startup_peer_wait_s):
-                    await runtime.compared.wait()
-        opened.callback(env.spawn(self._watch_addresses(env, listener, runtime), "addresses").cancel)
-        opened.callback(self._end, runtime)
-        self._runtime = runtime
-        self._begin_hosting(
-            Context(runtime, discovers=self._discover, joins=bool(self._bootstrap), remembers=bool(known))
-        )
-        runtime.delivery.begun.set()
-
-    def _end(self, runtime: Runtime) -> None:
-        """From here on nobody may use the node; those who wait on it are told."""
-        self._end_hosting()
-        self._remember(runtime)
-        self._runtime = self._listener = None
-        self._end_readers()
-
-    async def stop(self, grace: float | None = None) -> None:
-        """Leave the mesh: other members see ``left``, all writes are on disk, and links, port and data directory are
-        released.
-
-        Running steps of tasks first get ``grace`` seconds to finish (default: ``config.grace_s``, 10). Then tasks,
-        blobs and quota rights are handed over to the members that stay.
-
-        Everyone who calls this waits until that is done; repeated calls are safe. A handler of the node may call it,
-        and continues afterwards: its caller gets ``AnswerLost``, and a durable message counts as handled. A start that
-        is running is cancelled. In a child process after ``fork()`` it does nothing. Raises ``AnotherLoop`` and
-        ``AnotherThread``, which say what happened to the node.
+        Agents on nodes that do not respond are marked ``stale``, and are left out after ten minutes.
         """
-        if self._env is None or self._env.elsewhere() == "process":
-            return
-        if self._env.elsewhere() == "closed loop":
-            self._abandon()
-            raise AnotherLoop("node.stop()", is_closed=True)
-        check_home(self._env, "node.stop()")
-        if self._starting is not None:
-            called_off, self._starting = self._starting, None
-            called_off.reschedule(0)
-        if self._under_way is not None:
-            await self._under_way.wait()
-        opened, self._opened = self._opened, None
-        if opened is None:
-            return
-        if (handler := at_work.get()) is not None:
-            self._env.release(handler)
-            if self._runtime is not None and isinstance(letter := handling.get(), Message):
-                self._runtime.delivery.inbox.settle(letter.id)
-        self._under_way = asyncio.Event()
-        try:
-            async with opened:
-                await self._hand_over(self._config.grace_s if grace is None else grace)
-        finally:
-            self._settle()
+        return self._use(AgentsExtension, "node.agents()").list(capability, type=type, tag=tag, namespace=namespace)
 
-    def _abandon(self) -> None:
-        """Its loop is closed, so nothing of it can end in order: let go of what it has open."""
-        from mesh.transport.system import SystemEnv
+    @overload
+    def call(
+        self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
+        stream: Literal[False] = False, version: str | None = None, tags: Sequence[str] = (),
+        namespace: str = "default", agent: str | None = None, conversation: Conversation | None = None, key: str = "",
+    ) -> Awaitable[Any]: ...  # fmt: skip
 
-        assert isinstance(self._env, SystemEnv)  # no other env has a loop that closes
-        self._env.abandon()
-        if self._storage is not None:
-            self._storage.close()
-        self._runtime = self._listener = self._opened = None
-        self._settle()
+    @overload
+    def call(
+        self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
+        stream: Literal[True], version: str | None = None, tags: Sequence[str] = (), namespace: str = "default",
+        agent: str | None = None, conversation: Conversation | None = None, key: str = "",
+    ) -> Answers: ...  # fmt: skip
 
-    def _open_storage(self, env: Env) -> Storage:
-        self._storage = env.open_storage(self._data)
-        return self._storage
+    def call(
+        self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
+        stream: bool = False, version: str | None = None, tags: Sequence[str] = (), namespace: str = "default",
+        agent: str | None = None, conversation: Conversation | None = None, key: str = "",
+    ) -> Any:  # fmt: skip
+        """Call an agent that offers ``capability``, on any node. Await the result.
 
-    def _close_storage(self) -> None:
-        if self._storage is not None:
-            self._storage.close()
+        A provider that is full, unreachable or not ready is skipped, as long as the function did not run there.
 
-    async def _find(
-        self, opened: contextlib.AsyncExitStack, env: Env, mesh: Mesh, identity: Identity, runtime: Runtime,
-        known: list[tuple[NodeId, list[str]]],
-    ) -> None:  # fmt: skip
-        self._sources = [Bootstrap(self._bootstrap, known)]
-        if self._discover:
-            self._sources += env.discoveries()
-        announcement = Announcement(
-            mesh_tag=mesh.tag,
-            node=identity.id,
-            port=int(self.addresses[0].rpartition(":")[2]),
-            sign=partial(identity.sign, SCOUT, mesh.id),
-            verify=lambda node, datagram, signature: verify(env.suite, node, SCOUT, mesh.id, datagram, signature),
-            loopback_only=self.is_loopback_only,
-            size=lambda: runtime.stack.overlay.size,
+        - ``arguments``: a dict by parameter name.
+        - ``timeout``: the time limit in seconds, or None.
+        - ``retries``: how often a call that may have run is repeated at another provider. The default is 2 if the
+          capability is idempotent, else 0.
+        - ``stream``: return an async iterator over the items that the function yields.
+        - ``version``: call only providers of this version.
+        - ``tags``: prefer the providers that have most of these tags.
+        - ``agent``: call only agents of this name. ``capability`` may then also name a function that was registered
+          with ``@agent.on``.
+        - ``conversation``: make this call a turn of that ``Conversation``.
+        - ``key``: an idempotency key, as in ``request``.
+
+        Raises ``NoProvider``, ``ProvidersBusy``, ``BodyInvalid`` (which names the field), ``HandlerFailed``,
+        ``RequestTimeout`` and ``AnswerLost``.
+        """
+        return self._use(AgentsExtension, "node.call()").call(
+            capability, arguments, timeout=timeout, retries=retries, stream=stream, version=version, tags=tags,
+            namespace=namespace, agent=agent, conversation=conversation, key=key,
+        )  # fmt: skip
+
+    @overload
+    def map(self, key: str) -> Map: ...
+
+    @overload
+    def map(
+        self, key: str, items: Iterable[Any], *, batch: int | None = None, timeout: float | None = CALL_S,
+        retries: int = 3, namespace: str = "default", progress: Callable[[int, int], object] | None = None,
+    ) -> Awaitable[builtins.list[Any]]: ...  # fmt: skip
+
+    def map(
+        self, key: str, items: Iterable[Any] | None = None, *, batch: int | None = None,
+        timeout: float | None = CALL_S, retries: int = 3, namespace: str = "default",
+        progress: Callable[[int, int], object] | None = None,
+    ) -> Any:  # fmt: skip
+        """The shared map ``key`` in the space "main": values and nested objects under keys.
+
+        With ``items`` this is the old name of ``call_each``.
+        """
+        if items is None:
+            return self.space().map(key)
+        warn_renamed("node.map(capability, items)", "node.call_each")
+        return self.call_each(
+            key, items, batch=batch, timeout=timeout, retries=retries, namespace=namespace, progress=progress
         )
-        for source in self._sources:
-            await source.start(announcement, runtime.hint)
-            opened.push_async_callback(source.stop)
 
-    async def _watch_addresses(self, env: Env, listener: Listener, runtime: Runtime) -> None:
-        """Tell the others when this host's addresses change, and look around again: another Wi-Fi, sleep, resume. And
-        write down whom it knows: after a power cut nobody else may."""
-        seen, ahead = listener.addresses, env.now() - env.mono()
-        version = 0
-        while True:
-            await env.sleep(self._config.addresses_interval_s)
-            addresses, was_ahead = listener.addresses, ahead
-            ahead = env.now() - env.mono()  # monotonic time stands still while the machine sleeps
-            if addresses != seen or ahead - was_ahead > SLEPT_NS:
-                seen = addresses
-                runtime.start(addresses)
-                for source in self._sources:
-                    source.rescan()
-            if version != runtime.stack.members_version:
-                version = runtime.stack.members_version
-                self._remember(runtime)
+    def call_each(
+        self, capability: str, items: Iterable[Any], *, batch: int | None = None, timeout: float | None = CALL_S,
+        retries: int = 3, namespace: str = "default", progress: Callable[[int, int], object] | None = None,
+    ) -> Coroutine[Any, Any, builtins.list[Any]]:  # fmt: skip
+        """Call ``capability`` for each of ``items``, in parallel on all agents that offer it. Await the result: a list
+        in the order of ``items``.
 
-    def _remember(self, runtime: Runtime) -> None:
-        """Keep where the members were reached, for the next start. Who is alone keeps those it knew last."""
-        present = (each.record for each in runtime.stack.swim.table.by_name() if each.state.is_present)
-        others = islice((each for each in present if each.node != self._id and each.addresses), KNOWN_MAX)
-        known = [(KNOWN, bytes(each.node), "\n".join(each.addresses).encode()) for each in others]
-        if known and known != self._known and self._data is not None:
-            self._known = known
-            runtime.spaces.keep(known, [(KNOWN, b"", b"\xff" * 33)])
+        Each call receives one item. With ``batch`` it receives a list of at most that many items, and must return as
+        many results. A lost call is repeated on another agent up to ``retries`` times, so the function may run twice
+        for an item. ``timeout`` applies to each call. ``progress(done, total)`` is called as results arrive.
 
-    def _running(self, what: str) -> Runtime:
-        if self._runtime is None:
-            raise Closed(what)
-        if self._runtime.env.elsewhere():
-            check_home(self._runtime.env, what)
-        return self._runtime
+        Raises the same errors as ``call``.
+        """
+        return self._use(AgentsExtension, "node.call_each()").call_each(
+            capability, items, batch=batch, timeout=timeout, retries=retries, namespace=namespace, progress=progress
+        )
 
-    def __repr__(self) -> str:
-        if self._runtime is None:
-            return f"<Node {self.name!r}, not running>"
-        alive = sum(each.state == "alive" for each in self._runtime.stack.members())
-        return f"<Node {self.name!r} ({self.id.short}) of the mesh {self._mesh_name!r}, {alive} alive>"
+    def namespace(self, name: str = "default") -> Namespace:
+        """Return the namespace ``name``: separate names for the agents, topics, spaces and quotas of one team."""
+        return self._use(AgentsExtension, "node.namespace()").namespace(name)
 
-    # -- who it is ------------------------------------------------------------------------------------------------
+    def explain_call(
+        self, capability: str, *, version: str | None = None, tags: Sequence[str] = (), namespace: str = "default"
+    ) -> builtins.list[dict[str, Any]]:
+        """Return the providers that ``call`` would try, the best first. Each row has the parts of the provider's score,
+        or the reason why it would be skipped."""
+        return self._use(AgentsExtension, "node.explain_call()").explain(
+            capability, version=version, tags=tags, namespace=namespace
+        )
 
-    @property
-    def id(self) -> NodeId:
-        """The public key of this node. ``str(node.id)`` is its text form."""
-        if self._id is None:
-            raise Closed("node.id")
-        return self._id
+    # -- tasks and blobs ----------------------------------------------------------------------------------------------
 
-    @property
-    def name(self) -> str:
-        """The name of this node."""
-        if self._given_name is None:
-            from mesh.transport.system import host_name  # late, as the whole system is (``_system_env``)
+    async def submit(
+        self, name: str, arguments: Any = None, *, key: str | None = None, namespace: str = "default",
+        priority: Priority = "normal", ttl: float | None = None, version: str | int | None = None, about: Any = None,
+    ) -> TaskHandle:  # fmt: skip
+        """Submit the task ``name``, and return its handle.
 
-            self._given_name = host_name()
-        return self._given_name
+        When this returns, a majority of the task's keepers has it on disk; ``task.copies`` counts them. A node that has
+        just started first waits for the mesh.
 
-    def sign_token(self, token: str) -> bytes:
-        """This node's Ed25519 signature of ``HEADER.PAYLOAD`` (a JWS, RFC 7515), which programs outside of the mesh can
-        check with ``node.id``."""
-        return self._running("node.sign_token()").identity.sign_token(token)
+        - ``arguments``: a dict by parameter name.
+        - ``key``: an idempotency key. Submitting again with the same key, on any node, returns the same task.
+        - ``ttl``: the task fails unless an agent starts it within this many seconds.
+        - ``version``: run it only on agents with this version.
+        - ``about``: a small value that is stored with the task.
+
+        Raises ``KeyTaken``, ``TasksFull``, ``UnfitValue`` and ``KeepersUnreachable``.
+        """
+        return await self._use(TasksExtension, "node.submit()").engine.submit(
+            name, arguments, key=key, namespace=namespace, priority=priority, ttl=ttl, version=version, about=about
+        )
+
+    def task(self, id: str) -> TaskHandle:
+        """Return a handle for the task ``id``, wherever it was submitted or runs."""
+        return self._use(TasksExtension, "node.task()").engine.task(id)
+
+    async def tasks(self) -> TaskList:
+        """Return all tasks of the mesh, the newest first. ``silent`` of the result lists members that did not reply."""
+        return await self._use(TasksExtension, "node.tasks()").engine.list()
 
     @property
-    def mesh_name(self) -> str:
-        """The name of the mesh that this node belongs to."""
-        return self._mesh_name
+    def blobs(self) -> Blobs:
+        """Storage for large data, which a few members keep and all can read: ``ref = await node.blobs.put(data)``."""
+        return self._use(KeepersExtension, "node.blobs").archives.blobs
 
-    @property
-    def is_loopback_only(self) -> bool:
-        """Whether only programs on this machine can reach this node: it has no secret, is not open, and listens on
-        loopback."""
-        if self._listen_at is not None:
-            return is_loopback(self._listen_at)
-        return self._secret is None and not self._open
+    # -- agents and tools outside of the mesh -------------------------------------------------------------------------
 
-    @property
-    def addresses(self) -> tuple[str, ...]:
-        """The addresses at which this node can be reached, as ``bootstrap`` of another node accepts them."""
-        if self._listener is None:
-            raise Closed("node.addresses")
-        return self._listener.addresses
+    async def import_a2a(
+        self, url: str, *, name: str | None = None, namespace: str = "default",
+        keys: Iterable[str] | Mapping[str, Any] | None = None, allow: Iterable[str] = (), token: str = "",
+        tls: SSLContext | None = None,
+    ) -> Agent:  # fmt: skip
+        """Offer the skills of the A2A agent at ``url`` as capabilities of the mesh. Needs ``gossamer[a2a]``.
 
+        - ``name``: the name of the returned agent. The default is the name in its agent card.
+        - ``keys``: the card must be signed by one of these keys. Give node ids, or a mapping from key id to key.
+        - ``allow``: private host names and networks that the card may point to.
+        - ``token``: a bearer token, sent only to the host of ``url``.
+        - ``tls``: an SSL context with your own certificate authority or client certificate.
 
-def _system_env(config: NodeConfig) -> Env:
-    """The real world, imported when first used: it brings aiohttp."""
-    from mesh.transport.system import SystemEnv
+        Raises ``NoEndpoint``.
+        """
+        agent = await self._use(GatewayExtension, "node.import_a2a()").import_a2a(
+            url, name=name, namespace=namespace, keys=keys, allow=allow, token=token, tls=tls
+        )
+        return cast("Agent", agent)
 
-    return SystemEnv(open_storage, tune_interpreter=config.tune_interpreter)
+    async def import_mcp(
+        self, server: str | Sequence[str], *, name: str | None = None, namespace: str = "default", prefix: str = "",
+        token: str = "", allow: Iterable[str] = (), tls: SSLContext | None = None,
+    ) -> Agent:  # fmt: skip
+        """Offer the tools of an MCP server as capabilities of the mesh. Needs ``gossamer[mcp]``.
+
+        ``server`` is a URL, or a command that starts a local server: ``["npx", "some-server"]``. ``prefix`` is put
+        before the name of each tool. ``allow``, ``token`` and ``tls`` are as in ``import_a2a``.
+        """
+        agent = await self._use(GatewayExtension, "node.import_mcp()").import_mcp(
+            server, name=name, namespace=namespace, prefix=prefix, token=token, allow=allow, tls=tls
+        )
+        return cast("Agent", agent)
+
+    def remote(
+        self, name: str, *, context: str = "", namespace: str = "default", backend: Backend | None = None
+    ) -> Remote:
+        """Start a conversation with the agent ``name``. Write ``AGENT/SKILL`` if it has several skills.
+
+        ``backend`` reaches the agent; the default finds it on any node of the mesh. To continue an earlier
+        conversation, pass its ``context``.
+        """
+        context = context or self._running("node.remote()").env.entropy(16).hex()
+        return self._use(GatewayExtension, "node.remote()").remote(name, context, namespace, backend)

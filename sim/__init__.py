@@ -6,7 +6,7 @@ Programs import from ``gossamer.sim``.
 import gossamer.moved  # noqa: F401
 from sim.base.errors import Deadlock, Gone, Livelock, NotSimulated, SimError
 from sim.base.faults import Fault
-from sim.checkers.convergence import check_clocks, converged
+from sim.convergence import check_clocks, converged
 from sim.endurance import Survived, survives
 from sim.node import SimNode
 from sim.scenario import scenario

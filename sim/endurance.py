@@ -10,11 +10,11 @@ from dataclasses import dataclass, field, replace
 from operator import eq
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
 
-from mesh.config import NodeConfig
+from mesh.core.config import NodeConfig
 from mesh.protocol.prober import ProberConfig
 from mesh.protocol.stack import StackConfig
 from mesh.protocol.swim import SwimConfig
-from sim.checkers.verdict import Violated
+from sim.base.verdict import Violated
 from sim.node import SimNode
 from sim.running import NotReached
 from sim.world import World

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
-from mesh.diagnosis import counted
+from mesh.core.diagnosis import counted
 from sim.base.place import line_of
 from sim.base.plan import Broke, Plan
 from sim.world import World

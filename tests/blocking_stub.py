@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 import gossamer
-from mesh.blocking import is_loop_bound
+from mesh.core.blocking import is_loop_bound
 from tests.public_api import Field, function_of, is_ours, listed, members, named_by, names_in, tree_of
 
 STUB = Path(__file__).resolve().parent.parent / "mesh" / "blocking_types.pyi"

@@ -6,9 +6,13 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
+from mesh.agents.extension import AgentsExtension
+from mesh.keepers.extension import KeepersExtension
+from mesh.records.extension import RecordsExtension
+
 if TYPE_CHECKING:
-    from mesh.dispatch import Handled
-    from mesh.messages import LinkMessage
+    from mesh.base.dispatch import Handled
+    from mesh.base.messages import LinkMessage
     from mesh.transport.identity import NodeId
 
     class Component(Protocol):
@@ -35,7 +39,6 @@ def put(thing: object, **values: Any) -> None:
 
 
 # Nodes and their parts
-added = attrgetter("_added")
 answers = attrgetter("_runtime.delivery.answers")
 causes = attrgetter("_runtime.delivery.causes")
 delivery = attrgetter("_runtime.delivery")
@@ -150,30 +153,37 @@ scheduled = attrgetter("_scheduled")
 users = attrgetter("_users")
 
 
+def added(node: Any) -> list[Any]:
+    """The agents of a node."""
+    return AgentsExtension.of(node)._added
+
+
 # Kept records
 def records(node: Any) -> Any:
     """The kept records of a node: ``mesh.keepers.base.Records``."""
-    return node._archives("a test").records
+    return KeepersExtension.of(node).archives.records
 
 
 def keepers_of(node: Any, id: str) -> tuple[bytes, ...]:
     """Where a new task of that id would be kept."""
-    return node._recording("a test").members.place(id)
+    return RecordsExtension.of(node).records.members.place(id)
 
 
 def open_copies(node: Any, id: str) -> list[Any]:
     """The headers of the open records that a node holds under the id of a task."""
-    return [each.header for each in node._recording("a test").keeper.store.open.values() if each.header.id == id]
+    return [
+        each.header for each in RecordsExtension.of(node).records.keeper.store.open.values() if each.header.id == id
+    ]
 
 
 def watched_records(node: Any) -> list[str]:
     """The keys of the records for whose changes readers on this node wait."""
-    return [*node._recording("a test")._watches._local]
+    return [*RecordsExtension.of(node).records._watches._local]
 
 
 def record_readers(node: Any) -> Any:
     """Who waits for changes of kept records, by record."""
-    return node._archives("a test").archive("records")._watches._readers
+    return KeepersExtension.of(node).archives.archive("records")._watches._readers
 
 
 def announce(node: Any, status: str) -> None:
@@ -182,10 +192,10 @@ def announce(node: Any, status: str) -> None:
 
 
 def keeping(node: Any) -> Any:
-    """The archives of a node: ``mesh.keepers.lazy.Archives``."""
-    return node._archives("a test")
+    """The archives of a node: ``mesh.keepers.archives.Archives``."""
+    return KeepersExtension.of(node).archives
 
 
 def record_store(node: Any, archive: str = "records") -> Any:
     """What a node keeps of all records, or "blobs"."""
-    return node._archives("a test").archive(archive).store
+    return KeepersExtension.of(node).archives.archive(archive).store

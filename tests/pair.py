@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from itertools import count
 from random import Random
 
-from mesh.messages import (
+from mesh.base.messages import (
     Digest,
     Graft,
     Have,

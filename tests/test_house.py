@@ -33,8 +33,9 @@ CORES = (
     "transport/address.py", "transport/discovery/lan_multicast_core.py",
     "transport/link.py", "transport/opening.py", "transport/dialer.py", "transport/reconnect.py",
     "transport/config.py", "transport/spool.py",
-    "mesh/config.py", "mesh/state/config.py", "mesh/messaging/config.py", "mesh/messaging/topics/pattern.py",
-    "mesh/messaging/topics/window.py", "mesh/errors.py", "mesh/messages.py", "mesh/dispatch.py", "mesh/wire.py",
+    "mesh/core/config.py", "mesh/base/state_config.py", "mesh/messaging/config.py", "mesh/messaging/topics/pattern.py",
+    "mesh/messaging/topics/window.py", "mesh/base/errors.py", "mesh/base/messages.py",
+    "mesh/base/dispatch.py", "mesh/base/wire.py",
     "mesh/protocol/*",
     "mesh/messaging/calls/idempotency.py", "mesh/messaging/content/metadata.py",
     *(f"mesh/tasks/{each}.py" for each in ("entries", "status", "decisions", "replay", "queue", "wire", "errors")),
@@ -46,7 +47,7 @@ CORES = (
     *(f"mesh/state/replica/{each}.py" for each in ("forks", "backup", "own_log", "retirement", "rejected_writes")),
     *(f"mesh/state/replica/{each}.py" for each in ("base", "folding", "bridge", "spooled_logs")),
     *(f"mesh/state/replica/{each}.py" for each in ("new_document", "joining", "rebuilding")),
-    "mesh/diagnosis.py", "mesh/cli/values.py", "mesh/cli/requests.py",
+    "mesh/core/diagnosis.py", "mesh/cli/values.py",
 )  # fmt: skip
 
 # Named by a core only as a type of what it is given; a draw from the global generator is caught as a call.
@@ -56,9 +57,9 @@ CORE_NEVER = frozenset(
 
 # The world beside ``Env``: clocks, randomness, threads. Only its two implementations hold the door.
 DOORS = (
-    "transport/system.py", "transport/threads.py", "transport/host_names.py", "sim/*",
+    "transport/system/__init__.py", "transport/threads.py", "transport/host_names.py", "sim/*",
     "transport/switch_interval.py", "mesh/agents/threads.py",
-    "mesh/reserved_loop.py",  # for threads of the program, which the simulator does not have
+    "mesh/core/reserved_loop.py",  # for threads of the program, which the simulator does not have
     "mesh/cli/stopping.py",  # the time between two signals, also while the loop is blocked
     "mesh/gateway/http/tls.py",  # whether a certificate has expired
     "mesh/tasks/values.py", "mesh/tasks/failures.py",  # import the class UUID, and generate none
@@ -67,10 +68,20 @@ WORLD_MODULES = frozenset({"time", "uuid", "secrets", "threading", "concurrent",
 WORLD_CALLS = ("os.urandom", "os.getrandom", "datetime.now", "datetime.utcnow", "date.today", "asyncio.to_thread")
 WORLD_METHODS = frozenset({"run_in_executor"})
 
-# What a node shows to those who live on it: the facade, its errors and facts, and the types they are made of.
-NODE_INSIDES = ("mesh.runtime", "mesh.state", "mesh.messaging", "mesh.protocol", "mesh.messages", "mesh.wire")
-NODE_ITSELF = ("mesh/messaging", "mesh/protocol", "mesh/state")  # every other folder of mesh lives on a node
-FACADE_ALSO = ("mesh.protocol.facts",)
+# An extension reaches these through its context. It may name the types that it gets: events, requests and storage.
+NODE_INSIDES = (
+    "mesh.core.runtime",
+    "mesh.state",
+    "mesh.messaging",
+    "mesh.protocol",
+    "mesh.base.messages",
+    "mesh.base.wire",
+)
+NODE_ITSELF = ("mesh/base", "mesh/core", "mesh/messaging", "mesh/protocol", "mesh/state")
+FACADE_ALSO = (
+    "mesh.protocol.facts", "mesh.messaging.content.received", "mesh.messaging.topics.subscription", "mesh.state.space",
+    "mesh.state.store", "mesh.messaging.content.part",
+)  # fmt: skip
 
 
 def sources(*patterns: str) -> list[Path]:
@@ -228,37 +239,33 @@ def test_a_task_that_is_kept_begins_after_the_call_that_makes_it() -> None:
     assert not wrong, "\n".join(wrong)
 
 
-def test_who_lives_on_a_node_knows_its_facade_only() -> None:
-    """Command line, agents and web pages import the facade and its facts, no room behind it."""
+def test_extensions_know_the_interface_of_a_node_only() -> None:
     folders = {f"mesh/{each.parent.name}" for each in ROOT.glob("mesh/*/__init__.py") if not each.parent.is_symlink()}
     wrong = [
         told(path, line, f"imports {name}")
         for path in sources(*(f"{folder}/*" for folder in sorted(folders - {*NODE_ITSELF})))
         for line, name in imports(path, for_types=True)
-        if name.startswith(NODE_INSIDES) and not name.startswith(FACADE_ALSO) and name not in {"mesh.protocol"}
+        if name.startswith(NODE_INSIDES) and not name.startswith(FACADE_ALSO)
     ]
     assert not wrong, "\n".join(wrong)
 
 
 def folder_imports() -> dict[str, dict[str, str]]:
-    """Per folder the folders that it imports from, also for types only, and one place where it does. A folder and those
-    below it are one subject, and ``gossamer`` is the front of them all."""
+    """Per folder the folders that it imports from, also for types only, and one place where it does."""
     found: dict[str, dict[str, str]] = {}
     for path in sources(*(f"{package}/*" for package in PACKAGES)):
         here = path.parent.relative_to(ROOT)
-        if here.is_relative_to("mesh/transport"):
-            continue  # a link to transport/
         for line, name in imports(path, for_types=True):
             target = Path(*name.split("."))
             there = target if (ROOT / target).is_dir() else target.parent
             is_module = (ROOT / target).with_suffix(".py").exists() or (ROOT / target).is_dir()
-            if is_module and not here.is_relative_to(there) and not there.is_relative_to(here):
+            if is_module and here != there:
                 found.setdefault(str(here), {}).setdefault(str(there), told(path, line, f"imports {name}"))
     return found
 
 
 def test_no_two_folders_import_each_other_in_a_circle() -> None:
-    """Type annotations count too: a reader follows them."""
+    """A folder and its parent are two folders. Type annotations count too: a reader follows them."""
     direct = folder_imports()
     reached = {folder: set(direct[folder]) for folder in direct}
     for middle in reached:
@@ -312,7 +319,13 @@ def test_every_package_says_what_it_is_for() -> None:
     assert not wrong, "\n".join(wrong)
 
 
-PLAIN_ENGLISH = ("mesh/agents/*", "mesh/cli/*", "mesh/gateway/*", "mesh/keepers/*")  # add a folder once it passes
+PLAIN_ENGLISH = (
+    "mesh/agents/*",
+    "mesh/cli/*",
+    "mesh/control/*",
+    "mesh/gateway/*",
+    "mesh/keepers/*",
+)  # add a folder once it passes
 UNUSUAL_WORDS = {  # and what to write instead
     r"told|tells?|telling|says|said": "reports, returns, notifies, receives",
     r"whoever|somebody|nobody|anybody|everybody": "the caller, a node, no node, all nodes",

@@ -14,8 +14,8 @@ import pytest
 import mesh
 from crdt import Document
 from mesh import DeadLetter, NodeConfig, NodeId
+from mesh.base.state_config import StateConfig
 from mesh.messaging.config import MessagingConfig
-from mesh.state.config import StateConfig
 from sim import World
 
 DOCS = Path(__file__).resolve().parent.parent / "docs" / "renamed.md"

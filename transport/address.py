@@ -10,7 +10,7 @@ DEFAULT_PORT = 17470  # unassigned by IANA; the next free one is taken when a se
 ALL_INTERFACES = "*"  # the host of "every interface, IPv4 and IPv6 on one port"
 _SCHEMES = ("ws", "wss", "http", "https", "tcp")  # what a link looks like to other programs
 _AROUND = " \t\r\n\"'`\ufeff"  # quotes, and the mark that some editors begin a file with
-_HOST_CHARS_MAX = 255  # a DNS name's limit; also keeps an address inside ``mesh.messages.Contact``
+_HOST_CHARS_MAX = 255  # a DNS name's limit; also keeps an address inside ``mesh.base.messages.Contact``
 
 
 def split_address(address: str) -> tuple[str, int]:

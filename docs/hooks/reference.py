@@ -161,6 +161,8 @@ def _api_page(page: str) -> Iterator[str]:
     for each in sorted(names_on(page), key=lambda each: each.name != first):
         if page == "events":
             yield _described(each, show_attribute_values=True, inherited_members=False, members_order="source")
+        elif each.name == "CoreNode":  # ``Node`` shows its members
+            yield _described(each, members=False, merge_init_into_class=False)
         else:
             is_constant = isinstance(each.value, int)
             yield _described(each, show_attribute_values=is_constant, merge_init_into_class=_can_be_made(each.value))

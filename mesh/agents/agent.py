@@ -10,15 +10,15 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, TypeVar
 
-from mesh import Node
 from mesh.agents.parameters import Parameters
 from mesh.agents.records import Capability, check_word
 from mesh.agents.task_function import RETRIES, TaskFunction, declare
+from mesh.core.node import CoreNode
 
 F = TypeVar("F", bound=Callable[..., Any])
 Work = Callable[[], Awaitable[None] | None]
 
-HERE: ContextVar[Node] = ContextVar("gossamer.node")
+HERE: ContextVar[CoreNode] = ContextVar("gossamer.node")
 """The node on which the running function's agent lives."""
 
 TIMEOUT_S = 300.0  # default time limit of a function (a guess: the same as for handlers)
@@ -81,7 +81,7 @@ class Agent:
         self.checks: list[Callable[[], Any]] = []
 
     @property
-    def node(self) -> Node:
+    def node(self) -> Any:
         """The node that runs the current function of this agent. Raises ``RuntimeError`` outside of its functions."""
         try:
             return HERE.get()

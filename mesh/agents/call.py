@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from mesh import NodeId
+from mesh.transport.identity import NodeId
 
 
 @dataclass(slots=True)

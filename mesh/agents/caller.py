@@ -12,27 +12,26 @@ from typing import Any
 
 import msgspec
 
-from mesh import (
+from mesh.agents.conversation import Conversation
+from mesh.agents.directory import Directory, Offer
+from mesh.agents.errors import NoProvider, ProvidersBusy
+from mesh.agents.provider_choice import LIMIT_USUAL, SECOND, Provider, Scheduler
+from mesh.agents.records import Entry, may_call
+from mesh.agents.values.plain import plain
+from mesh.agents.wire import FULL, INVALID, Answer, Ask, as_body, handler_name
+from mesh.base.errors import (
     AnswerLost,
     BodyInvalid,
     Busy,
     HandlerFailed,
     MeshError,
-    Node,
-    NodeId,
     NoHandler,
-    NoProvider,
     NotReached,
-    ProvidersBusy,
     RequestTimeout,
     UnknownMember,
 )
-from mesh.agents.conversation import Conversation
-from mesh.agents.directory import Directory, Offer
-from mesh.agents.provider_choice import LIMIT_USUAL, SECOND, Provider, Scheduler
-from mesh.agents.records import Entry, may_call
-from mesh.agents.values.plain import plain
-from mesh.agents.wire import FULL, INVALID, Answer, Ask, as_body, handler_name
+from mesh.core.node import CoreNode
+from mesh.transport.identity import NodeId
 
 ASKED_MAX = 8  # providers that one call asks, refusals included
 COMPARED_MAX = 16  # providers whose scores one call compares, so that it costs the same however many there are
@@ -77,7 +76,7 @@ class _Attempts:
 class Caller:
     """Sends the calls of one node. ``provider_choice`` scores the providers by the results of these calls."""
 
-    def __init__(self, node: Node, directory: Directory, rng: Random, clock: Callable[[], float]) -> None:
+    def __init__(self, node: CoreNode, directory: Directory, rng: Random, clock: Callable[[], float]) -> None:
         self._node, self._directory, self._rng, self._clock = node, directory, rng, clock
         self.scheduler = Scheduler[Key]()
 

@@ -15,8 +15,12 @@ from contextlib import suppress
 
 import msgspec
 
-from mesh import Fact, Member, MeshError, NodeId, Space
 from mesh.agents.records import AgentRecord, Capability, Entry, State, decode, encode
+from mesh.base.errors import MeshError
+from mesh.core.membership import Member
+from mesh.protocol.facts import Fact
+from mesh.state.space import Space
+from mesh.transport.identity import NodeId
 
 SPACE = "mesh.agents"
 LISTED_S = 600.0  # agents of an unresponsive node stay listed this long (a guess: a restart takes less)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from mesh.errors import MeshError
+from mesh.base.errors import MeshError
 from mesh.transport.identity import NodeId
 
 __all__ = ["NoProvider", "ProvidersBusy", "QuotaExceeded"]

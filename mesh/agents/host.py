@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Protocol
 
-from mesh import Node, Request
 from mesh.agents.agent import Agent
 from mesh.agents.caller import Caller
 from mesh.agents.directory import SPACE, Directory
 from mesh.agents.runner import Runner
 from mesh.agents.wire import DRAIN, LOAD, handler_name
-from mesh.extension import Context
+from mesh.core.extension import Context
+from mesh.messaging.content.received import Request
 
 DRAIN_S = 86_400.0  # in effect no limit: the caller decides how long to wait
 
 
-class TaskEngine(Protocol):
+class TaskRunner(Protocol):
     """Runs the tasks of agents."""
 
     def add(self, runner: Runner) -> None:
@@ -27,19 +28,18 @@ class TaskEngine(Protocol):
 
 
 class Host:
-    """The agents of one node, created at first use. The code that creates it sets ``tasks``."""
+    """The agents of one node, created at first use. ``tasks`` returns what runs their tasks."""
 
-    tasks: TaskEngine
-
-    def __init__(self, node: Node, context: Context) -> None:
+    def __init__(self, context: Context, tasks: Callable[[], TaskRunner]) -> None:
         spawn = self._spawn = context.spawn
-        self._node = node
-        self.directory = Directory(node.id, node.space(SPACE), node.members, context.clock)
+        node = self._node = context.node
+        self._task_runner = tasks
+        self.directory = Directory(node.id, context.space(SPACE), node.members, context.clock)
         self.caller = Caller(node, self.directory, context.rng("agents"), context.clock)
         self.runners: dict[Agent, Runner] = {}
         node.observe(self.directory.on_fact)
-        node.on(DRAIN, timeout=DRAIN_S)(self._drain)
-        node.on(LOAD)(self._load)
+        context.serve(DRAIN, self._drain, timeout=DRAIN_S)
+        context.serve(LOAD, self._load)
         self._tasks = [spawn(self.directory.follow(), "agents"), spawn(self.directory.prune(), "agents tidy")]
 
     def add(self, agent: Agent) -> None:
@@ -52,7 +52,7 @@ class Host:
         for each in agent.functions.values():
             name = handler_name(agent.namespace, agent.name, each.name)
             self._node.on(name, timeout=each.timeout)(runner.handler(each))
-        self.tasks.add(runner)
+        self._task_runner().add(runner)
         self._tasks.append(self._spawn(runner.run(), f"agent {agent.name}"))
         self.publish()
 
@@ -65,7 +65,7 @@ class Host:
     async def _drain(self, request: Request[bool]) -> bool:
         """Refuse new calls and answer when the running ones have ended, or accept calls again."""
         if request.body:
-            self.tasks.drain()
+            self._task_runner().drain()
             await asyncio.gather(*(each.drain() for each in self.runners.values()))
         else:
             for each in self.runners.values():

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from typing import Any
 
-from mesh import AgentRecord, Node, Space, Subscription
+from mesh.agents.extension import AgentsExtension
 from mesh.agents.pools import Pool, pools
 from mesh.agents.quota import Quota, Quotas
-from mesh.agents.records import check_word
+from mesh.agents.records import AgentRecord, check_word
+from mesh.core.node import CoreNode
+from mesh.messaging.topics.subscription import Subscription
+from mesh.state.space import Space
 
 
 class Namespace:
@@ -17,13 +20,13 @@ class Namespace:
     Namespaces prevent name clashes. They are not access control: every member of the mesh can use all of them.
     """
 
-    def __init__(self, node: Node, name: str, quotas: Quotas) -> None:
+    def __init__(self, node: CoreNode, name: str, quotas: Quotas) -> None:
         self.name = check_word("namespace", name)
         self._node, self._quotas = node, quotas
 
     def agents(self, capability: str | None = None) -> list[AgentRecord]:
         """Return the agents of this namespace on all nodes; with ``capability``, only those that offer it."""
-        return self._node.agents(capability, namespace=self.name)
+        return AgentsExtension.of(self._node).list(capability, namespace=self.name)
 
     async def pools(self) -> list[Pool]:
         """Return the number of agents and their load for each capability. This sends one request to each node."""
@@ -31,7 +34,7 @@ class Namespace:
 
     def call(self, capability: str, arguments: Any = None, **options: Any) -> Any:
         """Like ``Node.call``, for the agents of this namespace."""
-        return self._node.call(capability, arguments, namespace=self.name, **options)
+        return AgentsExtension.of(self._node).call(capability, arguments, namespace=self.name, **options)
 
     def space(self, name: str = "main") -> Space:
         """Return the space ``name`` of this namespace."""

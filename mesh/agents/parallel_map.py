@@ -6,8 +6,9 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from mesh import AnswerLost, ProvidersBusy
 from mesh.agents.caller import WAIT_MAX_S, WAIT_S, Caller, Selector
+from mesh.agents.errors import ProvidersBusy
+from mesh.base.errors import AnswerLost
 
 AT_ONCE = 64  # calls in flight
 

@@ -47,7 +47,7 @@ class Parameters:
             if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD, each.POSITIONAL_ONLY):
                 raise TypeError(f"{function!r} takes {each}: callers send arguments by name, so write each one out")
             wanted = hints.get(name, Any)
-            if wanted is given:
+            if isinstance(wanted, type) and issubclass(wanted, given):
                 self._call = name
             elif each.default is each.empty:
                 fields.append((name, wanted))

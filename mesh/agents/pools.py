@@ -7,8 +7,11 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from mesh import AgentRecord, MeshError, Node, NodeId
+from mesh.agents.records import AgentRecord
 from mesh.agents.wire import LOAD, handler_name
+from mesh.base.errors import MeshError
+from mesh.core.node import CoreNode
+from mesh.transport.identity import NodeId
 
 ANSWER_S = 2.0  # a node that takes longer to report its load counts as having no free slots
 ASKED_AT_ONCE = 64
@@ -34,7 +37,7 @@ class Pool:
     nodes: list[str] = field(default_factory=list)  # their names
 
 
-async def pools(node: Node, agents: list[AgentRecord]) -> list[Pool]:
+async def pools(node: CoreNode, agents: list[AgentRecord]) -> list[Pool]:
     """Ask each node with one of ``agents`` for its load, and add it up by capability."""
     turns = asyncio.Semaphore(ASKED_AT_ONCE)
 

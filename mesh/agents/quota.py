@@ -17,14 +17,19 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
 from crdt.types.counter import whole
-from mesh import MeshError, Node, NodeId, QuotaExceeded, QuotaOverdrawn, QuotaRevoked, Space
+from mesh.agents.errors import QuotaExceeded
+from mesh.agents.events import QuotaOverdrawn, QuotaRevoked
 from mesh.agents.quota_hand_over import HandOver
 from mesh.agents.quota_ledger import UNITS_MAX, Ledger
 from mesh.agents.quota_reclaim import Reclaimer
+from mesh.agents.quota_service import LEDGERS, SHARE, SPACE, keys_in, node_of, period_of
 from mesh.agents.usage import Usage
-from mesh.extension import Context
-from mesh.quota_service import LEDGERS, SHARE, SPACE, keys_in, node_of, period_of
+from mesh.base.errors import MeshError
+from mesh.core.extension import Context
+from mesh.core.node import CoreNode
+from mesh.state.space import Space
 from mesh.transport.base import SECOND
+from mesh.transport.identity import NodeId
 
 ASK_S = 1.0  # how long one holder may take to answer, and the rights to arrive
 HOLDERS_ASKED = 3
@@ -219,7 +224,7 @@ class Quota:
 class Quotas:
     """All quotas of one node."""
 
-    def __init__(self, node: Node, context: Context) -> None:
+    def __init__(self, node: CoreNode, context: Context) -> None:
         self.node, self.context = node, context
         self.space: Space = node.space(SPACE)
         self._quotas: dict[str, Quota] = {}

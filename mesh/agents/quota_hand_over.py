@@ -11,9 +11,12 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
-from mesh import MeshError, Node, NodeId, Space
-from mesh.extension import Context
-from mesh.quota_service import INHERIT, RELEASE, SPACE
+from mesh.agents.quota_service import INHERIT, RELEASE, SPACE
+from mesh.base.errors import MeshError
+from mesh.core.extension import Context
+from mesh.core.node import CoreNode
+from mesh.state.space import Space
+from mesh.transport.identity import NodeId
 
 if TYPE_CHECKING:
     from mesh.agents.quota import Quota
@@ -39,7 +42,7 @@ def covers(space: Space, clock: Mapping[str, int]) -> bool:
 class HandOver:
     """Both ends of a hand-over, on one node. ``quotas`` lists all quotas of the mesh."""
 
-    def __init__(self, node: Node, context: Context, quotas: Callable[[], list[Quota]]) -> None:
+    def __init__(self, node: CoreNode, context: Context, quotas: Callable[[], list[Quota]]) -> None:
         self._node, self._context, self._quotas = node, context, quotas
         self._space = node.space(SPACE)
         self._incoming = 0
@@ -96,7 +99,7 @@ class HandOver:
     async def _offer(self, heir: NodeId) -> bool:
         """Whether ``heir`` took the rights. An older version has no handler for this."""
         with suppress(MeshError):
-            return bool(await self._node.request(heir, INHERIT, None, timeout=HEIR_S))
+            return bool(await self._context.request(heir, INHERIT, None, timeout=HEIR_S))
         return False
 
     async def release(self, heir: str) -> dict[str, int]:
@@ -113,7 +116,7 @@ class HandOver:
         self._settled()  # a quota that is first opened after they arrived would count them as used before the start
         with self.expecting_rights():
             async with asyncio.timeout(HEIR_S):
-                clock = await self._node.request(sender, RELEASE, self._space.actor, timeout=HEIR_S)
+                clock = await self._context.request(sender, RELEASE, self._space.actor, timeout=HEIR_S)
                 if not clock:
                     raise TimeoutError
                 await until(lambda: covers(self._space, clock))

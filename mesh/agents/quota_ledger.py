@@ -30,8 +30,8 @@ from contextlib import contextmanager
 from typing import Any
 
 from crdt import Bounded, Map
-from mesh import Space
-from mesh.quota_service import LEDGERS, TOTALS, node_of
+from mesh.agents.quota_service import LEDGERS, TOTALS, node_of
+from mesh.state.space import Space
 
 UNITS_MAX = 1 << 62  # of one operation
 

@@ -11,11 +11,14 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
-from mesh import MeshError, Node, NodeId, QuotaReclaimed
+from mesh.agents.events import QuotaReclaimed
 from mesh.agents.quota_hand_over import covers, until
 from mesh.agents.quota_ledger import Ledger
-from mesh.extension import Context
-from mesh.quota_service import CLOCK, node_of
+from mesh.agents.quota_service import CLOCK, node_of
+from mesh.base.errors import MeshError
+from mesh.core.extension import Context
+from mesh.core.node import CoreNode
+from mesh.transport.identity import NodeId
 
 RECLAIM_S = 4.0  # guess: for three commits and three round trips
 ANSWER_S = 1.0  # for one member to report its clock
@@ -27,7 +30,7 @@ class Reclaimer:
     """Reclaims rights of the quota ``key``. ``on_reclaimed`` is called with the units before they can be used."""
 
     def __init__(
-        self, node: Node, context: Context, key: str, ledger: Ledger, on_reclaimed: Callable[[int], None]
+        self, node: CoreNode, context: Context, key: str, ledger: Ledger, on_reclaimed: Callable[[int], None]
     ) -> None:
         self._node, self._context, self._key, self._ledger = node, context, key, ledger
         self._space, self._on_reclaimed = ledger.space, on_reclaimed
@@ -125,7 +128,7 @@ class Reclaimer:
 
     async def _clock_of(self, member: NodeId, retired: list[str]) -> dict[str, int] | None:
         with suppress(MeshError):
-            clock: dict[str, int] | None = await self._node.request(
+            clock: dict[str, int] | None = await self._context.request(
                 member, CLOCK, [self._key, retired], timeout=ANSWER_S
             )
             return clock

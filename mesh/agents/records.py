@@ -10,7 +10,7 @@ from typing import Annotated, Any, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from mesh import Member
+from mesh.core.membership import Member
 
 State: TypeAlias = Literal["active", "draining", "maintenance", "disconnected"]
 WORD_CHARS_MAX = 64

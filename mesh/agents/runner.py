@@ -12,7 +12,6 @@ from typing import Any, Literal, cast
 
 import msgspec
 
-from mesh import AnotherThread, Node, NodeId, Request
 from mesh.agents import threads
 from mesh.agents.agent import HERE, Agent, Function, Loop, Work
 from mesh.agents.call import Call
@@ -21,7 +20,11 @@ from mesh.agents.provider_choice import LIMIT_USUAL
 from mesh.agents.records import Entry, may_call
 from mesh.agents.values.plain import plain
 from mesh.agents.wire import FULL, INVALID, OK, Answer, Ask, as_body, handler_name
-from mesh.blocking import Blocking
+from mesh.base.errors import AnotherThread
+from mesh.core.blocking import Blocking
+from mesh.core.node import CoreNode
+from mesh.messaging.content.received import Request
+from mesh.transport.identity import NodeId
 
 READY_EVERY_S = 5.0  # how often an agent is asked whether it is ready
 LOOP_WAIT_MAX_S = 60.0  # the longest delay before a failing loop runs again
@@ -40,7 +43,7 @@ class Runner:
     """
 
     def __init__(
-        self, node: Node, agent: Agent, changed: Callable[[], None], agents_of: Callable[[NodeId], list[Entry]]
+        self, node: CoreNode, agent: Agent, changed: Callable[[], None], agents_of: Callable[[NodeId], list[Entry]]
     ) -> None:
         self._node = node
         self.agent, self._changed, self._agents_of = agent, changed, agents_of
@@ -270,9 +273,9 @@ class Runner:
         return await threads.call(_on_loop, (work,), {})
 
 
-def _with_node(node: Node, loop: threads.RunningLoop, work: Callable[[], Any]) -> Any:
+def _with_node(node: CoreNode, loop: threads.RunningLoop, work: Callable[[], Any]) -> Any:
     if not loop.is_here():  # the simulator has one thread
-        HERE.set(cast(Node, Blocking(node, loop)))
+        HERE.set(cast(CoreNode, Blocking(node, loop)))
     return work()
 
 

@@ -22,6 +22,10 @@ KEEP_MAX_S = 1e11  # 3,000 years; longer times are capped
 log = logging.getLogger("gossamer.tasks")
 
 
+class BaseTaskContext:
+    """Marks the parameter that receives the context of a task."""
+
+
 @dataclass(frozen=True, slots=True)
 class TaskFunction:
     """A function that runs as a task. ``limit`` caps concurrent runs on one node; ``offer`` is its directory entry."""
@@ -53,7 +57,6 @@ def declare(
     keep: float | timedelta | None,
 ) -> TaskFunction:
     """Declare ``function`` as a task. Raises ``ValueError`` or ``TypeError`` if it or its settings are invalid."""
-    from mesh import TaskContext
     from mesh.agents.cron import Cron
 
     keep_s = keep.total_seconds() if isinstance(keep, timedelta) else keep
@@ -64,7 +67,7 @@ def declare(
         raise ValueError(f"retries is a number of attempts from 0, not {retries!r}")
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"{function!r} is a generator: a task returns its result, and sends parts of it by `ctx.emit`")
-    parameters, text = Parameters(function, TaskContext), None if version is None else str(version) or None
+    parameters, text = Parameters(function, BaseTaskContext), None if version is None else str(version) or None
     if cron is not None and (required := parameters.schema.get("required")):
         log.warning("a schedule passes no arguments, so each run of %r is rejected: give %s a default", name, required)
     keep_ms = 0 if keep_s is None else max(1, round(min(keep_s, KEEP_MAX_S) * 1000))

@@ -45,9 +45,9 @@ def _run(arguments: list[str] | None) -> int:
     import click
 
     from mesh.cli.commands import gossamer
-    from mesh.cli.errors import ControlError
     from mesh.cli.output import complain
     from mesh.cli.values import ValueUnreadable
+    from mesh.control.errors import ControlError
 
     try:
         code = gossamer.main(arguments, prog_name="gossamer", standalone_mode=False)

@@ -13,7 +13,7 @@ from mesh.cli.options import PathName, client_of, command, node_options
 from mesh.cli.output import Output
 
 if TYPE_CHECKING:
-    from mesh.cli.control import Client
+    from mesh.control.connection import Client
 
 PUT_WAIT_S = 86_400.0  # for a file of any size
 DELETE_WAIT_S = 60.0  # a node that has just started waits for the mesh, and a member may be slow

@@ -40,7 +40,7 @@ gossamer = Group(
 
 def _print_version(ctx: click.Context, _: click.Parameter, wanted: bool) -> None:
     if wanted and not ctx.resilient_parsing:
-        from mesh.cli.version import own_version
+        from mesh.control.version import own_version
 
         Output().value(f"gossamer {own_version()}")
         ctx.exit()

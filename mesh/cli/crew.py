@@ -17,11 +17,11 @@ import click
 import msgspec
 from msgspec import Meta
 
-from mesh.cli.errors import Misused
 from mesh.cli.options import GRACE_S, GRACE_VARIABLE, Seconds
 from mesh.cli.output import complain
 from mesh.cli.stopping import handle_signals, stop_timeout_s
 from mesh.cli.values import escape
+from mesh.control.errors import Misused
 
 ENVIRONMENT = "GOSSAMER_AGENT"  # passes an agent's settings from the crew's file to its process
 RESTART_MIN_S, RESTART_MAX_S = 1.0, 30.0  # wait before a restart, doubled each time; a run of RESTART_MAX_S resets it

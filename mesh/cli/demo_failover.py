@@ -8,7 +8,7 @@ from typing import Any, Protocol
 
 from mesh.cli import demo_agent
 from mesh.cli.demo_nodes import Cluster, NodeProcess, eventually
-from mesh.cli.errors import ControlError
+from mesh.control.errors import ControlError
 
 WAIT_S = 60.0
 STEPS = 20

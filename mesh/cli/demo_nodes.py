@@ -16,12 +16,12 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 import mesh
-from mesh.cli.control import ANSWER_BYTES_MAX, LENGTH, READS, REQUEST_BYTES_MAX, pack, result, unpack
-from mesh.cli.data_directories import socket_of
-from mesh.cli.errors import ConnectionLost, Unanswered
 from mesh.cli.identity import new_secret
 from mesh.cli.options import GRACE_S, GRACE_VARIABLE
 from mesh.cli.stopping import stop_timeout_s
+from mesh.control.connection import ANSWER_BYTES_MAX, LENGTH, READS, REQUEST_BYTES_MAX, pack, result, unpack
+from mesh.control.data_directories import socket_of
+from mesh.control.errors import ConnectionLost, Unanswered
 from mesh.transport.tasks import start_later
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from mesh.cli.errors import ControlError
+from mesh.control.errors import ControlError
 
 BOM = "\ufeff"  # some editors begin a file with one
 

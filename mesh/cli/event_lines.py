@@ -8,9 +8,9 @@ from typing import Any
 
 from mesh import Node
 from mesh.cli.output import EventLines
-from mesh.cli.server import ControlServer
 from mesh.cli.values import escape
-from mesh.diagnosis import OUTCOMES, host_of, whom
+from mesh.control.node_requests import Process, diagnosis
+from mesh.core.diagnosis import OUTCOMES, host_of, whom
 from mesh.protocol.facts import (
     ClockAhead,
     EventLoopBlocked,
@@ -39,8 +39,8 @@ REFUSED_MAX = 256  # of the peers whose refusal was shown once
 class EventPrinter:
     """Prints the lines of ``gossamer up`` that follow the ready line."""
 
-    def __init__(self, node: Node, lines: EventLines, server: ControlServer) -> None:
-        self._node, self._lines, self._server = node, lines, server
+    def __init__(self, node: Node, lines: EventLines) -> None:
+        self._node, self._lines = node, lines
         self._members: dict[NodeId, tuple[str, int]] = {}  # state and incarnation as shown
         self._names: dict[NodeId, str] = {}  # a cache: asking the node would scan all members for each line
         self._refused: set[tuple[str, str]] = set()
@@ -53,7 +53,7 @@ class EventPrinter:
                 self._members[member.id] = str(member.state), member.incarnation
                 self._lines.event(*_member(member.id, member.name, str(member.state), None))
         async for fact in facts:
-            self._server.notice(fact)
+            Process.of(self._node).notice(fact)
             if isinstance(fact, MemberUp):
                 self._names[fact.member] = fact.member_name
                 if len(self._names) > NAMES_MAX:
@@ -79,7 +79,7 @@ class EventPrinter:
         await asyncio.sleep(ALONE_S)
         if self._refused or any(each.state == "alive" and each.id != self._node.id for each in self._node.members()):
             return
-        causes = [each for each in await self._server.diagnosis() if each.level == "bad" and each.remedy]
+        causes = [each for each in await diagnosis(self._node) if each.level == "bad" and each.remedy]
         if causes:
             self._lines.say(f"no other node found yet: {escape(causes[0].text)} — {escape(causes[0].remedy)}")
 

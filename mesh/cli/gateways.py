@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from mesh import Node
-from mesh.cli.errors import ControlError, Misused
 from mesh.cli.output import complain
+from mesh.control.errors import ControlError, Misused
 
 if TYPE_CHECKING:
     from mesh.gateway.http.endpoint import Endpoint

@@ -56,7 +56,8 @@ class Lazy(NamedTuple):
 
 
 class Group(click.Group):
-    """Commands in sections, in the order they were made. ``lazy`` ones are imported when they run, not for help."""
+    """Commands in sections. One that no section names is listed with the others of its module. ``lazy`` ones are
+    imported when they run, not for help."""
 
     command_class = Command
 
@@ -89,12 +90,18 @@ class Group(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         listed = self.list_commands(ctx)
-        others = [name for name in listed if not any(name in names for names in self._sections.values())]
-        for title, names in {**self._sections, "Others": others}.items():
+        sections = {title: [*names] for title, names in {**self._sections, "Others": ()}.items()}
+        for name in [name for name in listed if not any(name in names for names in sections.values())]:
+            beside = (names for names in sections.values() if self._module(name) in map(self._module, names))
+            next(beside, sections["Others"]).append(name)
+        for title, names in sections.items():
             rows = [(name, self._help(ctx, name)) for name in names if name in listed]
             if rows:
                 with formatter.section(title):
                     formatter.write_dl(rows)
+
+    def _module(self, name: str) -> str | None:
+        return self.commands[name].callback.__module__ if name in self.commands else None
 
     def _help(self, ctx: click.Context, name: str) -> str:
         if name in self._lazy:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from mesh.cli import data_directories
-from mesh.cli.control import connect, running
-from mesh.cli.errors import ControlError, NoNode
+from mesh.control import data_directories
+from mesh.control.connection import connect, running
+from mesh.control.errors import ControlError, NoNode
 
 
 def new_secret() -> str:

@@ -114,7 +114,7 @@ def subscribe(pattern: str, data: Path | None, mesh: str | None, as_json: bool) 
     * matches one level between dots, ** any number (orders.*.new). Quote the pattern, or the shell expands it. Lost
     messages are reported on a line of their own: {"dropped": N} with --json.
     """
-    from mesh.cli.control import Names
+    from mesh.cli.member_names import Names
     from mesh.cli.values import show
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # ends like Ctrl-C: exit 0

@@ -14,12 +14,12 @@ import msgspec
 
 from mesh.agents.directory import SPACE
 from mesh.agents.records import Capability
-from mesh.cli import data_directories
-from mesh.cli.control import ANSWER_BYTES_MAX, LENGTH, REQUEST_BYTES_MAX, pack, result, unknown_to_node, unpack
-from mesh.cli.errors import ControlError, NoNode, Unanswered, UnknownRequest
 from mesh.cli.task_details import open_questions
-from mesh.cli.version import own_version
-from mesh.gateway.mesh_access import CALL_S, Described, Event, Offer, offers_of
+from mesh.control import data_directories
+from mesh.control.connection import ANSWER_BYTES_MAX, LENGTH, REQUEST_BYTES_MAX, pack, result, unknown_to_node, unpack
+from mesh.control.errors import ControlError, NoNode, Unanswered, UnknownRequest
+from mesh.control.version import own_version
+from mesh.gateway.base.mesh_access import CALL_S, Described, Event, Offer, offers_of
 
 
 class ControlAccess:

@@ -174,7 +174,7 @@ def doctor(data: Path | None, mesh: str | None, as_json: bool) -> int:
     Exit 0 if all is well (notes are harmless), 1 if something is wrong or no other member is alive.
     """
     from mesh.cli.values import escape
-    from mesh.diagnosis import Finding, diagnose
+    from mesh.core.diagnosis import Finding, diagnose
 
     with client_of(data, mesh) as client:
         status_fields, listed, explained = client.ask("status"), client.ask("members"), client.ask("explain")

@@ -81,14 +81,14 @@ def write_options(function: F) -> F:
 
 
 def client_of(data: Path | None, mesh: str | None) -> Any:
-    from mesh.cli.control import connect
+    from mesh.control.connection import connect
 
     return connect(data, mesh)
 
 
 def complete_key(ctx: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
     """Return keys of the running node for shell completion, or none if no node runs."""
-    from mesh.cli.errors import ControlError
+    from mesh.control.errors import ControlError
 
     try:
         with client_of(ctx.params.get("data"), ctx.params.get("mesh")) as client:

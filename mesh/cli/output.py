@@ -113,7 +113,7 @@ class EventLines:
     def _dropped(self, count: int) -> str:
         if self.json:
             return to_json({"event": "dropped", "count": count}) + "\n"
-        from mesh.diagnosis import counted
+        from mesh.core.diagnosis import counted
 
         return f"({counted(count, 'line', 'lines')} not shown)\n"
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from mesh import Agent
 from mesh.cli.crew import ENVIRONMENT
-from mesh.cli.errors import ControlError
+from mesh.control.errors import ControlError
 
 
 def agents_in(path: Path) -> tuple[Agent, ...]:

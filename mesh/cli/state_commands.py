@@ -136,7 +136,7 @@ def digest(space: str, data: Path | None, mesh: str | None, as_json: bool) -> No
 @node_options
 def watch(key: str | None, space: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
     """Print changes of KEY or of the whole space as they arrive, until Ctrl-C."""
-    from mesh.cli.control import Names
+    from mesh.cli.member_names import Names
     from mesh.cli.values import show
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # ends like Ctrl-C: exit 0

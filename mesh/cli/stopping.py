@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from types import FrameType
 
-from mesh.hosting import HAND_OVER_S
+from mesh.core.node import HAND_OVER_S
 from mesh.transport.system import aside
 
 REPEAT_S = 0.25  # a signal this soon after the first is a copy: `timeout` and `uv run` pass on what the group also gets

@@ -26,7 +26,7 @@ _by = click.option("--by", default="", help="Who wants it; the node's name by de
 
 
 def _ask(client: Any, do: str, /, **fields: Any) -> Any:
-    from mesh.cli.control import TASK_WAIT_S
+    from mesh.control.connection import TASK_WAIT_S
 
     return client.ask(do, wait=TASK_WAIT_S, **fields)
 

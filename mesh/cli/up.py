@@ -20,19 +20,19 @@ from typing import Any
 
 from crdt.core.errors import CrdtError
 from mesh import Agent, Message, Node
-from mesh.cli import data_directories
-from mesh.cli.control import Client
-from mesh.cli.errors import ControlError, Misused, NoNode
+from mesh.base.errors import DataOfAnotherMesh, MeshError, UnknownDataFormat
 from mesh.cli.event_lines import EventPrinter
 from mesh.cli.gateways import Gateways, prepare
 from mesh.cli.output import EventLines, complain
-from mesh.cli.server import ControlServer
 from mesh.cli.stopping import LINGER_S, exit_soon, handle_signals
 from mesh.cli.values import escape, show
-from mesh.cli.version import own_version
-from mesh.config import DEFAULT, NodeConfig
-from mesh.errors import DataOfAnotherMesh, MeshError, UnknownDataFormat
-from mesh.hosting import HAND_OVER_S
+from mesh.control import data_directories
+from mesh.control.connection import Client
+from mesh.control.errors import ControlError, Misused, NoNode
+from mesh.control.server import ControlServer
+from mesh.control.version import own_version
+from mesh.core.config import DEFAULT, NodeConfig
+from mesh.core.node import HAND_OVER_S
 from mesh.transport.base import StorageFault, StorageInUse
 from mesh.transport.errors import KeyFileUnsafe, TransportError
 from mesh.transport.keyfile import KEY_FILE
@@ -243,7 +243,7 @@ async def run(options: UpOptions, lines: EventLines) -> None:
         node, data, leave=over.set, errors=ROOTS, version=own_version(), chaos=options.chaos,
         invitation={"secret_file": secret_file, "open": options.open, "discovery": options.discovery},
     )  # fmt: skip
-    printer = EventPrinter(node, lines, server)
+    printer = EventPrinter(node, lines)
     link, gateways = None, contextlib.AsyncExitStack()
     beside: list[asyncio.Task[Any]] = []
     try:

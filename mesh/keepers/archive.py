@@ -8,18 +8,21 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Any, ClassVar
 
-from mesh import Closed, MeshError, Node, NodeId, Request, StorageFault
-from mesh.extension import Context
+from mesh.base.errors import Closed, MeshError, StorageFault
+from mesh.core.extension import Context
+from mesh.core.node import CoreNode
 from mesh.keepers.batcher import encode_reply
 from mesh.keepers.copies import Copies
-from mesh.keepers.following import Watches
 from mesh.keepers.keeper import Keeper
 from mesh.keepers.placement import Placement
 from mesh.keepers.questions import QuestionBatcher
 from mesh.keepers.record_store import RecordStore
 from mesh.keepers.records import ReplicatedRecords
 from mesh.keepers.repair import Repair
+from mesh.keepers.watches import Watches
 from mesh.keepers.wire import Answer, Changed, Header, Names, Question, Read, decode_questions, encode
+from mesh.messaging.content.received import Request
+from mesh.transport.identity import NodeId
 
 UPKEEP_EVERY_S = 2.0  # interval of the upkeep, which repairs copies and removes expired records
 SETTLED_S = 0.5  # members often join and leave together, so copies move only after this long without a change …
@@ -40,7 +43,7 @@ class Archive:
     keeper_type: ClassVar[type[Keeper]] = Keeper
 
     def __init__(
-        self, node: Node, name: str, context: Context, placement: Placement, bytes_max: int | None = None
+        self, node: CoreNode, name: str, context: Context, placement: Placement, bytes_max: int | None = None
     ) -> None:
         names, clock = Names(name), context.now_ms
         self.context, self.placement = context, placement
@@ -57,8 +60,8 @@ class Archive:
         self.records = ReplicatedRecords(
             node, names.list, self.store, self.questions, self._copies, self._watches, clock
         )
-        node.on(names.push)(self.repair.on_push)
-        node.on(names.list)(self._on_list)
+        context.serve(names.push, self.repair.on_push)
+        context.serve(names.list, self._on_list)
         placement.on_change.add(self._on_members)
         self._tasks = [context.spawn(self.store.buffer.run(), f"disk of kept {name}")]
         self._upkeep = context.spawn(self._run(), f"kept {name}")

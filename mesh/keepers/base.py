@@ -5,9 +5,12 @@ from __future__ import annotations
 import builtins
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
-from mesh import Member, NodeId
+from mesh.transport.identity import NodeId
+
+if TYPE_CHECKING:
+    from mesh.core.membership import Member
 
 COPIES = 3
 

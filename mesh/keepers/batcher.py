@@ -10,8 +10,10 @@ from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
 
-from mesh import Busy, Closed, HandlerFailed, MeshError, Node, NodeId
-from mesh.extension import Spawn
+from mesh.base.errors import Busy, Closed, HandlerFailed, MeshError
+from mesh.core.extension import Spawn
+from mesh.core.node import CoreNode
+from mesh.transport.identity import NodeId
 
 MESSAGE_BYTES_MAX = 255 << 10  # a body has 256 KiB
 WAITING_BYTES_MAX = 64 << 20  # for one member; beyond it, a question fails with ``Busy`` at once
@@ -70,7 +72,7 @@ class Batcher(Generic[Q, A]):
 
     def __init__(
         self,
-        node: Node,
+        node: CoreNode,
         name: str,
         spawn: Spawn,
         here: Callable[[list[Q], NodeId], Awaitable[list[A]]],

@@ -7,8 +7,9 @@ import logging
 from contextlib import suppress
 from itertools import count
 
-from mesh import MeshError, Node, StorageFault
-from mesh.extension import Context
+from mesh.base.errors import MeshError, StorageFault
+from mesh.core.extension import Context
+from mesh.core.node import CoreNode
 from mesh.keepers.archive import Archive
 from mesh.keepers.base import COPIES
 from mesh.keepers.blob_keeper import BlobKeeper
@@ -34,7 +35,7 @@ class BlobArchive(Archive):
     keeper_type = BlobKeeper
     keeper: BlobKeeper
 
-    def __init__(self, node: Node, context: Context, placement: Placement, bytes_max: int) -> None:
+    def __init__(self, node: CoreNode, context: Context, placement: Placement, bytes_max: int) -> None:
         super().__init__(node, "blobs", context, placement, bytes_max)
         self._has_work = asyncio.Event()
         self._unrepairable: set[str] = set()  # damaged blobs whose failed repair was logged

@@ -8,7 +8,7 @@ from copy import copy
 
 from msgspec.structs import replace
 
-from mesh import NodeId, StorageFault
+from mesh.base.errors import StorageFault
 from mesh.keepers.keeper import Keeper
 from mesh.keepers.log import FIRST, SLACK_MS, chained, is_complete, is_tombstone, lacks, local_until
 from mesh.keepers.record_store import NEARLY
@@ -30,6 +30,7 @@ from mesh.keepers.wire import (
     Read,
     Version,
 )
+from mesh.transport.identity import NodeId
 
 ABANDONED_S = 600.0  # an incomplete upload is kept this long
 TOMBSTONE_MS = 30 * 86_400_000  # well above the 7 days for which a member that is down is remembered

@@ -10,12 +10,13 @@ from functools import partial
 from pathlib import Path
 from typing import TypeAlias
 
-from mesh import BlobDamaged, BlobNotDeleted, KeepersUnreachable, Node
+from mesh.core.node import CoreNode
 from mesh.keepers.archive import Archive
 from mesh.keepers.base import COPIES, UNOWNED
 from mesh.keepers.blob_keeper import TOMBSTONE_MS, tombstone
 from mesh.keepers.chunks import Fingerprint, is_name
 from mesh.keepers.download import Download
+from mesh.keepers.errors import BlobDamaged, BlobNotDeleted, KeepersUnreachable
 from mesh.keepers.log import BLOB, FIRST, FOREVER_MS, is_tombstone
 from mesh.keepers.lookup import Lookup, locate
 from mesh.keepers.sources import Bytes, File, Source, Staged, evenly
@@ -51,7 +52,7 @@ class Blobs:
     ``async for ref in node.blobs`` lists all blobs.
     """
 
-    def __init__(self, node: Node, archive: Archive) -> None:
+    def __init__(self, node: CoreNode, archive: Archive) -> None:
         self._node, self._archive, self._context = node, archive, archive.context
         self._staged = 0
 

@@ -9,9 +9,11 @@ from random import Random
 
 from msgspec.structs import replace
 
-from mesh import KeepersUnreachable, MeshError, Node, NodeId, RecordFenced, UnknownRecord
+from mesh.base.errors import MeshError
+from mesh.core.node import CoreNode
 from mesh.keepers.base import COPIES
 from mesh.keepers.batcher import LATER
+from mesh.keepers.errors import KeepersUnreachable, RecordFenced, UnknownRecord
 from mesh.keepers.log import rank
 from mesh.keepers.placement import Placement
 from mesh.keepers.questions import QuestionBatcher
@@ -29,6 +31,7 @@ from mesh.keepers.wire import (
     Line,
     Read,
 )
+from mesh.transport.identity import NodeId
 
 TRIES = 4
 IN_FLIGHT_S = 0.02  # a record may still be in flight to a keeper: wait, and ask it again before a repair
@@ -51,7 +54,7 @@ class Copy:
 class Copies:
     """Queries the keepers of a record, and all members if the keepers do not have it."""
 
-    def __init__(self, node: Node, push: str, placement: Placement, questions: QuestionBatcher) -> None:
+    def __init__(self, node: CoreNode, push: str, placement: Placement, questions: QuestionBatcher) -> None:
         """``push`` names the request that makes a member send its copy to others."""
         self._node, self._push, self._placement, self._questions = node, push, placement, questions
         self._wanted: dict[str, int] = {}  # the number of copies, where it differs from the default

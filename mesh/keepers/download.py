@@ -7,13 +7,15 @@ from collections import deque
 from collections.abc import AsyncGenerator
 from contextlib import suppress
 
-from mesh import BlobDamaged, KeepersUnreachable, MeshError, NodeId
+from mesh.base.errors import MeshError
 from mesh.keepers.archive import Archive
 from mesh.keepers.chunks import unpack
+from mesh.keepers.errors import BlobDamaged, KeepersUnreachable
 from mesh.keepers.log import FIRST, chained
 from mesh.keepers.lookup import PAUSES_S, locate
 from mesh.keepers.questions import Outcome
 from mesh.keepers.wire import Header, Line, Read
+from mesh.transport.identity import NodeId
 from mesh.transport.tasks import start_later
 
 AHEAD = 8  # parts of at most 160 KiB

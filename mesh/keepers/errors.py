@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from mesh.errors import MeshError, names_of
+from mesh.base.errors import MeshError, names_of
 from mesh.transport.identity import NodeId
 
 __all__ = [

@@ -9,7 +9,7 @@ from copy import copy
 
 from msgspec.structs import replace
 
-from mesh import NodeId, StorageFault
+from mesh.base.errors import StorageFault
 from mesh.keepers.base import UNOWNED
 from mesh.keepers.incoming import Incoming
 from mesh.keepers.log import chained, is_complete, joined_notes, lacks, local_until, rank, version
@@ -36,6 +36,7 @@ from mesh.keepers.wire import (
     Version,
     encode,
 )
+from mesh.transport.identity import NodeId
 
 PAGE_BYTES_MAX = 250 << 10  # of headers and entries in one message, which has at most 256 KiB
 NOTES_BYTES_MAX = 48 << 10  # of one record; they are sent with its header

@@ -6,11 +6,12 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from mesh import BlobDamaged, KeepersUnreachable, NodeId, UnknownBlob
 from mesh.keepers.archive import Archive
 from mesh.keepers.base import COPIES
+from mesh.keepers.errors import BlobDamaged, KeepersUnreachable, UnknownBlob
 from mesh.keepers.log import is_complete, is_tombstone, supersedes
 from mesh.keepers.wire import Answer, Header, Read
+from mesh.transport.identity import NodeId
 
 PAUSES_S = (0.5, 1.0, 2.0, 4.0, 8.0)  # while no live keeper answers: its disk may be busy
 

@@ -10,10 +10,13 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from hashlib import blake2b
 
-from mesh import KeepersUnreachable, MeshError, Node, NodeId, NoHandler
-from mesh.callbacks import Callbacks
-from mesh.extension import Context, Peer
+from mesh.base.callbacks import Callbacks
+from mesh.base.errors import MeshError, NoHandler
+from mesh.core.extension import Context, Peer
+from mesh.core.node import CoreNode
+from mesh.keepers.errors import KeepersUnreachable
 from mesh.keepers.wire import Names, encode
+from mesh.transport.identity import NodeId
 
 REMEMBERED_MAX = 10_000  # records whose keepers are cached, until a member joins or leaves
 UNSETTLED_S = 30.0  # how long copies may take to reach their keepers after members rejoined (guess)
@@ -40,7 +43,7 @@ class Placement:
     Protocol version 1 covers a release without keepers, so each such member is probed with an empty request.
     """
 
-    def __init__(self, node: Node, context: Context) -> None:
+    def __init__(self, node: CoreNode, context: Context) -> None:
         self._node, self._context = node, context
         self.on_change = Callbacks[Callable[[], object]]()
         self._is_current = False
@@ -184,7 +187,7 @@ class Placement:
 
     async def _is_too_old(self, member: NodeId) -> bool:
         try:
-            await self._node.request(member, Names("records").ask, encode([]), timeout=PROBE_S)
+            await self._context.request(member, Names("records").ask, encode([]), timeout=PROBE_S)
         except NoHandler:
             return True
         return False

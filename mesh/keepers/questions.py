@@ -6,10 +6,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeAlias
 
-from mesh import MeshError, Node, NodeId, RequestTimeout
-from mesh.extension import Spawn
+from mesh.base.errors import MeshError, RequestTimeout
+from mesh.core.extension import Spawn
+from mesh.core.node import CoreNode
 from mesh.keepers.batcher import Batcher, Queue
 from mesh.keepers.wire import Answer, Question, decode_answers, encode
+from mesh.transport.identity import NodeId
 
 PATIENCE_S = 1.0  # how long to wait for a member that is slower than others (guess: a disk may be that slow)
 
@@ -20,7 +22,7 @@ class QuestionBatcher(Batcher[Question, Answer]):
     """Batches the questions of one archive. ``here`` answers for this node, and others answer the request ``name``."""
 
     def __init__(
-        self, node: Node, name: str, spawn: Spawn, here: Callable[[list[Question], NodeId], Awaitable[list[Answer]]]
+        self, node: CoreNode, name: str, spawn: Spawn, here: Callable[[list[Question], NodeId], Awaitable[list[Answer]]]
     ) -> None:
         super().__init__(node, name, spawn, here, decode_answers)
         self._timer: asyncio.TimerHandle | None = None

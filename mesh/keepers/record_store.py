@@ -17,11 +17,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from mesh import StorageFault, Store
+from mesh.base.errors import StorageFault
 from mesh.keepers.id_filter import IdFilter
 from mesh.keepers.log import BLOB, FOREVER_MS
 from mesh.keepers.wire import Header, Line, Row, decode_line, decode_row, encode
 from mesh.keepers.write_buffer import REMOVED, WriteBuffer
+from mesh.state.store import Store
 
 LINE_BYTES = 40  # at most, of an encoded entry without its body and the id of its owner
 LIST_MAX = 400  # closed records in one value: 64 KiB at most

@@ -11,14 +11,17 @@ from typing import Any
 
 import msgspec
 
-from mesh import KeepersUnreachable, Member, MeshError, Node, NodeId, RecordFenced, ValueRefused
-from mesh.callbacks import Callbacks
+from mesh.base.callbacks import Callbacks
+from mesh.base.errors import MeshError, ValueRefused
+from mesh.core.membership import Member
+from mesh.core.node import CoreNode
 from mesh.keepers.base import COPIES, UNOWNED, Entry, Epoch, Record
 from mesh.keepers.copies import TRIES, Copies, Copy
-from mesh.keepers.following import Watches
+from mesh.keepers.errors import KeepersUnreachable, RecordFenced
 from mesh.keepers.log import supersedes
 from mesh.keepers.questions import QuestionBatcher
 from mesh.keepers.record_store import RecordStore
+from mesh.keepers.watches import Watches
 from mesh.keepers.wire import (
     DONE,
     FULL,
@@ -33,6 +36,7 @@ from mesh.keepers.wire import (
     decode_headers,
 )
 from mesh.transport.codec import decode_value, encode_value
+from mesh.transport.identity import NodeId
 
 ENTRY_BYTES_MAX = 160 << 10  # of an entry: with head and notes it fits into one message
 LENGTH_BYTES = 5  # at most, in front of each entry in a message
@@ -51,7 +55,7 @@ class ReplicatedRecords:
 
     def __init__(
         self,
-        node: Node,
+        node: CoreNode,
         listing: str,
         store: RecordStore,
         questions: QuestionBatcher,

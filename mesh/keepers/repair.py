@@ -18,8 +18,8 @@ from enum import Enum, auto
 
 from msgspec.structs import replace
 
-from mesh import Closed, HandlerFailed, MeshError, NodeId, Request, StorageFault
-from mesh.extension import Context
+from mesh.base.errors import Closed, HandlerFailed, MeshError, StorageFault
+from mesh.core.extension import Context
 from mesh.keepers.base import COPIES
 from mesh.keepers.keeper import PAGE_BYTES_MAX, Keeper
 from mesh.keepers.log import BLOB, is_complete, is_tombstone, rank, supersedes, version
@@ -27,6 +27,8 @@ from mesh.keepers.placement import Placement
 from mesh.keepers.questions import QuestionBatcher
 from mesh.keepers.record_store import RecordStore
 from mesh.keepers.wire import DONE, FULL, Answer, Extend, Header, Offer, Read, encode
+from mesh.messaging.content.received import Request
+from mesh.transport.identity import NodeId
 
 OFFERED_AT_ONCE = 500  # versions in one offer: about 100 KiB
 PUSHED_AT_ONCE = 32

@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callab
 from functools import partial
 from typing import Any, TypeAlias
 
-from mesh import Node
+from mesh.core.node import CoreNode
 from mesh.keepers.chunks import CHUNK_BYTES
 
 STAGE = "mesh.staged"  # a store: data of an iterator, until its name is known
@@ -54,7 +54,7 @@ class File(Source):
 class Staged(Source):
     """Data that is stored temporarily on this node's disk."""
 
-    def __init__(self, node: Node, prefix: str) -> None:
+    def __init__(self, node: CoreNode, prefix: str) -> None:
         self._store, self._prefix, self._count = node.store(STAGE), prefix, 0
 
     async def add(self, part: bytes) -> None:

@@ -7,15 +7,16 @@ from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
 from functools import partial
 
-from mesh import BlobsFull, KeepersUnreachable, NodeId
 from mesh.keepers.archive import Archive
 from mesh.keepers.base import COPIES, UNOWNED
 from mesh.keepers.chunks import Fingerprint, pack
+from mesh.keepers.errors import BlobsFull, KeepersUnreachable
 from mesh.keepers.log import BLOB, FIRST, FOREVER_MS, is_complete, is_tombstone
 from mesh.keepers.lookup import PAUSES_S, Lookup
 from mesh.keepers.repair import renewal
 from mesh.keepers.sources import Source
 from mesh.keepers.wire import DONE, FENCED, FULL, Answer, Append, Create, Extend, Header
+from mesh.transport.identity import NodeId
 
 SMALL_BYTES = 16 << 10  # parts up to this size are compressed on the loop, larger ones in a thread
 SHORT_TRIES = 3  # attempts after which fewer copies will do; repair makes the others

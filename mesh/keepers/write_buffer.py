@@ -7,7 +7,8 @@ import logging
 from collections.abc import Awaitable, Callable, ItemsView
 from typing import Any
 
-from mesh import StorageFault, Store
+from mesh.base.errors import StorageFault
+from mesh.state.store import Store
 
 COMMIT_BYTES_MAX = 768 << 10  # a store takes 1 MiB at once
 SPARE_BYTES = 160  # of a change without its value: its key

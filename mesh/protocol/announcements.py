@@ -9,7 +9,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from mesh.messages import ENTRIES_MAX, IHave
+from mesh.base.messages import ENTRIES_MAX, IHave
 from mesh.protocol.effects import TRANSIENT, Effect, Send, SetTimer, Slot
 from mesh.protocol.hyparview import HyParView
 from mesh.protocol.logs import Logs

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import TypeAlias, assert_never, cast, get_args
 
-from mesh.messages import Digest, Have, Vector, Want
+from mesh.base.messages import Digest, Have, Vector, Want
 from mesh.protocol.effects import (
     Arriving,
     CancelTimer,

@@ -14,7 +14,7 @@ from typing import NamedTuple, TypeAlias, final
 
 from msgspec import Struct
 
-from mesh.messages import LinkMessage
+from mesh.base.messages import LinkMessage
 from mesh.protocol.facts import Fact
 from mesh.protocol.record import Status
 from mesh.transport.identity import NodeId, Origin, origin_of

@@ -274,64 +274,6 @@ class MessageDeadLettered(Fact):
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class QuotaReclaimed(Fact):
-    """This node took over ``units`` of ``quota`` from retired nodes, or from logs that ended. If such a node still
-    runs, or used units without reaching any member, the limit can be exceeded by that many."""
-
-    name: ClassVar[str] = "quota.reclaimed"
-    level: ClassVar[str] = "warning"
-    quota: str
-    units: int
-
-
-@dataclass(frozen=True, slots=True)
-class QuotaRevoked(Fact):
-    """This node was retired, and another one took over its ``units`` of ``quota``. If this node used them meanwhile,
-    the limit may have been exceeded."""
-
-    name: ClassVar[str] = "quota.revoked"
-    level: ClassVar[str] = "warning"
-    quota: str
-    units: int
-
-
-@dataclass(frozen=True, slots=True)
-class QuotaOverdrawn(Fact):
-    """``units`` of ``quota`` were given out twice. They are deducted from the free units, or from later grants."""
-
-    name: ClassVar[str] = "quota.overdrawn"
-    level: ClassVar[str] = "warning"
-    quota: str
-    units: int
-
-
-@dataclass(frozen=True, slots=True)
-class TaskDuplicated(Fact):
-    """Two tasks have the id ``task``.
-
-    If the same ``key`` was submitted on both sides of a network partition, both tasks run. If a task in the older
-    storage format 2 was migrated on both sides, one copy is dropped.
-    """
-
-    name: ClassVar[str] = "task.duplicated"
-    level: ClassVar[str] = "warning"
-    task: str
-
-
-@dataclass(frozen=True, slots=True)
-class MajorityOverridden(Fact):
-    """``task`` continues without the keepers ``retired``, although they were needed for a majority.
-
-    Anything that only they had recorded is lost, so a ``once`` step may run again.
-    """
-
-    name: ClassVar[str] = "task.majority_overridden"
-    level: ClassVar[str] = "warning"
-    task: str
-    retired: tuple[NodeId, ...]
-
-
 RENAMED = {"LoopHeld": "EventLoopBlocked", "LetterDied": "MessageDeadLettered"}
 
 
@@ -352,7 +294,6 @@ __all__ = [
     "LinkOpened",
     "LogForked",
     "LogRenewed",
-    "MajorityOverridden",
     "MemberDown",
     "MemberSuspect",
     "MemberUp",
@@ -361,14 +302,10 @@ __all__ = [
     "PartitionSuspected",
     "PeerMisbehaved",
     "PeerRefused",
-    "QuotaOverdrawn",
-    "QuotaReclaimed",
-    "QuotaRevoked",
     "SpaceRemoved",
     "SpaceStalled",
     "StateDamaged",
     "StateLost",
-    "TaskDuplicated",
     "WritesLost",
     "WritesRefused",
 ]

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from mesh.messages import Digest, Listen
+from mesh.base.messages import Digest, Listen
 from mesh.protocol.effects import Effect, Send, SetTimer
 from mesh.protocol.hyparview import HyParView
 from mesh.protocol.logs import Logs

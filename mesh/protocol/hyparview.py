@@ -21,7 +21,7 @@ from typing import TypeAlias, assert_never, cast, get_args
 
 from msgspec import Struct
 
-from mesh.messages import Contact, Disconnect, Shuffle
+from mesh.base.messages import Contact, Disconnect, Shuffle
 from mesh.protocol.effects import (
     CancelTimer,
     CloseLink,

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from mesh.messages import ProbeFor
+from mesh.base.messages import ProbeFor
 from mesh.protocol.effects import CancelTimer, Connect, Effect, Send, SetTimer
 from mesh.protocol.members import Member
 from mesh.transport.base import SECOND

@@ -10,7 +10,7 @@ import struct
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-from mesh.messages import Have
+from mesh.base.messages import Have
 from mesh.protocol.effects import TRANSIENT, Head, Slot, slot_of
 from mesh.protocol.generations import Generations
 from mesh.transport.identity import NodeId, Origin, fingerprint, framed

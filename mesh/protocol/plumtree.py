@@ -29,7 +29,7 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from typing import TypeAlias, assert_never, cast, get_args
 
-from mesh.messages import Graft, IHave, Listen, Prune, Want
+from mesh.base.messages import Graft, IHave, Listen, Prune, Want
 from mesh.protocol.announcements import IHAVE, Announcements
 from mesh.protocol.effects import (
     TRANSIENT,

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import TypeAlias, assert_never
 
-from mesh.messages import Probe, ProbeAck, ProbeFor, ProbeVerdict
+from mesh.base.messages import Probe, ProbeAck, ProbeFor, ProbeVerdict
 from mesh.protocol.effects import CancelTimer, CloseLink, Effect, Send, SetTimer
 from mesh.protocol.members import MemberTable
 from mesh.protocol.watch import ASKED, QUIET, SUSPECTED, Stage, Watch

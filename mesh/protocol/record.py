@@ -15,7 +15,7 @@ from typing import Annotated, Any, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from mesh.messages import KEY, NUMBER
+from mesh.base.messages import KEY, NUMBER
 from mesh.protocol.facts import MemberUp
 from mesh.transport.errors import PeerFault
 from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Suite, verify

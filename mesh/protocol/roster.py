@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from itertools import filterfalse
 from typing import TypeAlias
 
-from mesh.messages import RECORDS_MAX, LinkMessage, Records, Rumour
+from mesh.base.messages import RECORDS_MAX, LinkMessage, Records, Rumour
 from mesh.protocol.effects import CloseLink, Connect, Effect, Emit, Send, SetTimer
 from mesh.protocol.facts import Dropped, MemberSuspect, PeerMisbehaved
 from mesh.protocol.members import (

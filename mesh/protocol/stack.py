@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import assert_never
 
-from mesh.dispatch import join
-from mesh.messages import Digest
+from mesh.base.dispatch import join
+from mesh.base.messages import Digest
 from mesh.protocol.antientropy import AntiEntropy, AntiEntropyConfig
 from mesh.protocol.effects import (
     Announce,

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import TypeAlias, assert_never, cast, get_args
 
-from mesh.messages import Probe, ProbeAck, ProbeFor, ProbeVerdict, Records, Rumour
+from mesh.base.messages import Probe, ProbeAck, ProbeFor, ProbeVerdict, Records, Rumour
 from mesh.protocol.effects import (
     Announce,
     CancelTimer,

@@ -8,11 +8,12 @@ from functools import partial
 from itertools import islice
 from typing import TypeAlias
 
-from mesh import Closed, MeshError, NodeId, NotReached, UnknownMember
+from mesh.base.errors import Closed, MeshError, NotReached, UnknownMember
 from mesh.keepers.batcher import Batcher
 from mesh.records.log import copies_in, is_majority
 from mesh.records.members import Members
 from mesh.records.wire import Answer, Code, Question, Read, encode
+from mesh.transport.identity import NodeId
 
 PATIENCE_S = 0.25  # once enough have answered, the others get this long (guess: a busy disk takes 50 ms)
 

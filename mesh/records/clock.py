@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
-from mesh import Closed
-from mesh.extension import Context
+from mesh.base.errors import Closed
+from mesh.core.extension import Context
 from mesh.records.client import Client
 from mesh.records.wire import Code, Time
 

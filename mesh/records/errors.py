@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from mesh.errors import MeshError
+from mesh.base.errors import MeshError
 from mesh.keepers.errors import KeepersUnreachable
 from mesh.transport.identity import NodeId
 

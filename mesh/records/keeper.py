@@ -13,8 +13,8 @@ from contextlib import asynccontextmanager
 
 from msgspec.structs import replace
 
-from mesh import NodeId, StorageFault, Store
-from mesh.extension import Context
+from mesh.base.errors import StorageFault
+from mesh.core.extension import Context
 from mesh.records.log import extended, refusal, truncated
 from mesh.records.members import UNKNOWN_S, Members
 from mesh.records.store import RecordStore
@@ -47,6 +47,8 @@ from mesh.records.wire import (
     Watch,
     Withdraw,
 )
+from mesh.state.store import Store
+from mesh.transport.identity import NodeId
 
 FOUND_MAX = 4  # headers in the answer to a ``Find``
 SKIPPED_PART_BYTES = 4 << 10  # what a part counts that is left out: it is still read from disk, so a page has few

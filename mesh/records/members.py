@@ -6,11 +6,12 @@ import asyncio
 from collections.abc import Iterable
 from math import inf
 
-from mesh import KeepersUnreachable, NodeId
-from mesh.extension import Context, Peer
+from mesh.core.extension import Context, Peer
+from mesh.keepers.errors import KeepersUnreachable
 from mesh.keepers.placement import ranked
 from mesh.records.log import is_majority
 from mesh.records.wire import Config
+from mesh.transport.identity import NodeId
 
 COPIES = 3
 VERSION = 2  # of the protocol: members below it cannot store these records

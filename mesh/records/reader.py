@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from mesh import KeepersUnreachable, NodeId, UnknownRecord
+from mesh.keepers.errors import KeepersUnreachable, UnknownRecord
 from mesh.records.client import Answers, Client
 from mesh.records.keeper import Keeper
 from mesh.records.log import Rank, copies_in, is_doubted, is_obsolete, rank
 from mesh.records.watches import Watches
 from mesh.records.wire import CREATED, Answer, Code, Header, Kind, Read, Term, Watch
+from mesh.transport.identity import NodeId
 
 
 class Entry(NamedTuple):

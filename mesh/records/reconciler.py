@@ -8,9 +8,9 @@ from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace
 
-from mesh import TaskDuplicated
-from mesh.extension import Context
+from mesh.core.extension import Context
 from mesh.records.client import Answers, Client
+from mesh.records.events import TaskDuplicated
 from mesh.records.keeper import Keeper
 from mesh.records.log import copies_in, is_doubted, is_majority, is_obsolete, rank
 from mesh.records.members import UNKNOWN_S

@@ -10,13 +10,17 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from mesh import Closed, KeepersUnreachable, MeshError, Node, NodeId, Request, StorageFault, ValueRefused
-from mesh.callbacks import Callbacks
-from mesh.extension import JOIN_S, Context
+from mesh.base.callbacks import Callbacks
+from mesh.base.errors import Closed, MeshError, StorageFault, ValueRefused
+from mesh.core.extension import JOIN_S, Context
+from mesh.core.node import CoreNode
 from mesh.keepers.batcher import Batcher, encode_reply
+from mesh.keepers.errors import KeepersUnreachable
+from mesh.messaging.content.received import Request
 from mesh.records.client import Answers, Client
 from mesh.records.clock import SharedClock
 from mesh.records.errors import NoQuorum, NotWritten
+from mesh.records.extension import ASK, LIST, STORE
 from mesh.records.keeper import Keeper
 from mesh.records.log import LACKING, NONCE_BITS, birth_of, copies_in, extended, is_majority, pages, rank
 from mesh.records.members import Members
@@ -25,11 +29,8 @@ from mesh.records.repair import Repair
 from mesh.records.twins import Twins
 from mesh.records.watches import Watches
 from mesh.records.wire import (
-    ASK,
     CREATED,
-    LIST,
     NOTES_BYTES_MAX,
-    STORE,
     Answer,
     Append,
     Code,
@@ -50,6 +51,7 @@ from mesh.records.wire import (
     encode,
 )
 from mesh.records.writer import Writer
+from mesh.transport.identity import NodeId
 
 CREATE_S = 15.0  # how long a creation is tried without progress
 AGAIN_S, AGAIN_MAX_S = 0.01, 0.5
@@ -73,7 +75,7 @@ class Found:
 class Records:
     """The records of the mesh, from one node. ``has_old`` says whether this node stores records of format 2."""
 
-    def __init__(self, node: Node, context: Context, has_old: Callable[[], bool]) -> None:
+    def __init__(self, node: CoreNode, context: Context, has_old: Callable[[], bool]) -> None:
         self._node, self._context, self._rng = node, context, context.rng("records")
         self.members = Members(context)
         batcher = Batcher(node, ASK, context.spawn, self._ask, decode_answers)
@@ -86,7 +88,7 @@ class Records:
         self.twins = Twins(context, self._client)
         self.on_change = Callbacks[Callable[[str], object]]()  # the copy under a key changed, was verified or removed
         self.keeper.on_change, self.keeper.on_verified = self._on_change, self.on_change
-        node.on(LIST)(self._on_list)
+        context.serve(LIST, self._on_list)
         self._tasks = [
             context.spawn(self.keeper.store.buffer.run(), "disk of records"),
             context.spawn(self.repair.run(), "records"),

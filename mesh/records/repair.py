@@ -11,9 +11,10 @@ import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from mesh import MajorityOverridden, MeshError, NodeId, StorageFault
-from mesh.extension import Context
+from mesh.base.errors import MeshError, StorageFault
+from mesh.core.extension import Context
 from mesh.records.client import Client
+from mesh.records.events import MajorityOverridden
 from mesh.records.keeper import Keeper
 from mesh.records.log import extended, next_ballot
 from mesh.records.members import REPLACE_S
@@ -22,6 +23,7 @@ from mesh.records.sealed import SealedRecords
 from mesh.records.watches import Watches
 from mesh.records.wire import HEIRS_MAX, Config, Header, Kind, Line, Row, encode
 from mesh.records.writer import Writer
+from mesh.transport.identity import NodeId
 
 TICK_S = 2.0
 WAKE_EVERY = 5  # ticks: how often readers look although they were not woken

@@ -11,8 +11,8 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from mesh import MeshError, StorageFault
-from mesh.extension import Context
+from mesh.base.errors import MeshError, StorageFault
+from mesh.core.extension import Context
 from mesh.records.client import Client
 from mesh.records.keeper import Keeper
 from mesh.records.wire import Code, Config, Offer, Row, Stays

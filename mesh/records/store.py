@@ -17,11 +17,12 @@ from functools import partial
 from typing import Any
 from zlib import crc32
 
-from mesh import StorageFault, Store
+from mesh.base.errors import StorageFault
 from mesh.keepers.id_filter import IdFilter
 from mesh.keepers.write_buffer import REMOVED, WriteBuffer
 from mesh.records.log import birth_of
 from mesh.records.wire import Header, Line, Row, decode_line, decode_row, encode
+from mesh.state.store import Store
 
 SMALL_LINES, SMALL_BYTES = 8, 1024  # up to both a record is one value on disk, which each change writes anew
 RECENT_MAX = 1000  # sealed records that stay in memory after they were used

@@ -7,9 +7,10 @@ from collections.abc import Collection
 from contextlib import suppress
 from itertools import islice
 
-from mesh import Closed, TaskDuplicated
-from mesh.extension import Context
+from mesh.base.errors import Closed
+from mesh.core.extension import Context
 from mesh.records.client import Client
+from mesh.records.events import TaskDuplicated
 from mesh.records.wire import Code, Find
 
 UNCHECKED_MAX = 10_000  # past it the oldest is not checked

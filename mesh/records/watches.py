@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 
-from mesh import Closed
+from mesh.base.errors import Closed
 from mesh.records.client import Client
 from mesh.records.wire import Changed, Row, Watch
 

@@ -11,8 +11,6 @@ from typing import Annotated, TypeAlias
 import msgspec
 from msgspec import Meta, Struct
 
-ASK, LIST, STORE = "mesh/records/3", "mesh/records/3/list", "mesh.records.3"  # 3: the format that introduced them
-
 PAGE_BYTES_MAX = 168 << 10  # of the lines in one message
 LINE_BYTES_MAX = 160 << 10
 LINE_OVERHEAD_BYTES = 48  # at most, of an encoded line beside its body

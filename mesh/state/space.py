@@ -10,7 +10,7 @@ from crdt import Conflict, Document, Objects
 from crdt.core.path import Step
 from crdt.core.value import check_key
 from gossamer.moved import Renamed
-from mesh.errors import TransactionSpansAwait
+from mesh.base.errors import TransactionSpansAwait
 from mesh.state.members.quorum import Level
 from mesh.state.replica.rejected_writes import LostWrite, forget, writes
 from mesh.state.replica.replica import Replica

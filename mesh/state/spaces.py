@@ -5,9 +5,9 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterable, Sequence
 
-from mesh.dispatch import Handled
-from mesh.errors import SpaceDropped, TooManySpaces
-from mesh.messages import ConfirmAsk, Durable, DurableAsk, Have, LinkMessage, SnapshotPart
+from mesh.base.dispatch import Handled
+from mesh.base.errors import SpaceDropped, TooManySpaces
+from mesh.base.messages import ConfirmAsk, Durable, DurableAsk, Have, LinkMessage, SnapshotPart
 from mesh.protocol.effects import TRANSIENT, Ended, Held, Slot
 from mesh.protocol.facts import SpaceRemoved, StateDamaged
 from mesh.protocol.generations import read_stream

@@ -19,11 +19,13 @@ from zlib import crc32
 import msgspec
 from msgspec.structs import replace
 
-from mesh import MeshError, Node, NodeId, NoHandler, Request
 from mesh.agents.directory import Directory
-from mesh.extension import Context
+from mesh.base.errors import MeshError, NoHandler
+from mesh.core.extension import Context
+from mesh.core.node import CoreNode
 from mesh.keepers.base import Record
 from mesh.keepers.base import Records as Format2Records
+from mesh.messaging.content.received import Request
 from mesh.records.members import UNKNOWN_S, VERSION
 from mesh.records.wire import CREATED, Header, Row, encode
 from mesh.tasks import format_2
@@ -34,6 +36,7 @@ from mesh.tasks.slots import AT_ONCE
 from mesh.tasks.status import ENDED, Head, decode_head
 from mesh.tasks.store import TaskStore
 from mesh.tasks.wire import FREE, HELD, HELD_MAX, OFFER, OFFERS_MAX, Free, Offer, Offers, Order, Taken
+from mesh.transport.identity import NodeId
 
 LOOK_EVERY_S = 1.0  # at agents, and at tasks whose time may have come
 ASK_EVERY_S = 5.0  # owners, whether they still run what they own
@@ -80,7 +83,7 @@ class Open:
 class Assigner:
     """The tasks that one node coordinates, by the key of their record."""
 
-    def __init__(self, node: Node, context: Context, store: TaskStore, directory: Directory) -> None:
+    def __init__(self, node: CoreNode, context: Context, store: TaskStore, directory: Directory) -> None:
         self._node, self._context, self._store, self._directory = node, context, store, directory
         self._records, self._members = store.records, store.records.members
         self._old: Format2Records | None = None
@@ -98,7 +101,7 @@ class Assigner:
         self._has_other_members, self._asked_at = True, 0.0
         self._ends = [self._records.on_change.add(self._on_copy), context.on_members(self._on_members)]
         directory.on_change = self._on_agents
-        node.on(FREE)(self._on_free)
+        context.serve(FREE, self._on_free)
 
     def watch_old(self, records: Format2Records) -> None:
         """This node keeps tasks of format 2."""
@@ -432,7 +435,7 @@ class Assigner:
         waiting = [(kind[0], kind[1], order) for kind, order in self._announced.get(node, {}).items()]
         body = msgspec.to_builtins(Offers(offers, waiting), builtin_types=(bytes,))
         try:
-            taken = msgspec.convert(await self._node.request(node, OFFER, body, timeout=ANSWER_S), Taken)
+            taken = msgspec.convert(await self._context.request(node, OFFER, body, timeout=ANSWER_S), Taken)
         except MeshError as failed:
             log.info("%s did not answer to an offer of %d tasks: %s", node.short, len(offers), failed)
             self._forget(node)
@@ -463,7 +466,7 @@ class Assigner:
     async def _ask(self, owner: NodeId, keys: list[str]) -> None:
         before = {key: (self._open[key].head, self._open[key].given) for key in keys if key in self._open}
         try:
-            held = set(await self._node.request(owner, HELD, keys, timeout=ANSWER_S))
+            held = set(await self._context.request(owner, HELD, keys, timeout=ANSWER_S))
         except NoHandler:
             held = set()  # it has restarted without agents
         except MeshError:

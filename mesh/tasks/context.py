@@ -10,6 +10,7 @@ from datetime import timedelta
 from typing import Any, cast
 
 from mesh.agents import threads
+from mesh.agents.task_function import BaseTaskContext
 from mesh.tasks import operations, values
 from mesh.tasks.attempt import STEP, Attempt
 from mesh.tasks.entries import INLINE_BYTES_MAX
@@ -26,7 +27,7 @@ Pending = Coroutine[Any, Any, Any]
 log = logging.getLogger("gossamer.tasks")
 
 
-class TaskContext:
+class TaskContext(BaseTaskContext):
     """Gives a running task its steps, timers and questions. Annotate a parameter with this class to receive it.
 
     In a plain ``def``, the methods block and need no ``await``.

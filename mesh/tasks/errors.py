@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from mesh.errors import MeshError
+from mesh.base.errors import MeshError
 from mesh.transport.errors import ValueRefused
 
 

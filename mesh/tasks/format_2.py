@@ -16,9 +16,12 @@ import msgspec
 from msgspec import Raw
 from msgspec.structs import replace
 
-from mesh import AlreadyAnswered, Closed, MeshError, Node, RecordFenced, UnknownRecord
-from mesh.extension import Context
+from mesh.base.errors import Closed, MeshError
+from mesh.core.extension import Context
+from mesh.core.node import CoreNode
 from mesh.keepers.base import COPIES, Entry, Epoch, Record, Records
+from mesh.keepers.errors import RecordFenced, UnknownRecord
+from mesh.keepers.extension import KeepersExtension
 from mesh.keepers.placement import ranked
 from mesh.records.members import Members
 from mesh.records.wire import Config
@@ -44,6 +47,7 @@ from mesh.tasks.entries import (
     stored_of,
     with_stored,
 )
+from mesh.tasks.errors import AlreadyAnswered
 from mesh.tasks.journal import Journal, Source, Write
 from mesh.tasks.status import ENDED, Head, Status
 
@@ -123,7 +127,7 @@ def minority_wait_s(context: Context, members: Members, id: str) -> float:
     return members.minority_wait_s(config) if members.missing(config) else 0.0
 
 
-async def store_entry(node: Node, write: Write) -> tuple[AnyEntry, Raw]:
+async def store_entry(node: CoreNode, write: Write) -> tuple[AnyEntry, Raw]:
     """An entry as it will be read, and its line. Raises ``BlobsFull`` and ``KeepersUnreachable``."""
     entry = write.entry
     assert entry is not None
@@ -131,17 +135,17 @@ async def store_entry(node: Node, write: Write) -> tuple[AnyEntry, Raw]:
     if (large := large_of(stored)) is not None:
         name = large.blob
     elif not write.body or bytes(memoryview(stored)[: len(MARK)]) == MARK:
-        name = str(await node.blobs.put(bytes(stored), COPIES, keep=BLOB_KEEP_S))
+        name = str(await KeepersExtension.of(node).archives.blobs.put(bytes(stored), COPIES, keep=BLOB_KEEP_S))
     else:
         return entry, Raw(write.body)
     line = encode(with_stored(entry, Raw(encode({"$blob": name}))))
     return with_stored(entry, reference(Large(0, blob=name))), Raw(line)
 
 
-async def load_value(node: Node, stored: Raw) -> bytes:
+async def load_value(node: CoreNode, stored: Raw) -> bytes:
     """The encoded value. Raises ``UnknownBlob`` and ``KeepersUnreachable``."""
     large = large_of(stored)
-    return bytes(stored) if large is None else await node.blobs.get(large.blob)
+    return bytes(stored) if large is None else await KeepersExtension.of(node).archives.blobs.get(large.blob)
 
 
 async def send_command(records: Records, id: str, command: Command) -> None:
@@ -175,7 +179,7 @@ async def claim(records: Records, id: str, epoch: Epoch) -> tuple[Record, Epoch]
 class Format2Source:
     """See ``journal.Source``."""
 
-    def __init__(self, node: Node, records: Records, record: Record) -> None:
+    def __init__(self, node: CoreNode, records: Records, record: Record) -> None:
         self._node, self._records = node, records
         self.record, self._seq = record, 0
         self._status = Status(record.id)  # of what was returned, to see which requests still count
@@ -252,7 +256,9 @@ class Format2Journal(Journal):
 
     is_format_2 = True
 
-    def __init__(self, node: Node, context: Context, records: Records, members: Members, id: str, epoch: int) -> None:
+    def __init__(
+        self, node: CoreNode, context: Context, records: Records, members: Members, id: str, epoch: int
+    ) -> None:
         super().__init__(id)
         self._node, self._context, self._records, self._members = node, context, records, members
         self._epoch: Epoch = epoch, str(node.id)
@@ -366,7 +372,7 @@ class Format2Journal(Journal):
                 return copies
 
 
-async def create(node: Node, records: Records, id: str, write: Write) -> Record:
+async def create(node: CoreNode, records: Records, id: str, write: Write) -> Record:
     """A new record, or the one that has this id already."""
     entry, line = await store_entry(node, write)
     assert isinstance(entry, Submitted)

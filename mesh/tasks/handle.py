@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from msgspec import Raw
 
-from mesh import Closed, KeepersUnreachable, MeshError, UnknownBlob, UnknownRecord
+from mesh.base.errors import Closed, MeshError
+from mesh.keepers.errors import KeepersUnreachable, UnknownBlob, UnknownRecord
 from mesh.tasks import values
 from mesh.tasks.entries import Answered, Command, Requested, Resolved, large_of, shown, with_stored
 from mesh.tasks.errors import NotAsked, TaskCanceled, TaskFailed, UnknownTask
@@ -21,7 +22,7 @@ from mesh.tasks.operations import encoded
 from mesh.tasks.status import State, Status, TaskEvent
 
 if TYPE_CHECKING:
-    from mesh.tasks.tasks import Tasks
+    from mesh.tasks.engine import Engine
 
 PATIENCE_S, AGAIN_S = 30.0, 0.5  # a caller that waits for the end waits this long while no keeper is in reach
 LOADED_BYTES_MAX = 16 << 20  # ``status`` shows larger arguments, results and data of questions by their size
@@ -40,7 +41,7 @@ class TaskHandle:
     Internal: ``known``, ``read_on``.
     """
 
-    def __init__(self, tasks: Tasks, id: str, source: Source | None = None, copies: int = 0) -> None:
+    def __init__(self, tasks: Engine, id: str, source: Source | None = None, copies: int = 0) -> None:
         self.id, self.copies = id, copies
         self._tasks, self._history = tasks, History(tasks.store, id, source)
         self._following: Any = None

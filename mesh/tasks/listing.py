@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any
 
-from mesh import Member
+from mesh.core.membership import Member
 from mesh.tasks.entries import PRIORITIES
 from mesh.tasks.status import Head, State
 

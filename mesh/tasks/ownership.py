@@ -9,7 +9,7 @@ from typing import Any
 
 from msgspec import Raw
 
-from mesh import KeepersUnreachable, UnknownBlob
+from mesh.keepers.errors import KeepersUnreachable, UnknownBlob
 from mesh.records.clock import SharedClock
 from mesh.tasks.entries import StepCompleted, large_of
 from mesh.tasks.errors import Fatal

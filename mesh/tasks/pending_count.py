@@ -6,9 +6,13 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 
-from mesh import MeshError, Node, NodeId, Request, TasksFull
-from mesh.extension import Context
+from mesh.base.errors import MeshError
+from mesh.core.extension import Context
+from mesh.core.node import CoreNode
+from mesh.messaging.content.received import Request
 from mesh.records.members import Members
+from mesh.tasks.errors import TasksFull
+from mesh.transport.identity import NodeId
 
 PENDING_MAX = 10_000  # of one namespace; beyond it something is wrong, and more of them only cost memory
 ASK_EVERY_S = 1.0
@@ -18,7 +22,7 @@ PENDING = "mesh/tasks/pending"  # a request: how many tasks of a namespace wait,
 class PendingCount:
     """One node's estimate. ``count``: how many wait of those that this node coordinates."""
 
-    def __init__(self, node: Node, context: Context, members: Members, count: Callable[[str], int]) -> None:
+    def __init__(self, node: CoreNode, context: Context, members: Members, count: Callable[[str], int]) -> None:
         self._node, self._members, self._clock, self._spawn = node, members, context.clock, context.spawn
         self._counts: dict[str, dict[NodeId, int]] = {}  # by namespace and coordinator
         self._total: dict[str, int] = {}  # in the whole mesh, by these
@@ -28,7 +32,7 @@ class PendingCount:
         async def answer(request: Request[str]) -> int:
             return count(request.body)
 
-        node.on(PENDING)(answer)
+        context.serve(PENDING, answer)
 
     def check(self, namespace: str, id: str) -> None:
         """A task is about to be submitted. Raises ``TasksFull``."""

@@ -15,7 +15,7 @@ from typing import Any
 
 from msgspec import Raw
 
-from mesh import KeepersUnreachable, UnknownRecord
+from mesh.keepers.errors import KeepersUnreachable, UnknownRecord
 from mesh.records.errors import NotWritten
 from mesh.records.log import rank
 from mesh.records.reader import Entry, Reader

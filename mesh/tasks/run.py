@@ -11,12 +11,14 @@ from typing import Any, TypeVar
 from msgspec import Raw
 from msgspec.structs import replace
 
-from mesh import Closed, KeepersUnreachable, Node, UnknownRecord
 from mesh.agents import threads
 from mesh.agents.agent import HERE
 from mesh.agents.parameters import ArgumentsRefused
 from mesh.agents.task_function import TaskFunction, choose
-from mesh.extension import Context
+from mesh.base.errors import Closed
+from mesh.core.extension import Context
+from mesh.core.node import CoreNode
+from mesh.keepers.errors import KeepersUnreachable, UnknownRecord
 from mesh.tasks import failures, values
 from mesh.tasks.attempt import CATCH_UP_S, CLEANUP_S, SLOW_WRITE_S, Attempt
 from mesh.tasks.context import TaskContext
@@ -44,7 +46,7 @@ class Run:
 
     def __init__(
         self,
-        node: Node,
+        node: CoreNode,
         context: Context,
         own: Ownership,
         functions: Sequence[TaskFunction],

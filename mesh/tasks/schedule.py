@@ -11,15 +11,17 @@ import logging
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from mesh import KeepersUnreachable, MeshError, Node, StorageFault
 from mesh.agents.cron import when
 from mesh.agents.task_function import TaskFunction
+from mesh.base.errors import MeshError, StorageFault
+from mesh.core.node import CoreNode
+from mesh.keepers.errors import KeepersUnreachable
 from mesh.records.clock import SharedClock
 from mesh.tasks.errors import KeyTaken, UnknownTask
 from mesh.tasks.wire import id_of
 
 if TYPE_CHECKING:
-    from mesh.tasks.tasks import Tasks
+    from mesh.tasks.engine import Engine
 
 SPACE = "mesh.schedules"
 SETTLE_S = 5.0  # a node that starts, or is late, hears from the others before it makes up for anything
@@ -33,7 +35,9 @@ log = logging.getLogger("gossamer.tasks")
 class Schedule:
     """The schedule of one task function."""
 
-    def __init__(self, node: Node, clock: SharedClock, namespace: str, function: TaskFunction, tasks: Tasks) -> None:
+    def __init__(
+        self, node: CoreNode, clock: SharedClock, namespace: str, function: TaskFunction, tasks: Engine
+    ) -> None:
         assert function.cron is not None
         self._node, self._clock, self._cron, self._tasks = node, clock, function.cron, tasks
         self._namespace, self._name = namespace, function.name

@@ -12,7 +12,7 @@ from typing import Any, Literal, NamedTuple, TypeAlias
 import msgspec
 from msgspec import Raw
 
-from mesh.errors import MeshError
+from mesh.base.errors import MeshError
 from mesh.tasks.entries import (
     NOTHING,
     Answered,

@@ -9,10 +9,13 @@ from contextlib import suppress
 
 from msgspec import Raw
 
-from mesh import KeepersUnreachable, MeshError, Node, NodeId, RecordFenced, StorageFault, UnknownRecord
 from mesh.agents.directory import Directory
-from mesh.extension import JOIN_S, Context
+from mesh.base.errors import MeshError, StorageFault
+from mesh.core.extension import JOIN_S, Context
+from mesh.core.node import CoreNode
 from mesh.keepers.base import Records as Format2Records
+from mesh.keepers.errors import KeepersUnreachable, RecordFenced, UnknownRecord
+from mesh.keepers.extension import KeepersExtension
 from mesh.records.log import birth_of
 from mesh.records.members import VERSION
 from mesh.records.records import CREATE_S, Records
@@ -23,6 +26,7 @@ from mesh.tasks.format_2 import Format2Journal, Format2Source
 from mesh.tasks.journal import Source, Write, prepare
 from mesh.tasks.record_journal import Bodies, RecordJournal, RecordSource, add_lines
 from mesh.tasks.status import Head, Status, decode_head
+from mesh.transport.identity import NodeId
 
 COMMAND_S = 10.0  # how long a command waits for a majority
 AGAIN_S, AGAIN_MAX_S = 0.005, 0.5
@@ -33,7 +37,12 @@ class TaskStore:
     """``old`` returns the records of format 2; it is called only where some may exist."""
 
     def __init__(
-        self, node: Node, context: Context, records: Records, directory: Directory, old: Callable[[], Format2Records]
+        self,
+        node: CoreNode,
+        context: Context,
+        records: Records,
+        directory: Directory,
+        old: Callable[[], Format2Records],
     ) -> None:
         self._node, self._context, self._directory = node, context, directory
         self.records, self.old = records, old
@@ -124,7 +133,7 @@ class TaskStore:
         return RecordSource(self.records, self.records.reader(header), self._get_blob)
 
     async def _get_blob(self, name: str) -> bytes:
-        return await self._node.blobs.get(name)
+        return await KeepersExtension.of(self._node).archives.blobs.get(name)
 
     async def find(self, id: str) -> Source:
         """The journal of a task. Raises ``UnknownRecord`` and ``KeepersUnreachable``."""

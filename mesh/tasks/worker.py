@@ -9,10 +9,12 @@ from typing import Any
 
 import msgspec
 
-from mesh import MeshError, Node, NodeId, Request
 from mesh.agents.runner import Runner
 from mesh.agents.task_function import TaskFunction, choose
-from mesh.extension import Context
+from mesh.base.errors import MeshError
+from mesh.core.extension import Context
+from mesh.core.node import CoreNode
+from mesh.messaging.content.received import Request
 from mesh.records.wire import Row, decode_row
 from mesh.tasks import failures
 from mesh.tasks.entries import Ended
@@ -22,6 +24,7 @@ from mesh.tasks.run import Run
 from mesh.tasks.slots import Slots
 from mesh.tasks.store import TaskStore
 from mesh.tasks.wire import FREE, HELD, OFFER, Free, Offer, Offers, Taken, Waiting
+from mesh.transport.identity import NodeId
 
 GATHER_S = 0.002  # slots that become free within this time are one message
 ANSWER_S = 1.0
@@ -35,7 +38,7 @@ log = logging.getLogger("gossamer.tasks")
 class Worker:
     """The tasks that one node owns."""
 
-    def __init__(self, node: Node, context: Context, store: TaskStore) -> None:
+    def __init__(self, node: CoreNode, context: Context, store: TaskStore) -> None:
         self._node, self._context, self._store = node, context, store
         self._me = str(node.id)
         self._functions: dict[tuple[str, str, str], dict[str | None, tuple[TaskFunction, Slots]]] = {}  # by version
@@ -46,8 +49,8 @@ class Worker:
         self._is_stopping = False
         self._looking: asyncio.TimerHandle | None = None
         self._end = context.on_members(self._on_members)
-        node.on(OFFER)(self._on_offer)
-        node.on(HELD)(self._on_held)
+        context.serve(OFFER, self._on_offer)
+        context.serve(HELD, self._on_held)
 
     def add(self, runner: Runner) -> None:
         """Run the tasks of this agent too."""
@@ -160,7 +163,7 @@ class Worker:
                 del self._waiting[node]
                 self._offered.clear()
                 with suppress(MeshError, TimeoutError):
-                    await self._node.request(node, FREE, self._free(), timeout=ANSWER_S)
+                    await self._context.request(node, FREE, self._free(), timeout=ANSWER_S)
                     async with asyncio.timeout(OFFER_S):
                         await self._offered.wait()
         finally:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from mesh.messages import ConfirmAsk, Durable, DurableAsk, Evidence, Gone, LinkMessage, Past, UnknownKind
+from mesh.base.messages import ConfirmAsk, Durable, DurableAsk, Evidence, Gone, LinkMessage, Past, UnknownKind
 from mesh.transport.base import MILLISECOND, Lane
 from mesh.transport.frame import is_signed_frame, seal
 from mesh.transport.identity import LOG_BYTES

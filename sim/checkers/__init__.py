@@ -1,8 +1,8 @@
 """Oracles: what must hold in every world, whatever went wrong in it."""
 
+from sim.base.verdict import Violated
 from sim.checkers.bounds import check_messages, check_quiet, quiet
 from sim.checkers.causality import Causality
-from sim.checkers.convergence import Converged, Diverged, check_clocks, check_values, converged
 from sim.checkers.counting import Tally
 from sim.checkers.delivery import Delivered, SetFull
 from sim.checkers.escrow import check_rights
@@ -10,8 +10,8 @@ from sim.checkers.linearizability import Answer, Operation, linearizable
 from sim.checkers.overlay import Connected, connected
 from sim.checkers.rounds import demand_rounds
 from sim.checkers.stability import check_floors
-from sim.checkers.verdict import Violated
 from sim.checkers.winners import Winners
+from sim.convergence import Converged, Diverged, check_clocks, check_values, converged
 
 __all__ = [
     "Answer",

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
-from mesh.errors import Busy, Expired, MeshError, NoHandler, NotReached, UnknownMember
+from mesh.base.errors import Busy, Expired, MeshError, NoHandler, NotReached, UnknownMember
 
 if TYPE_CHECKING:
     from sim.node import SimNode

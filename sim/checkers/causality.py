@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from sim.checkers.verdict import Violated
+from sim.base.verdict import Violated
 
 Elements = frozenset[str]
 NOTHING: Elements = frozenset()

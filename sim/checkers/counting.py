@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from sim.checkers.verdict import Violated
+from sim.base.verdict import Violated
 
 SUMS_MAX = 4096  # distinct sums told apart; past it only the least and the greatest count
 

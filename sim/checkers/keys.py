@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Any
 
-from mesh.errors import MeshError
+from mesh.base.errors import MeshError
 
 if TYPE_CHECKING:
     from sim.node import SimNode

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from sim.checkers.verdict import Violated
+from sim.base.verdict import Violated
 
 if TYPE_CHECKING:
     from sim.node import SimNode

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sim.checkers.convergence import converged
 from sim.checkers.overlay import connected
+from sim.convergence import converged
 
 if TYPE_CHECKING:
     from sim.world import World

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from sim.checkers.verdict import Violated
+from sim.base.verdict import Violated
 
 if TYPE_CHECKING:
     from sim.world import World

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from sim.checkers.convergence import Diverged
+from sim.convergence import Diverged
 
 if TYPE_CHECKING:
     from sim.node import SimNode

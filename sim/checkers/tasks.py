@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from sim.checkers.verdict import Violated
+from sim.base.verdict import Violated
 from sim.world import World
 
 if TYPE_CHECKING:

@@ -20,9 +20,9 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Literal
 
 from sim.base.seed import exponential
+from sim.base.verdict import Violated
 from sim.checkers.counting import Tally
 from sim.checkers.delivery import Delivered, SetFull
-from sim.checkers.verdict import Violated
 
 if TYPE_CHECKING:
     from sim.node import SimNode
@@ -38,7 +38,7 @@ SPACE = "maelstrom"
 async def serve(node: Any, body: Body, workload: Workload, number: int = 0) -> Body:
     """The answer to one request. ``number`` is unique among the requests of this life of the node."""
     from crdt import CrdtError
-    from mesh.errors import MeshError
+    from mesh.base.errors import MeshError
 
     kind = body.get("type")
     space = node.space(SPACE)

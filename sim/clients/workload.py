@@ -29,18 +29,18 @@ from random import Random
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sim.base.seed import exponential
+from sim.base.verdict import Violated
 from sim.checkers.bounds import check_messages
 from sim.checkers.causality import Causality
-from sim.checkers.convergence import check_clocks, check_values
 from sim.checkers.counting import Tally
 from sim.checkers.delivery import Delivered, SetFull
 from sim.checkers.escrow import check_rights
 from sim.checkers.losses import Losses
 from sim.checkers.stability import check_floors
 from sim.checkers.steps import Steps
-from sim.checkers.verdict import Violated
 from sim.checkers.winners import Winners
 from sim.clients.operations import NAMES, OTHERS
+from sim.convergence import check_clocks, check_values
 
 if TYPE_CHECKING:
     from sim.node import SimNode
@@ -323,6 +323,6 @@ class Workload:
 def _refusals() -> tuple[type[Exception], ...]:
     """What a client may be told in place of what it asked for; anything else that is raised fails the run."""
     from crdt import BoundExceeded
-    from mesh.errors import BacklogFull, SpaceReadOnly
+    from mesh.base.errors import BacklogFull, SpaceReadOnly
 
     return BoundExceeded, BacklogFull, SpaceReadOnly

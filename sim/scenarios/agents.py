@@ -7,7 +7,7 @@ from collections import Counter
 from typing import Any
 
 from mesh import Agent, MeshError, Node, QuotaExceeded
-from sim.checkers.verdict import Violated
+from sim.base.verdict import Violated
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody

@@ -6,8 +6,8 @@ from functools import partial
 
 from mesh.state.base import records
 from sim.checkers.bounds import quiet
-from sim.checkers.convergence import converged
 from sim.clients.workload import Workload
+from sim.convergence import converged
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody

@@ -15,7 +15,7 @@ from typing import Any, Literal
 
 from mesh import KeepersUnreachable, MeshError, NodeConfig, StateConfig, UnknownBlob
 from mesh.keepers.chunks import CHUNK_BYTES
-from sim.checkers.verdict import Violated
+from sim.base.verdict import Violated
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody

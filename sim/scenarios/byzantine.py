@@ -6,10 +6,10 @@ from collections import Counter
 
 from mesh.protocol.facts import LogForked
 from mesh.transport.base import SECOND
+from sim.base.verdict import Violated
 from sim.chaos.byzantine import corrupt
-from sim.checkers.convergence import Converged, converged
 from sim.checkers.messages import Reader
-from sim.checkers.verdict import Violated
+from sim.convergence import Converged, converged
 from sim.loop.clock import EPOCH
 from sim.node import SimNode
 from sim.scenario import scenario

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from mesh.config import NodeConfig
-from mesh.state.config import StateConfig
+from mesh.base.state_config import StateConfig
+from mesh.core.config import NodeConfig
 from sim.chaos.draws import CORE, draw_plan
 from sim.chaos.nemesis import Nemesis
 from sim.checkers.bounds import quiet
-from sim.checkers.convergence import converged
 from sim.checkers.rounds import demand_rounds
 from sim.clients.workload import WRITES_PER_S, Workload
+from sim.convergence import converged
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from mesh.config import NodeConfig
-from mesh.state.config import StateConfig
+from mesh.base.state_config import StateConfig
+from mesh.core.config import NodeConfig
 from sim.chaos.crash_points import POINTS, arm
 from sim.checkers.bounds import quiet
-from sim.checkers.convergence import check_values, converged
 from sim.clients.workload import Workload
+from sim.convergence import check_values, converged
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World

@@ -7,8 +7,8 @@ from collections import Counter
 from typing import Any
 
 from mesh import Agent, MeshError, Node, ProvidersBusy
+from sim.base.verdict import Violated
 from sim.checkers.agents import Once, is_directory_right
-from sim.checkers.verdict import Violated
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 
-from mesh.config import NodeConfig
-from mesh.errors import MeshError
+from mesh.base.errors import MeshError
+from mesh.base.state_config import StateConfig
+from mesh.core.config import NodeConfig
 from mesh.protocol.generations import read_stream
-from mesh.state.config import StateConfig
 from mesh.state.spaces import Spaces
-from sim.checkers.convergence import Converged
-from sim.checkers.verdict import Violated
+from sim.base.verdict import Violated
+from sim.convergence import Converged
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from crdt import Cursor
-from sim.checkers.convergence import check_clocks, check_values, converged
+from sim.convergence import check_clocks, check_values, converged
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World

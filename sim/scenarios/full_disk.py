@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from mesh.errors import MeshError
-from sim.checkers.convergence import converged
+from mesh.base.errors import MeshError
+from sim.convergence import converged
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World

@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter
 
 from mesh import MeshError
-from sim.checkers.verdict import Violated
+from sim.base.verdict import Violated
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.agents import worker

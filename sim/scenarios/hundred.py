@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from sim.base.verdict import Violated
 from sim.checkers.bounds import check_quiet
-from sim.checkers.convergence import check_values, converged
 from sim.checkers.overlay import connected
-from sim.checkers.verdict import Violated
+from sim.convergence import check_values, converged
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody

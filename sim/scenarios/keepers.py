@@ -8,7 +8,8 @@ from typing import Any
 
 from mesh import MeshError, RecordFenced
 from mesh.keepers.base import COPIES, Epoch, Record, Records
-from sim.checkers.verdict import Violated
+from mesh.keepers.extension import KeepersExtension
+from sim.base.verdict import Violated
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
@@ -20,13 +21,13 @@ SETTLED_WITHIN_S = 30.0
 
 def records(node: SimNode[Any]) -> Records:
     """The kept records as this node sees them."""
-    found: Records = node.node._archives("a scenario").records
+    found: Records = KeepersExtension.of(node.node).archives.records
     return found
 
 
 def store_of(node: SimNode[Any]) -> Any:
     """What this node keeps."""
-    return node.node._archives("a scenario").archive("records").store
+    return KeepersExtension.of(node.node).archives.archive("records").store
 
 
 class Owner:

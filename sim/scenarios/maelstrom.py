@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from sim.chaos.draws import draw_plan
 from sim.chaos.nemesis import Nemesis
-from sim.checkers.convergence import Converged
 from sim.clients.maelstrom import SPACE, Clients, Workload
+from sim.convergence import Converged
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World

@@ -9,7 +9,7 @@ from random import Random
 from typing import Any
 
 from mesh import NodeConfig, Request
-from mesh.errors import MeshError
+from mesh.base.errors import MeshError
 from mesh.transport.config import DialerConfig
 from mesh.transport.lanes import LanesConfig
 from sim.node import SimNode

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from mesh.config import NodeConfig
+from mesh.base.state_config import StateConfig
+from mesh.core.config import NodeConfig
 from mesh.protocol.hyparview import HyParViewConfig
 from mesh.protocol.stack import StackConfig
-from mesh.state.config import StateConfig
-from sim.checkers.convergence import converged
 from sim.checkers.overlay import connected
 from sim.checkers.stability import check_floors
+from sim.convergence import converged
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody

@@ -7,8 +7,8 @@ from collections import Counter
 from contextlib import AsyncExitStack
 
 from mesh import Fact, MeshError, QuotaExceeded, QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
+from sim.base.verdict import Violated
 from sim.checkers.agents import Spent
-from sim.checkers.verdict import Violated
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from mesh.config import NodeConfig
-from mesh.errors import NotConfirmed
-from mesh.state.config import StateConfig
+from mesh.base.errors import NotConfirmed
+from mesh.base.state_config import StateConfig
+from mesh.core.config import NodeConfig
+from sim.base.verdict import Violated
 from sim.checkers.bounds import check_quiet
-from sim.checkers.convergence import check_values, converged
 from sim.checkers.overlay import connected
 from sim.checkers.stability import check_floors
-from sim.checkers.verdict import Violated
+from sim.convergence import check_values, converged
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TypeVar
 
-from mesh.config import NodeConfig
+from mesh.base.state_config import StateConfig
+from mesh.core.config import NodeConfig
 from mesh.protocol.facts import Fact, LogRenewed, WritesLost, WritesRefused
-from mesh.state.config import StateConfig
-from sim.checkers.convergence import check_clocks, converged
+from sim.convergence import check_clocks, converged
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from mesh.config import NodeConfig
-from mesh.errors import MeshError
+from mesh.base.errors import MeshError
+from mesh.core.config import NodeConfig
 from mesh.transport.config import DialerConfig
 from mesh.transport.lanes import LanesConfig
 from sim.node import SimNode

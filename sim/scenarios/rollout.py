@@ -6,8 +6,8 @@ import asyncio
 from collections import Counter
 
 from mesh import MeshError, ProvidersBusy
+from sim.base.verdict import Violated
 from sim.checkers.agents import Once, is_directory_right
-from sim.checkers.verdict import Violated
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.crowd import ONCE, clerk

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from mesh.config import NodeConfig
-from mesh.state.config import StateConfig
+from mesh.base.state_config import StateConfig
+from mesh.core.config import NodeConfig
+from sim.base.verdict import Violated
 from sim.checkers.bounds import quiet
-from sim.checkers.convergence import Converged, check_values, converged
-from sim.checkers.verdict import Violated
 from sim.clients.workload import Workload
+from sim.convergence import Converged, check_values, converged
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.retired import TENDING

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from sim.checkers.convergence import check_clocks, converged
-from sim.checkers.convergence import everybody_sees_everybody as everybody_sees_everybody
 from sim.checkers.rounds import demand_rounds
+from sim.convergence import check_clocks, converged
+from sim.convergence import everybody_sees_everybody as everybody_sees_everybody
 from sim.scenario import scenario
 from sim.world import World
 

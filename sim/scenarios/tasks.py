@@ -11,8 +11,8 @@ from typing import Any, cast
 
 from mesh import Agent, AlreadyAnswered, MeshError, Node, NotAsked, TaskContext, Uncertain
 from sim.base.faults import Fault
+from sim.base.verdict import Violated
 from sim.checkers.tasks import check_answers, check_ended
-from sim.checkers.verdict import Violated
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sim.checkers.convergence import check_clocks, converged
+from sim.convergence import check_clocks, converged
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World

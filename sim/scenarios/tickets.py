@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from crdt import BoundExceeded
-from sim.checkers.convergence import check_values
+from sim.base.verdict import Violated
 from sim.checkers.escrow import check_rights
 from sim.checkers.rounds import demand_rounds
-from sim.checkers.verdict import Violated
+from sim.convergence import check_values
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 
-from mesh.config import NodeConfig
+from mesh.core.config import NodeConfig
 from mesh.messaging.config import MessagingConfig
 from sim.checkers.messages import Reader, Undelivered
 from sim.node import SimNode

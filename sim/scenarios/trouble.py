@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from mesh.config import NodeConfig
-from mesh.errors import MeshError
+from mesh.base.errors import MeshError
+from mesh.core.config import NodeConfig
 from mesh.transport.base import FRAME_BYTES_MAX
 from mesh.transport.config import DialerConfig
 from mesh.transport.lanes import LanesConfig
+from sim.base.verdict import Violated
 from sim.checkers.bounds import check_quiet
-from sim.checkers.convergence import check_values, converged
-from sim.checkers.verdict import Violated
 from sim.checkers.winners import Winners
+from sim.convergence import check_values, converged
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World

@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import partial
 
 from mesh.protocol.facts import Fact, SpaceStalled
+from sim.base.verdict import Violated
 from sim.chaos.versions import FIELD_OF_TOMORROW, newer, older, write_of_tomorrow
-from sim.checkers.convergence import check_values, converged
 from sim.checkers.overlay import connected
-from sim.checkers.verdict import Violated
+from sim.convergence import check_values, converged
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody

@@ -63,7 +63,7 @@ def _frame(raw: bytes) -> Said:
         told = frame.parse(raw)
         span = f"{told.first}" if told.last == told.first else f"{told.first}–{told.last}"
         return Said("write", f"{told.stream.strip(chr(0))} {span} of {told.origin}")
-    from mesh.wire import decode  # late: ``sim`` is imported by programs that have no mesh in them
+    from mesh.base.wire import decode  # late: ``sim`` is imported by programs that have no mesh in them
 
     message: Any = decode(_NOBODY, raw)
     words = re.sub("(?<=[a-z])(?=[A-Z])", " ", type(message).__name__).lower()

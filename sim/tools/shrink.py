@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from mesh.diagnosis import counted
+from mesh.core.diagnosis import counted
 from sim.base.plan import Broke, Plan, Planned
 from sim.outcome import Outcome
 from sim.scenario import Scenario

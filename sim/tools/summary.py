@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from mesh.diagnosis import counted
+from mesh.core.diagnosis import counted
 from sim.tools.swarm import Result
 
 

@@ -5,7 +5,10 @@ from __future__ import annotations
 import functools
 from typing import Any
 
-from mesh.messages import Contact, Have, IHave, Post, Rumour, Send, Shuffle, SnapshotPart
+from mesh.base.messages import Contact, Have, IHave, Post, Rumour, Send, Shuffle, SnapshotPart
+from mesh.base.wire import KindUnknown
+from mesh.base.wire import decode as decode_message
+from mesh.base.wire import encode as encode_message
 from mesh.protocol import record
 from mesh.state.replica.snapshot import Snapshot
 from mesh.transport.errors import FrameInvalid, HandshakeError, PeerFault
@@ -13,9 +16,6 @@ from mesh.transport.frame import GENESIS, SignedFrame, is_signed_frame, parse, p
 from mesh.transport.handshake import Handshake
 from mesh.transport.identity import ED25519, Identity
 from mesh.transport.mesh_keys import admission
-from mesh.wire import KindUnknown
-from mesh.wire import decode as decode_message
-from mesh.wire import encode as encode_message
 
 MESH = admission("fuzz", secret=None, open=True)
 ALICE, BOB = Identity(b"a" * 32), Identity(b"b" * 32)

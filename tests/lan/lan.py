@@ -23,7 +23,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from mesh.cli.control import Client
+from mesh.control.connection import Client
 
 ROOT = Path(__file__).resolve().parents[2]
 SWITCHES = 3

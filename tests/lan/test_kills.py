@@ -18,8 +18,8 @@ from typing import Any
 
 import pytest
 
-from mesh.cli.control import Client
-from mesh.cli.errors import ControlError
+from mesh.control.connection import Client
+from mesh.control.errors import ControlError
 from tests.lan.lan import Host, Loopback, bound, eventually
 
 pytestmark = pytest.mark.timeout(600)

@@ -10,7 +10,7 @@ import sys
 import time
 from pathlib import Path
 
-from mesh.cli.control import Client, ControlError
+from mesh.control.connection import Client, ControlError
 
 EVERY_S = 0.02
 

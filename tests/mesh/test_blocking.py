@@ -15,7 +15,7 @@ import pytest
 from crdt import InvalidValue
 from crdt.types.add_wins_set import SetStore
 from mesh import Misuse, Node
-from mesh.errors import Closed, UnknownMember
+from mesh.base.errors import Closed, UnknownMember
 from tests.crdt.test_as_python import OURS, WORDS, made, outcome
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from mesh.diagnosis import OUTCOMES, Finding, diagnose
+from mesh.core.diagnosis import OUTCOMES, Finding, diagnose
 from mesh.transport.base import DialFault
 from mesh.transport.discovery.bootstrap import Bootstrap
 from mesh.transport.errors import HandshakeError

@@ -6,10 +6,10 @@ from typing import ClassVar
 
 import pytest
 
-from mesh.dispatch import Handler, check_complete, join
-from mesh.messages import ApplicationMessage, LinkMessage, Probe, ProbeAck, kinds
+from mesh.base.dispatch import Handler, check_complete, join
+from mesh.base.messages import ApplicationMessage, LinkMessage, Probe, ProbeAck, kinds
+from mesh.base.wire import encode
 from mesh.transport.base import Lane
-from mesh.wire import encode
 
 
 def nothing(*given: object) -> None:

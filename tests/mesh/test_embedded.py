@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from mesh import Node, NodeConfig
-from mesh.runtime import BULK_BYTES
+from mesh.core.runtime import BULK_BYTES
 
 VALUE = "x" * 2 * BULK_BYTES  # a member that fetches it counts as catching up with much
 SETTERS = {gc: ("set_threshold", "freeze", "unfreeze", "disable", "enable", "collect"), sys: ("setswitchinterval",)}

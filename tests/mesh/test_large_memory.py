@@ -6,8 +6,8 @@ import tracemalloc
 import pytest
 
 from mesh import Node
-from mesh.config import NodeConfig
-from mesh.state.config import StateConfig
+from mesh.base.state_config import StateConfig
+from mesh.core.config import NodeConfig
 from mesh.state.replica.folding import fold, spans_of
 from tests import inside
 from tests.mesh.cli.fake import eventually

@@ -17,11 +17,11 @@ from typing import Any
 import pytest
 
 from mesh import Agent, Node, NodeConfig
-from mesh.errors import AnotherLoop, Closed, MeshError
+from mesh.base.errors import AnotherLoop, Closed, MeshError
+from mesh.core.timers import Timers
 from mesh.protocol.facts import EventLoopBlocked, PeerRefused
 from mesh.state.disk.sqlite import SqliteStorage
 from mesh.state.spaces import Spaces
-from mesh.timers import Timers
 from mesh.transport.base import MILLISECOND, SECOND
 from sim import World
 from tests.fake_env import FakeEnv

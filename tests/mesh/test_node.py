@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from mesh import Member, Node, Request
-from mesh.errors import AmbiguousName, AnotherThread, Closed, NoHandler, NotReached, SpaceReadOnly, UnknownMember
-from mesh.messages import Send
+from mesh.base.errors import AmbiguousName, AnotherThread, Closed, NoHandler, NotReached, SpaceReadOnly, UnknownMember
+from mesh.base.messages import Send
+from mesh.base.wire import encode
 from mesh.protocol.facts import MemberDown, MemberUp, StateLost
 from mesh.transport.base import Lane
 from mesh.transport.identity import NodeId
-from mesh.wire import encode
 from sim import World
 from tests import inside
 

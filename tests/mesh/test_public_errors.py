@@ -16,7 +16,7 @@ from sim.world import World
 def test_a_star_import_gives_what_type_checkers_see() -> None:
     names: dict[str, Any] = {}
     exec("from mesh import *", names)
-    shown = {*mesh.errors.__all__, *mesh.protocol.facts.__all__, "Node", "Request", "TypeClash"}
+    shown = {*mesh.base.errors.__all__, *mesh.protocol.facts.__all__, "Node", "Request", "TypeClash"}
     assert shown <= {*names} and all(names[each] is getattr(mesh, each) for each in shown)
 
 

@@ -12,7 +12,7 @@ import pytest
 
 import mesh
 from mesh import MeshError, Node, PeerMisbehaved
-from sim.checkers.convergence import converged
+from sim.convergence import converged
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World
 

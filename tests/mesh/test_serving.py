@@ -6,13 +6,13 @@ from collections import Counter
 
 import pytest
 
-from mesh.config import NodeConfig
-from mesh.messages import CHUNK_BYTES_MAX, PARTS_AHEAD, SnapshotPart
-from mesh.serving import STILL_NS
-from mesh.state.config import StateConfig
+from mesh.base.messages import CHUNK_BYTES_MAX, PARTS_AHEAD, SnapshotPart
+from mesh.base.state_config import StateConfig
+from mesh.core.config import NodeConfig
+from mesh.core.serving import STILL_NS
 from mesh.transport.base import SECOND, Lane
 from mesh.transport.link import EstablishedLink
-from sim.checkers.convergence import converged
+from sim.convergence import converged
 from sim.world import World
 from tests import inside
 

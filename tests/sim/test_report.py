@@ -16,7 +16,7 @@ from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.errors import HandlerFailed
+from mesh.base.errors import HandlerFailed
 from mesh.messaging.content.handler import Request
 from sim import World, scenario
 from sim.base.plan import Plan

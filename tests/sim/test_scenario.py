@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from mesh.errors import MeshError
+from mesh.base.errors import MeshError
 from mesh.messaging.content.handler import Request
 from sim import World, scenario
 from sim.base.errors import SimError

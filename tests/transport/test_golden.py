@@ -8,7 +8,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from mesh.messages import Post, Request, Send
+from mesh.base.messages import Post, Request, Send
+from mesh.base.wire import encode
 from mesh.messaging.content.metadata import Context, Trace
 from mesh.transport.base import Lane
 from mesh.transport.codec import encode_value
@@ -17,7 +18,6 @@ from mesh.transport.handshake import Handshake
 from mesh.transport.identity import Identity
 from mesh.transport.lanes import Lanes, LanesConfig
 from mesh.transport.mesh_keys import admission
-from mesh.wire import encode
 
 PAGE = Path(__file__).parents[2] / "docs" / "wire.md"
 ALICE, BOB = Identity(b"\x01" * 32), Identity(b"\x02" * 32)  # of these seeds

@@ -14,13 +14,14 @@ from a2a.utils.signing import SignatureVerificationError, create_signature_verif
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from jwt.exceptions import InvalidKeyError
 
-from mesh import NodeId, Part
 from mesh.gateway.a2a.cards import BINDINGS
 from mesh.gateway.a2a.parts import from_a2a, to_a2a
 from mesh.gateway.a2a.request_info import SKILL
 from mesh.gateway.a2a.task_view import ENDED
 from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, remember
 from mesh.gateway.http.outbound import Outbound, own_machine
+from mesh.messaging.content.part import Part
+from mesh.transport.identity import NodeId
 
 ALGORITHMS = ["EdDSA", "ES256", "ES384", "RS256", "PS256"]
 GOOD = frozenset(

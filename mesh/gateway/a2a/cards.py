@@ -20,9 +20,9 @@ from a2a.types import (
 from a2a.utils.signing import create_agent_card_signer
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
-from mesh import Node
+from mesh.core.node import CoreNode
 from mesh.gateway.a2a.task_view import CONTROL
-from mesh.gateway.mesh_access import Offer
+from mesh.gateway.base.mesh_access import Offer
 
 VERSION = "1.0"  # of the protocol
 BINDINGS = ("JSONRPC", "HTTP+JSON")
@@ -36,7 +36,7 @@ SCHEMES = {
 class NodeKey(Ed25519PrivateKey):
     """A node's key, for packages that sign with a key object. It never leaves the node."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: CoreNode) -> None:
         self._node = node
 
     def sign(self, data: Any) -> bytes:
@@ -104,7 +104,7 @@ def _parameters(schema: Mapping[str, Any]) -> str:
     )
 
 
-def signed(node: Node, made: Any) -> Any:
+def signed(node: CoreNode, made: Any) -> Any:
     """Return ``made`` with the node's signature. Its ``kid`` is the node's id."""
     header = {"kid": str(node.id), "alg": "EdDSA", "typ": "JOSE"}
     return create_agent_card_signer(NodeKey(node), header)(made)

@@ -6,11 +6,14 @@ from collections.abc import Iterable
 from ssl import SSLContext
 from typing import Any
 
-from mesh import Agent, Call, Node
+from mesh.agents.agent import Agent
+from mesh.agents.call import Call
+from mesh.agents.extension import AgentsExtension
+from mesh.core.node import CoreNode
 from mesh.gateway.a2a.backend import A2ABackend, Keys
 from mesh.gateway.backends.base import Reply, Turn, parts_of
-from mesh.gateway.external_functions import add_function, as_word
-from mesh.gateway.values import as_parts
+from mesh.gateway.base.external_functions import add_function, as_word
+from mesh.gateway.base.values import as_parts
 
 TEXT = {
     "type": "object",
@@ -20,7 +23,7 @@ TEXT = {
 
 
 async def import_a2a(
-    node: Node, url: str, *, name: str | None = None, namespace: str = "default", keys: Keys | None = None,
+    node: CoreNode, url: str, *, name: str | None = None, namespace: str = "default", keys: Keys | None = None,
     allow: Iterable[str] = (), token: str = "", tls: SSLContext | None = None,
 ) -> Agent:  # fmt: skip
     """Offer the skills of the A2A agent at ``url`` as capabilities. Raises ``NoEndpoint``.
@@ -47,7 +50,7 @@ async def import_a2a(
             agent, skill.id, calling(skill.id), description=skill.description or skill.name, schema=TEXT,
             tags=tuple(skill.tags),
         )  # fmt: skip
-    return node.add(agent)
+    return AgentsExtension.of(node).add(agent)
 
 
 def _parts(arguments: dict[str, Any]) -> Any:

@@ -8,7 +8,9 @@ from typing import Any
 import msgspec
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from mesh import Conversation, MeshError, Node
+from mesh.agents.conversation import Conversation
+from mesh.base.errors import MeshError
+from mesh.core.node import CoreNode
 from mesh.gateway.a2a.task_origins import SPACE
 
 KEY = "talk/"
@@ -20,7 +22,7 @@ PRUNE_EVERY = 50  # a gateway checks that limit after this many writes
 class Conversations:
     """The conversations of all gateways, in their shared space. One that saves no value costs nothing."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: CoreNode) -> None:
         self._space = node.space(SPACE)
         self._count = 0  # of values that were written
 

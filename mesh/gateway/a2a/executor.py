@@ -20,12 +20,15 @@ from a2a.types import (
     TaskStatusUpdateEvent,
 )
 
-from mesh import Agent, Fatal, Part, TaskContext
+from mesh.agents.agent import Agent
 from mesh.gateway.a2a.parts import to_a2a
 from mesh.gateway.a2a.raw import fragments, packed, unpacked
 from mesh.gateway.a2a.task_view import ASKING, ENDED
-from mesh.gateway.external_functions import as_word
-from mesh.gateway.values import to_parts
+from mesh.gateway.base.external_functions import as_word
+from mesh.gateway.base.values import to_parts
+from mesh.messaging.content.part import Part
+from mesh.tasks.context import TaskContext
+from mesh.tasks.errors import Fatal
 
 CANCEL_S = 2.0  # time for an executor to clean up
 

@@ -20,17 +20,17 @@ from starlette.applications import Starlette
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Mount, Route
 
-from mesh import Node
+from mesh.core.node import CoreNode
 from mesh.gateway.a2a.cards import card, signed
 from mesh.gateway.a2a.handler import Handler
 from mesh.gateway.a2a.push import Push
 from mesh.gateway.a2a.push_targets import PushTargets
 from mesh.gateway.a2a.request_info import ContextBuilder, RequestInfo, base_of
 from mesh.gateway.a2a.tasks import Tasks
+from mesh.gateway.base.mesh_access import Offer
 from mesh.gateway.http.endpoint import Endpoint, callers_of
 from mesh.gateway.http.request_checks import CALLER, App
 from mesh.gateway.http.server import beside
-from mesh.gateway.mesh_access import Offer
 from mesh.transport.address import read_address
 
 AGENT, SKILL = "/agents/{agent}", "/agents/{agent}/skills/{skill}"
@@ -47,7 +47,9 @@ class A2AGateway(Endpoint):
     options.
     """
 
-    def __init__(self, node: Node, address: str = "127.0.0.1:0", *, grpc: str | None = None, **options: Any) -> None:
+    def __init__(
+        self, node: CoreNode, address: str = "127.0.0.1:0", *, grpc: str | None = None, **options: Any
+    ) -> None:
         """``grpc``: also serve the gRPC binding, at this address."""
         super().__init__(node, address, **options)
         if grpc is not None:

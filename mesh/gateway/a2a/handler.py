@@ -25,7 +25,9 @@ from a2a.utils.errors import (
 )
 from a2a.utils.task import apply_history_length, validate_history_length
 
-from mesh import BodyInvalid, MeshError, Node, NoProvider
+from mesh.agents.errors import NoProvider
+from mesh.base.errors import BodyInvalid, MeshError
+from mesh.core.node import CoreNode
 from mesh.gateway.a2a.conversations import Conversations
 from mesh.gateway.a2a.listing import listed
 from mesh.gateway.a2a.parts import from_a2a, to_a2a
@@ -33,9 +35,9 @@ from mesh.gateway.a2a.push_targets import PushTargets
 from mesh.gateway.a2a.request_info import RequestInfo, arguments_for, takes_messages, wanted
 from mesh.gateway.a2a.task_view import CONTROL, OUTPUT, View, status
 from mesh.gateway.a2a.tasks import Tasks, snapshot
+from mesh.gateway.base.mesh_access import NodeAccess, Offer
+from mesh.gateway.base.values import to_parts
 from mesh.gateway.http.outbound import NotAllowed, Outbound
-from mesh.gateway.mesh_access import NodeAccess, Offer
-from mesh.gateway.values import to_parts
 
 
 class Handler(RequestHandler):
@@ -46,7 +48,7 @@ class Handler(RequestHandler):
 
     def __init__(
         self,
-        node: Node,
+        node: CoreNode,
         tasks: Tasks,
         targets: PushTargets,
         outbound: Outbound,

@@ -17,15 +17,17 @@ from a2a.utils.task import (
     validate_page_size,
 )
 
-from mesh import MeshError, Node
+from mesh.base.errors import MeshError
+from mesh.core.node import CoreNode
 from mesh.gateway.a2a.request_info import RequestInfo
 from mesh.gateway.a2a.tasks import Tasks
+from mesh.tasks.extension import TasksExtension
 
 LISTED_MAX = 1000  # only this many of a caller's newest tasks are read
 AT_ONCE = 32  # tasks that are read at the same time
 
 
-async def listed(node: Node, tasks: Tasks, info: RequestInfo, params: Any) -> Any:
+async def listed(node: CoreNode, tasks: Tasks, info: RequestInfo, params: Any) -> Any:
     """One page of the tasks that this caller sent. Raises ``InvalidParamsError``."""
     validate_history_length(params)
     size = params.page_size if params.HasField("page_size") else DEFAULT_LIST_TASKS_PAGE_SIZE
@@ -34,7 +36,9 @@ async def listed(node: Node, tasks: Tasks, info: RequestInfo, params: Any) -> An
     if params.page_token and cursor is None:
         raise InvalidParamsError("this page token is none that a gateway gave")
     try:
-        known = [each.id for each in await node.tasks() if each.namespace == info.caller.namespace]
+        known = [
+            each.id for each in await TasksExtension.of(node).engine.list() if each.namespace == info.caller.namespace
+        ]
     except MeshError as failed:
         raise InternalError(str(failed)) from failed
     slots = asyncio.Semaphore(AT_ONCE)

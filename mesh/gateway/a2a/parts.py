@@ -17,8 +17,8 @@ from a2a.types import Part as A2APart
 from google.protobuf.json_format import ParseDict
 from google.protobuf.struct_pb2 import Struct, Value
 
-from mesh import Part
-from mesh.gateway.values import to_json
+from mesh.gateway.base.values import to_json
+from mesh.messaging.content.part import Part
 
 EXACT = "gossamer.exact"  # data and metadata as MessagePack
 NOTHING = "gossamer.null"  # data that is null: a ``Part`` has none

@@ -17,11 +17,14 @@ from a2a.utils.errors import A2AError, TaskNotFoundError
 from a2a.utils.proto_utils import to_stream_response
 from google.protobuf.json_format import MessageToDict
 
-from mesh import MeshError, Node, UnknownTask
+from mesh.base.errors import MeshError
+from mesh.core.node import CoreNode
 from mesh.gateway.a2a.push_targets import KEY, PushTargets
 from mesh.gateway.a2a.task_origins import SPACE, origin_of
 from mesh.gateway.a2a.tasks import Tasks
 from mesh.gateway.http.outbound import NotAllowed, Outbound
+from mesh.tasks.errors import UnknownTask
+from mesh.tasks.extension import TasksExtension
 from mesh.transport.tasks import start_later
 
 GATEWAY = "gateway/"
@@ -35,7 +38,7 @@ log = logging.getLogger("gossamer.gateway")
 class Push:
     """Sends the push notifications of one gateway. ``run`` works until it is canceled."""
 
-    def __init__(self, node: Node, tasks: Tasks, targets: PushTargets, outbound: Outbound) -> None:
+    def __init__(self, node: CoreNode, tasks: Tasks, targets: PushTargets, outbound: Outbound) -> None:
         self._node, self._tasks, self._targets = node, tasks, targets
         self._space, self._me = node.space(SPACE), GATEWAY + str(node.id)
         self._http = outbound.client(httpx)
@@ -78,7 +81,7 @@ class Push:
 
     async def _follow(self, id: str, name: str) -> None:
         """Send the events of a task to one target, until the task has ended."""
-        task, pauses = self._node.task(id), list(TRIES_S)
+        task, pauses = TasksExtension.of(self._node).engine.task(id), list(TRIES_S)
         _, first = self._targets.of(id).get(name, (None, 0))
         try:
             await task.refresh()
@@ -120,7 +123,7 @@ class Push:
         """Remove the targets of expired tasks."""
         for id in self._targets.tasks():
             try:
-                await self._node.task(id).refresh()
+                await TasksExtension.of(self._node).engine.task(id).refresh()
             except UnknownTask:
                 self._targets.remove(id)
             except MeshError:

@@ -9,7 +9,7 @@ from a2a.server.tasks.push_notification_config_store import normalize_push_notif
 from a2a.types import TaskPushNotificationConfig
 from a2a.utils.errors import InvalidParamsError, TaskNotFoundError
 
-from mesh import Node
+from mesh.core.node import CoreNode
 from mesh.gateway.a2a.task_origins import SPACE
 
 TARGETS_MAX = 10  # of one task
@@ -28,7 +28,7 @@ class Target(msgspec.Struct, frozen=True):
 class PushTargets:
     """The push targets of all tasks. Its methods raise A2A errors."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: CoreNode) -> None:
         self._space = node.space(SPACE)
 
     def put(self, task_id: str, config: Any, sent: int) -> Any:

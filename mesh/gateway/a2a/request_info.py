@@ -12,12 +12,12 @@ from a2a.server.context import ServerCallContext
 from a2a.server.routes.common import ServerCallContextBuilder
 from a2a.utils.errors import InvalidParamsError
 
-from mesh import Node
+from mesh.core.node import CoreNode
 from mesh.gateway.a2a.raw import MESSAGE
+from mesh.gateway.base.mesh_access import NodeAccess, NoSkill, Offer, the_one
+from mesh.gateway.base.values import NoParameter, to_arguments
 from mesh.gateway.http.callers import Caller
 from mesh.gateway.http.request_checks import CALLER
-from mesh.gateway.mesh_access import NodeAccess, NoSkill, Offer, the_one
-from mesh.gateway.values import NoParameter, to_arguments
 
 SKILL = "skill"  # in a message's metadata: which of the agent's skills is meant
 
@@ -36,7 +36,7 @@ class RequestInfo:
     is_known: bool
     skill: str = ""
 
-    async def offers(self, node: Node) -> dict[str, Offer]:
+    async def offers(self, node: CoreNode) -> dict[str, Offer]:
         """Return the skills that are available at this URL, by name."""
         found = await NodeAccess(node, self.caller.namespace).offers()
         return {
@@ -88,7 +88,7 @@ class CallerUser(User):
         return self._caller.name
 
 
-async def wanted(info: RequestInfo, node: Node, params: Any) -> Offer:
+async def wanted(info: RequestInfo, node: CoreNode, params: Any) -> Offer:
     """Return the skill that a message names, or the only one. Raises ``InvalidParamsError``."""
     named = (each[SKILL] for each in (params.message.metadata, params.metadata) if SKILL in each)
     try:

@@ -17,10 +17,10 @@ from a2a.types import (
 )
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from mesh import Part
 from mesh.gateway.a2a.parts import to_a2a
 from mesh.gateway.a2a.raw import Fragments, unpacked
-from mesh.gateway.values import to_parts
+from mesh.gateway.base.values import to_parts
+from mesh.messaging.content.part import Part
 
 STATES = {
     "created": TaskState.TASK_STATE_SUBMITTED,

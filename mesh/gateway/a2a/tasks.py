@@ -18,14 +18,18 @@ from a2a.utils.errors import (
     UnsupportedOperationError,
 )
 
-from mesh import AlreadyAnswered, MeshError, Node, NoQuorum, NotAsked, TaskOver, UnfitValue, UnknownTask
+from mesh.base.errors import MeshError
+from mesh.core.node import CoreNode
 from mesh.gateway.a2a.parts import from_a2a, from_value
 from mesh.gateway.a2a.raw import packed, unpacked
 from mesh.gateway.a2a.request_info import RequestInfo
 from mesh.gateway.a2a.task_origins import USED, Origin, encode_origin, origin_of
 from mesh.gateway.a2a.task_view import CONTROL, View
-from mesh.gateway.mesh_access import Offer
+from mesh.gateway.base.mesh_access import Offer
+from mesh.records.errors import NoQuorum
 from mesh.tasks.entries import Answered
+from mesh.tasks.errors import AlreadyAnswered, NotAsked, TaskOver, UnfitValue, UnknownTask
+from mesh.tasks.extension import TasksExtension
 
 if TYPE_CHECKING:
     from mesh.tasks.handle import TaskHandle
@@ -38,7 +42,7 @@ COMMANDS = ("pause", "resume", "retry")
 class Tasks:
     """One gateway's access to tasks. Its methods raise A2A errors."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: CoreNode) -> None:
         self._node = node
 
     async def submit(
@@ -54,7 +58,7 @@ class Tasks:
         for time in range(SAME_MAX):
             key = info.name_for("task", message.message_id, content, str(time))
             try:
-                task = await self._node.submit(
+                task = await TasksExtension.of(self._node).engine.submit(
                     offer.name, arguments, key=key, namespace=info.caller.namespace, about=about
                 )
             except MeshError as failed:
@@ -74,7 +78,7 @@ class Tasks:
 
     async def find(self, info: RequestInfo, id: str) -> tuple[TaskHandle, Origin]:
         """Return a task that this caller may see. Raises ``TaskNotFoundError``."""
-        task = self._node.task(id)
+        task = TasksExtension.of(self._node).engine.task(id)
         try:
             status = await task.refresh()
         except UnknownTask:

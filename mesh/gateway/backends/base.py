@@ -6,7 +6,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeAlias, TypeVar
 
-from mesh import MeshError, Part
+from mesh.base.errors import MeshError
+from mesh.messaging.content.part import Part
 
 Message: TypeAlias = str | Part | dict[str, Any] | Sequence[str | Part | dict[str, Any]]
 T = TypeVar("T")

@@ -6,10 +6,10 @@ import inspect
 from collections.abc import Callable
 from typing import Any
 
-from mesh import Agent
+from mesh.agents.agent import Agent
 from mesh.agents.values.plain import plain
 from mesh.gateway.backends.base import NoEndpoint, Reply, Turn
-from mesh.gateway.values import to_arguments, to_parts
+from mesh.gateway.base.values import to_arguments, to_parts
 
 
 class LocalBackend:

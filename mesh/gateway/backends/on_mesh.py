@@ -6,10 +6,15 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any
 
-from mesh import Agent, Conversation, Node, Part
+from mesh.agents.agent import Agent
+from mesh.agents.conversation import Conversation
+from mesh.agents.extension import AgentsExtension
+from mesh.core.node import CoreNode
 from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, remember
-from mesh.gateway.mesh_access import NodeAccess, Offer, the_one
-from mesh.gateway.values import to_arguments, to_parts
+from mesh.gateway.base.mesh_access import NodeAccess, Offer, the_one
+from mesh.gateway.base.values import to_arguments, to_parts
+from mesh.messaging.content.part import Part
+from mesh.tasks.extension import TasksExtension
 
 if TYPE_CHECKING:
     from mesh.tasks.handle import TaskHandle
@@ -22,7 +27,7 @@ class MeshBackend:
     answers the question.
     """
 
-    def __init__(self, node: Node, namespace: str = "default") -> None:
+    def __init__(self, node: CoreNode, namespace: str = "default") -> None:
         self._node, self._namespace = node, namespace
         self._addresses: dict[str, str] = {}
         self._conversations: dict[tuple[str, str], Conversation] = {}
@@ -33,7 +38,7 @@ class MeshBackend:
 
     async def spawn_local_agent(self, agent: Agent) -> str:
         """Add ``agent`` to the node, and return its name."""
-        self._node.add(agent)
+        AgentsExtension.of(self._node).add(agent)
         self._addresses[agent.name] = agent.name
         return agent.name
 
@@ -59,16 +64,18 @@ class MeshBackend:
         offer = await self._offer(connection)
         arguments = to_arguments(turn.parts, offer.arguments, {"context_id": turn.context})
         if offer.is_task:
-            task = await self._node.submit(offer.name, arguments, namespace=self._namespace)
+            task = await TasksExtension.of(self._node).engine.submit(offer.name, arguments, namespace=self._namespace)
             return await self._follow(task, turn, key, after=0)
         options: dict[str, Any] = {"namespace": self._namespace, "agent": connection.partition("/")[0]}
         if turn.context:
             options["conversation"] = conversation = self._conversations.get(key) or Conversation()
             remember(self._conversations, key, conversation)
         if offer.streams:
-            async with aclosing(self._node.call(offer.name, arguments, stream=True, **options)) as items:
+            async with aclosing(
+                AgentsExtension.of(self._node).call(offer.name, arguments, stream=True, **options)
+            ) as items:
                 return Reply.of(await _forward(items, turn.on_part))
-        value = await self._node.call(offer.name, arguments, **options)
+        value = await AgentsExtension.of(self._node).call(offer.name, arguments, **options)
         return Reply.of(to_parts(value), value)
 
     async def _follow(self, task: TaskHandle, turn: Turn, key: tuple[str, str], *, after: int) -> Reply:
@@ -89,7 +96,7 @@ class MeshBackend:
         agent = self._addresses.get(name, name).partition("/")[0]
         return any(
             each.name == agent and each.is_callable and not each.stale
-            for each in self._node.agents(namespace=self._namespace)
+            for each in AgentsExtension.of(self._node).list(namespace=self._namespace)
         )
 
     async def close(self) -> None:

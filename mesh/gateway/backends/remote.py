@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import AsyncGenerator
 from typing import Any
 
-from mesh import Part
 from mesh.gateway.backends.base import Backend, Message, NotSupported, Reply, Turn, parts_of
+from mesh.messaging.content.part import Part
 
 UNREAD_MAX = 1000  # unread parts of a stream; the parts that are read are always a prefix of the reply
 INTERRUPTED = Part(text="(The user interrupted the last answer.)", metadata={"interrupted": True})

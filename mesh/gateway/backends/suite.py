@@ -15,9 +15,10 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, Part
+from mesh.agents.agent import Agent
 from mesh.gateway.backends.base import Backend, NoEndpoint, NotAMessage, NotSupported, Turn
 from mesh.gateway.backends.remote import Remote
+from mesh.messaging.content.part import Part
 
 PARTNER = "partner"
 

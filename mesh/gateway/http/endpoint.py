@@ -11,7 +11,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from mesh import Node
+from mesh.core.node import CoreNode
 from mesh.gateway.http.admission import Admission, Limits
 from mesh.gateway.http.callers import Anyone, Caller, Callers, Tokens
 from mesh.gateway.http.outbound import Outbound
@@ -40,7 +40,7 @@ class Endpoint(ABC):
     public: tuple[str, ...] = ()  # paths that are read without a token
 
     def __init__(
-        self, node: Node, address: str = "127.0.0.1:0", *,
+        self, node: CoreNode, address: str = "127.0.0.1:0", *,
         tokens: str | PathLike[str] | Mapping[str, Caller] | Callers | None = None, no_auth: bool = False,
         tls: Tls | None = None, hosts: Iterable[str] = (), limits: Limits | None = None,
         outbound: Outbound | None = None,

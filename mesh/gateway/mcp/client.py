@@ -13,8 +13,11 @@ import httpx2
 from mcp import Client, StdioServerParameters
 from mcp.client.streamable_http import streamable_http_client
 
-from mesh import Agent, Call, Node
-from mesh.gateway.external_functions import add_function, as_word
+from mesh.agents.agent import Agent
+from mesh.agents.call import Call
+from mesh.agents.extension import AgentsExtension
+from mesh.core.node import CoreNode
+from mesh.gateway.base.external_functions import add_function, as_word
 from mesh.gateway.http.outbound import Outbound, own_machine
 from mesh.gateway.mcp.content import WRAPPED, from_result
 
@@ -70,8 +73,8 @@ class Server:
 
 
 async def import_mcp(
-    node: Node, server: str | Sequence[str], *, name: str | None = None, namespace: str = "default", prefix: str = "",
-    token: str = "", allow: Iterable[str] = (), tls: SSLContext | None = None,
+    node: CoreNode, server: str | Sequence[str], *, name: str | None = None, namespace: str = "default",
+    prefix: str = "", token: str = "", allow: Iterable[str] = (), tls: SSLContext | None = None,
 ) -> Agent:  # fmt: skip
     """Offer the current tools of an MCP server as capabilities, with ``prefix`` in front of their names.
 
@@ -105,7 +108,7 @@ async def import_mcp(
             idempotent=bool(hints and (hints.read_only_hint or hints.idempotent_hint)),
         )  # fmt: skip
     agent.every(PAUSE_S)(there.stay)
-    return node.add(agent)
+    return AgentsExtension.of(node).add(agent)
 
 
 def _result(schema: dict[str, Any] | None) -> dict[str, Any]:

@@ -8,8 +8,8 @@ from typing import Any
 
 import mcp_types as types
 
-from mesh import Part
-from mesh.gateway.values import as_parts, to_json
+from mesh.gateway.base.values import as_parts, to_json
+from mesh.messaging.content.part import Part
 
 WRAPPED = "result"  # a tool must return an object, so any other value is wrapped in this field
 

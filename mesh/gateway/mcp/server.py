@@ -16,12 +16,12 @@ from mcp.server.stdio import stdio_server
 from mcp.server.subscriptions import InMemorySubscriptionBus, ListenHandler, ToolsListChanged
 from mcp.server.transport_security import TransportSecuritySettings
 
+from mesh.gateway.base.mesh_access import MeshAccess, NodeAccess, Offer
 from mesh.gateway.http.endpoint import Endpoint
 from mesh.gateway.http.request_checks import CALLER, App
 from mesh.gateway.http.server import beside
 from mesh.gateway.mcp.content import output_schema, to_result
 from mesh.gateway.mcp.task_tools import ANSWER, TaskTools
-from mesh.gateway.mesh_access import MeshAccess, NodeAccess, Offer
 
 TOOL_CHARS_MAX = 128
 GUARDED = TransportSecuritySettings(enable_dns_rebinding_protection=False)  # ``RequestChecks`` has checked the host

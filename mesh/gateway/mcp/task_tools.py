@@ -11,9 +11,9 @@ from typing import Any
 import anyio
 import mcp_types as types
 
+from mesh.gateway.base.mesh_access import Event, MeshAccess, Offer
+from mesh.gateway.base.values import to_json
 from mesh.gateway.mcp.content import to_result
-from mesh.gateway.mesh_access import Event, MeshAccess, Offer
-from mesh.gateway.values import to_json
 
 CANCEL_S = 15.0  # longer than a cancel waits for a majority
 NO_PROGRESS = frozenset({"waiting_input", "completed", "failed", "canceled", "rejected"})

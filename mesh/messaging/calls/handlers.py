@@ -13,10 +13,10 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from math import inf
 
-from mesh.dispatch import Handled
-from mesh.errors import MeshError
-from mesh.messages import Abandon, Reply, Send, StreamOpen
-from mesh.messages import Request as RequestMessage
+from mesh.base.dispatch import Handled
+from mesh.base.errors import MeshError
+from mesh.base.messages import Abandon, Reply, Send, StreamOpen
+from mesh.base.messages import Request as RequestMessage
 from mesh.messaging.calls.answers import Answers
 from mesh.messaging.calls.idempotency import Slot
 from mesh.messaging.calls.registry import Registry

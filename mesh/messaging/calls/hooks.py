@@ -10,11 +10,12 @@ from dataclasses import dataclass, replace
 from types import TracebackType
 from typing import Any, Literal, TypeAlias
 
-from mesh.callbacks import Callback, Callbacks
+from mesh.base.callbacks import Callback, Callbacks
 from mesh.messaging.content.metadata import Context, Trace
 from mesh.messaging.content.received import Message, Request
 from mesh.transport.identity import NodeId
 
+OWN = "mesh/"  # the names of the requests of extensions begin with this, and hooks do not see them
 CALLED_OFF = (asyncio.CancelledError, GeneratorExit)  # by the program, or because nobody waits for it any more
 
 Kind: TypeAlias = Literal["send", "request", "stream", "publish", "broadcast"]
@@ -54,13 +55,15 @@ class Hooks(Callbacks[Hook]):
         self, kind: Kind, name: str, peer: NodeId | None, context: Context, variables: Variables | None = None
     ) -> AbstractContextManager[bytes]:
         """Around a call; gives what travels beside it. ``variables`` as in ``Around``."""
-        if not self._each:
+        if not self._each or (kind != "publish" and name.startswith(OWN)):
             return nullcontext(context.about)
         return Calling(self, CallInfo(kind, name, peer, False, context.trace), context, variables)
 
     def handling(self, kind: Kind, name: str, what: Message[Any] | Request[Any]) -> AbstractContextManager[object]:
         """Around a handler's run."""
-        return Around(self, CallInfo(kind, name, what.sender, True, what.trace)) if self._each else _NOTHING
+        if not self._each or name.startswith(OWN):
+            return _NOTHING
+        return Around(self, CallInfo(kind, name, what.sender, True, what.trace))
 
 
 _NOTHING: AbstractContextManager[None] = nullcontext()

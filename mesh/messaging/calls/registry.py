@@ -9,11 +9,9 @@ from inspect import unwrap
 from types import FunctionType
 from typing import Any
 
-from mesh.callbacks import write
-from mesh.messaging.calls.hooks import Hooks
+from mesh.base.callbacks import write
+from mesh.messaging.calls.hooks import OWN, Hooks
 from mesh.messaging.content.handler import Handler
-
-OWN = "mesh/"  # what the node's own parts answer begins with: each start makes these parts anew
 
 log = logging.getLogger("gossamer")
 
@@ -36,7 +34,7 @@ class Registry:
         if former is None:
             return
         new, old = handler.call, former.call
-        if name.startswith(OWN):
+        if name.startswith(OWN):  # each start makes the parts of extensions anew
             new, old = getattr(new, "__func__", new), getattr(old, "__func__", old)
         if not _is_again(new, old):
             write(

@@ -9,10 +9,10 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Literal
 
-from mesh.dispatch import Handled
-from mesh.errors import ON_MESSAGE, AnswerLost, Expired, HandlerFailed, NotReached, RequestTimeout
-from mesh.messages import Abandon, Reply, Send
-from mesh.messages import Request as RequestMessage
+from mesh.base.dispatch import Handled
+from mesh.base.errors import ON_MESSAGE, AnswerLost, Expired, HandlerFailed, NotReached, RequestTimeout
+from mesh.base.messages import Abandon, Reply, Send
+from mesh.base.messages import Request as RequestMessage
 from mesh.messaging.content.failures import failure
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.transport.base import SECOND, Lane

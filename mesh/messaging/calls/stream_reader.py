@@ -22,9 +22,9 @@ from contextlib import ExitStack, suppress
 from types import TracebackType
 from typing import Any
 
-from mesh.dispatch import Handled
-from mesh.errors import AnswerLost, HandlerFailed, MeshError
-from mesh.messages import Request, StreamEnd, StreamGrant, StreamItem, StreamOpen, StreamStop
+from mesh.base.dispatch import Handled
+from mesh.base.errors import AnswerLost, HandlerFailed, MeshError
+from mesh.base.messages import Request, StreamEnd, StreamGrant, StreamItem, StreamOpen, StreamStop
 from mesh.messaging.content.failures import failure
 from mesh.messaging.content.handler import Handler
 from mesh.messaging.routing.outgoing import Outgoing

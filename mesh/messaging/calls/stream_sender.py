@@ -9,9 +9,9 @@ from contextlib import aclosing, contextmanager, nullcontext
 from math import inf
 from typing import Any
 
-from mesh.dispatch import Handled
-from mesh.errors import AnswerLost, Closed, MeshError, NotReached
-from mesh.messages import StreamEnd, StreamGrant, StreamItem, StreamOpen, StreamStop
+from mesh.base.dispatch import Handled
+from mesh.base.errors import AnswerLost, Closed, MeshError, NotReached
+from mesh.base.messages import StreamEnd, StreamGrant, StreamItem, StreamOpen, StreamStop
 from mesh.messaging.calls.handlers import STREAMED, size_of
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.stream_reader import BEAT_S, ITEM_EXTRA, SILENCE_S, ItemsOf

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, TypeVar
 
-from mesh.errors import HandlerFailed
+from mesh.base.errors import HandlerFailed
 from mesh.messaging.content.body import BodyRefused, body_as
 from mesh.transport.identity import NodeId
 

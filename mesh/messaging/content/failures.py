@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from typing import NamedTuple
 
-from mesh.callbacks import write
-from mesh.errors import (
+from mesh.base.callbacks import write
+from mesh.base.errors import (
     AnswerLost,
     BacklogFull,
     BodyInvalid,

@@ -10,7 +10,7 @@ from math import inf
 from types import TracebackType
 from typing import Any
 
-from mesh.messages import TEXT_CHARS_MAX
+from mesh.base.messages import TEXT_CHARS_MAX
 from mesh.messaging.content.body import Wanted
 from mesh.messaging.content.received import Message, Request, at_work, handling
 

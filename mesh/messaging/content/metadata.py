@@ -20,8 +20,8 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from mesh.errors import ChainTooLong
-from mesh.messages import ABOUT_BYTES_MAX
+from mesh.base.errors import ChainTooLong
+from mesh.base.messages import ABOUT_BYTES_MAX
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import KEY_BYTES, NodeId
 

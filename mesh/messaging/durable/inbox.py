@@ -13,8 +13,8 @@ from collections import deque
 from functools import partial
 from typing import Protocol
 
-from mesh.dispatch import Handled
-from mesh.messages import Post, Receipt
+from mesh.base.dispatch import Handled
+from mesh.base.messages import Post, Receipt
 from mesh.messaging.content.failures import BUSY, DISK, Fault
 from mesh.messaging.content.shares import Shares
 from mesh.messaging.durable.message import (

@@ -15,9 +15,9 @@ from typing import Protocol
 
 import msgspec
 
-from mesh.dispatch import Handled
-from mesh.errors import MemberGone, NoSuchLetter, OutboxFull, StorageFailed
-from mesh.messages import Post, Receipt
+from mesh.base.dispatch import Handled
+from mesh.base.errors import MemberGone, NoSuchLetter, OutboxFull, StorageFailed
+from mesh.base.messages import Post, Receipt
 from mesh.messaging.config import MessagingConfig
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.failures import BUSY, NO_HANDLER

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from mesh.messages import LinkMessage
+from mesh.base.messages import LinkMessage
 from mesh.transport.base import Env
 
 BYTES_MAX = 4 << 20  # waiting at once, as on a lane of a link

@@ -10,9 +10,10 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
 
-from mesh.dispatch import Handler
-from mesh.errors import Closed, NotReached
-from mesh.messages import LinkMessage
+from mesh.base.dispatch import Handler
+from mesh.base.errors import Closed, NotReached
+from mesh.base.messages import LinkMessage
+from mesh.base.wire import encode
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.routing.expiry import ExpiryQueue
 from mesh.messaging.routing.link_on_demand import LinkOnDemand
@@ -21,7 +22,6 @@ from mesh.messaging.routing.relay import Relay
 from mesh.transport.base import SECOND, Env, Lane
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
-from mesh.wire import encode
 
 SOON_MAX = 4096  # messages of ``send_soon`` that wait for one peer: a correct one has a few for each stream and letter
 

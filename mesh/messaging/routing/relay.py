@@ -14,7 +14,8 @@ from collections.abc import Callable, Mapping, Sequence
 import nacl.bindings as sodium
 import nacl.exceptions
 
-from mesh.messages import Abandon, LinkMessage, Relayed, Reply, Request, Send
+from mesh.base.messages import Abandon, LinkMessage, Relayed, Reply, Request, Send
+from mesh.base.wire import KindUnknown, decode, encode, with_hops
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.routing.expiry import ExpiryQueue
 from mesh.protocol.reasons import DropReason
@@ -22,7 +23,6 @@ from mesh.transport.base import MILLISECOND, Env, Lane, Link
 from mesh.transport.errors import PeerFault
 from mesh.transport.frame import is_signed_frame
 from mesh.transport.identity import Identity, Mesh, NodeId, signed_bytes
-from mesh.wire import KindUnknown, decode, encode, with_hops
 
 HOPS_MAX = 8  # ceil(log_(D-1) N) + 2 is 7 for a million members at D = 12
 SEEN_MAX = 65_536  # messages recognised when they come again, by another way; 20 B each

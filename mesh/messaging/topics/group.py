@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import Any
 
 from crdt import Set
-from mesh.errors import MeshError
+from mesh.base.errors import MeshError
 from mesh.messaging.topics.pattern import check_topic
 from mesh.messaging.topics.subscription import Subscription, TopicMessage
 from mesh.state.replica.watch import Watch

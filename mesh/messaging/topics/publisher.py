@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Literal, Protocol
 
-from mesh.errors import Closed, PublishFull
+from mesh.base.errors import Closed, PublishFull
 from mesh.messaging.config import MessagingConfig
 from mesh.protocol.reasons import DropReason
 from mesh.transport.base import MILLISECOND, Env, Lane, Timer

@@ -9,7 +9,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from mesh.messages import ABOUT
+from mesh.base.messages import ABOUT
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.topics.pattern import TOPIC_BYTES_MAX
 from mesh.messaging.topics.subscription import Subscription

@@ -17,8 +17,11 @@ from typing import Any
 
 import msgspec
 
-from mesh.dispatch import Handled
-from mesh.messages import ENTRIES_MAX, Evidence, Gone, Have, IHave, Past, Want
+from mesh.base.dispatch import Handled
+from mesh.base.messages import ENTRIES_MAX, Evidence, Gone, Have, IHave, Past, Want
+from mesh.base.own_loop import check_home
+from mesh.base.state_config import StateConfig
+from mesh.base.wire import encode
 from mesh.messaging.config import MessagingConfig
 from mesh.messaging.content.body import encode_body
 from mesh.messaging.content.drops import Drops
@@ -30,18 +33,15 @@ from mesh.messaging.topics.topicforks import PROOFS_TOLD_MAX, TopicForks
 from mesh.messaging.topics.topiclog import JOINING_NS, TopicLog, tell_past
 from mesh.messaging.topics.topiclogs import TopicLogs
 from mesh.messaging.topics.window import Window
-from mesh.own_loop import check_home
 from mesh.protocol.effects import TRANSIENT, Event, Gap, Head, Held, Repeated, Slot, Spent
 from mesh.protocol.facts import Fact, LogRenewed
 from mesh.protocol.reasons import DropReason
-from mesh.state.config import StateConfig
 from mesh.state.intake.verifier import Done, Pending, Verifier
 from mesh.state.replica.fork_proof import Proof
 from mesh.transport.base import MILLISECOND, SECOND, Env
 from mesh.transport.errors import FrameInvalid
 from mesh.transport.frame import GENESIS, KIND_TOPIC, SignedFrame, parse
 from mesh.transport.identity import Identity, Mesh, NodeId, Origin
-from mesh.wire import encode
 
 TOPICS = TRANSIENT + "topics"
 ELDERS_NS = SECOND  # guess: who has what a neighbour lacks is heard of within so long

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from mesh.messages import Evidence, Have, Want
+from mesh.base.messages import Evidence, Have, Want
 from mesh.messaging.topics.topiclog import TopicLog
 from mesh.messaging.topics.window import Window
 from mesh.protocol.effects import Event, Forked

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 
-from mesh.messages import ENTRIES_MAX, Evidence, Had, Past
+from mesh.base.messages import ENTRIES_MAX, Evidence, Had, Past
 from mesh.protocol.effects import Head, Slot
 from mesh.state.intake.verifier import Pending
 from mesh.transport.base import MILLISECOND, SECOND

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 
-from mesh.messages import LinkMessage
+from mesh.base.messages import LinkMessage
+from mesh.base.state_config import StateConfig
 from mesh.protocol.effects import Event, Slot
 from mesh.protocol.facts import Dropped, Fact
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.early_frames import Allowance
-from mesh.state.config import StateConfig
 from mesh.state.disk.journal import Journal
 from mesh.state.disk.sweeper import Sweeper
 from mesh.transport.base import SECOND, Env, Storage

@@ -17,7 +17,7 @@ import re
 import stat
 from pathlib import Path
 
-from mesh.errors import UnknownDataFormat
+from mesh.base.errors import UnknownDataFormat
 
 FORMAT = 3
 FILE = "state.format"

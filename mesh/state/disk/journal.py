@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from msgspec import Struct
 
-from mesh.state.config import StateConfig
+from mesh.base.state_config import StateConfig
 from mesh.transport.base import MILLISECOND, SECOND, Cut, Env, Put, Storage, StorageFault, Thread, Timer
 
 COMPANY_NS = 50 * MILLISECOND  # guess: at a hundred writes a second five share a commit

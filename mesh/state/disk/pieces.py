@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from mesh.messages import CHUNK_BYTES_MAX
+from mesh.base.messages import CHUNK_BYTES_MAX
 from mesh.transport.base import Cut, Put, Records
 from mesh.transport.spool import Bytes, Spool, Spools
 

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Callable, Iterable, Mapping
 
 from crdt.core.hlc import LOGICAL_BITS
-from mesh.messages import Have
+from mesh.base.messages import Have
 from mesh.protocol.effects import TRANSIENT, Repeated, slot_of
 from mesh.protocol.facts import ClockAhead, Dropped
 from mesh.protocol.members import MEMBERS_FEW

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
-from mesh.state.config import FRAME_OPERATIONS, OPERATION_BYTES, TURN_NS_MAX, StateConfig
+from mesh.base.state_config import FRAME_OPERATIONS, OPERATION_BYTES, TURN_NS_MAX, StateConfig
 from mesh.transport.base import Env
 from mesh.transport.frame import SignedFrame
 from mesh.transport.identity import Mesh, NodeId, Suite

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 
-from mesh.errors import MeshError, NotConfirmed
-from mesh.messages import ConfirmAsk
+from mesh.base.errors import MeshError, NotConfirmed
+from mesh.base.messages import ConfirmAsk
 from mesh.protocol.effects import Slot
 from mesh.state.base.services import Services
 from mesh.state.members.quorum import Quorum

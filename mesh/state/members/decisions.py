@@ -15,7 +15,7 @@ import contextlib
 from collections.abc import Callable, Iterable
 
 from crdt import Document
-from mesh.errors import MeshError
+from mesh.base.errors import MeshError
 from mesh.protocol.generations import GENERATION_MAX, MARK_BYTES_MAX, Generations
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.watch import Watch

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from mesh.messages import Durable, DurableAsk, Have
+from mesh.base.messages import Durable, DurableAsk, Have
 from mesh.protocol.effects import Head, Slot
 from mesh.state.base.services import Services
 from mesh.state.members.quorum import Quorum

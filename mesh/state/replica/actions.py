@@ -11,7 +11,7 @@ from collections.abc import Callable, Generator, Hashable, Iterable, Sequence
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from crdt import Event as Changed
-from mesh.messages import LinkMessage
+from mesh.base.messages import LinkMessage
 from mesh.protocol.effects import Event, Slot
 from mesh.protocol.facts import Fact
 from mesh.protocol.reasons import DropReason

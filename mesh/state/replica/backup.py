@@ -6,7 +6,7 @@ from them is withdrawn, kept for the application (``rejected_writes.py``), and w
 
 from __future__ import annotations
 
-from mesh.messages import Want
+from mesh.base.messages import Want
 from mesh.protocol.effects import Head, Held
 from mesh.state.base import records
 from mesh.state.replica import own_log, rejected_writes

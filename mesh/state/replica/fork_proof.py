@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
-from mesh.messages import Evidence
+from mesh.base.messages import Evidence
 from mesh.protocol.effects import Slot
 from mesh.transport.errors import FrameInvalid
 from mesh.transport.frame import NO_LONGER_KNOWN, SignedFrame, parse_stub

@@ -5,7 +5,7 @@ A proof is two genuine frames after one predecessor: as stubs, so that it is sma
 
 from __future__ import annotations
 
-from mesh.messages import Want
+from mesh.base.messages import Want
 from mesh.protocol.effects import Forked
 from mesh.protocol.facts import LogForked
 from mesh.state.base import records

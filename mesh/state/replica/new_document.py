@@ -11,8 +11,8 @@ from functools import partial
 from itertools import islice
 
 from crdt import Document
+from mesh.base.state_config import FRAME_OPERATIONS
 from mesh.state.base import records
-from mesh.state.config import FRAME_OPERATIONS
 from mesh.state.disk import pieces
 from mesh.state.replica.actions import Actions, Deciding, GiveWay, Notify, Seal, TransactionEnd, Work
 from mesh.state.replica.log import read_frames

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, assert_never
 
-from mesh.errors import SpaceReadOnly
+from mesh.base.errors import SpaceReadOnly
 from mesh.state.disk.journal import nothing
 from mesh.state.replica import actions as do
 from mesh.state.replica import bridge, rebuilding

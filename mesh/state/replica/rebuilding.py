@@ -9,7 +9,7 @@ on operations that no node has.
 
 from __future__ import annotations
 
-from mesh.errors import SpaceReadOnly, SpaceRestoring
+from mesh.base.errors import SpaceReadOnly, SpaceRestoring
 from mesh.protocol.effects import Head, Held
 from mesh.protocol.facts import StateDamaged
 from mesh.state.replica import joining

@@ -15,14 +15,14 @@ from functools import partial
 
 from crdt import Change, CrdtError, Document, UnknownOperation
 from crdt.engine.events import Event as Changed
-from mesh.errors import SpaceDropped
+from mesh.base.errors import SpaceDropped
+from mesh.base.reader import Readers
+from mesh.base.state_config import FRAME_OPERATIONS, OPERATION_BYTES, TURN_NS_MAX
 from mesh.protocol.effects import Gap, Head, Held, Implied, Repeated, Slot, slot_of
 from mesh.protocol.facts import Dropped, SpaceStalled
 from mesh.protocol.reasons import DropReason
-from mesh.reader import Readers
 from mesh.state.base import records
 from mesh.state.base.services import Services
-from mesh.state.config import FRAME_OPERATIONS, OPERATION_BYTES, TURN_NS_MAX
 from mesh.state.disk.journal import nothing
 from mesh.state.disk.pieces import Whole, named
 from mesh.state.replica import backup, base, bridge, folding, forks, own_log, rejected_writes, retirement

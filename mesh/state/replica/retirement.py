@@ -13,7 +13,7 @@ import contextlib
 from collections.abc import Collection
 
 from crdt import LogClosed
-from mesh.errors import BacklogFull, Closed, SpaceReadOnly
+from mesh.base.errors import BacklogFull, Closed, SpaceReadOnly
 from mesh.protocol.effects import Held
 from mesh.protocol.facts import WritesRefused
 from mesh.state.base import records

@@ -16,8 +16,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from mesh.errors import DataOfAnotherMesh
-from mesh.messages import Evidence
+from mesh.base.errors import DataOfAnotherMesh
+from mesh.base.messages import Evidence
 from mesh.state.base import records
 from mesh.state.disk import pieces
 from mesh.state.replica.fork_proof import pack, unpack

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from mesh.state.config import StateConfig
+from mesh.base.state_config import StateConfig
 from mesh.state.disk.journal import Journal
 from mesh.transport.base import FRAME_BYTES_MAX, MILLISECOND, Env, Timer
 

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Protocol
 
 from crdt import Document
-from mesh.errors import SpaceReadOnly
-from mesh.messages import Evidence
+from mesh.base.errors import SpaceReadOnly
+from mesh.base.messages import Evidence
 from mesh.protocol.effects import Head, Slot
 from mesh.protocol.generations import read_stream
 from mesh.state.base import records

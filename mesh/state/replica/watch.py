@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 
 from crdt.engine.events import Event
-from mesh.reader import Reader, Readers
+from mesh.base.reader import Reader, Readers
 
 Place = tuple[str, tuple[object, ...], str]
 

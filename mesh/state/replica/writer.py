@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 from crdt import Change, LogClosed
 from crdt.engine.writer import CAUSES_FEW
-from mesh.errors import BacklogFull, Closed, MeshError, SpaceDropped, SpaceReadOnly
-from mesh.own_loop import check_home
+from mesh.base.errors import BacklogFull, Closed, MeshError, SpaceDropped, SpaceReadOnly
+from mesh.base.own_loop import check_home
 from mesh.protocol.effects import Head, Held
 from mesh.state.base import records
 from mesh.state.disk.journal import nothing

@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from crdt import Change, Document
-from mesh import messages as m
+from mesh.base import messages as m
+from mesh.base.wire import decode, encode
 from mesh.transport.base import Conduit, Lane
 from mesh.transport.frame import GENESIS, SignedFrame, is_signed_frame, seal
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
 from mesh.transport.system import SystemEnv
-from mesh.wire import decode, encode
 from tests import inside
 from tests.lan.hostile.stranger import knock
 from tests.lan.lan import Host, bound

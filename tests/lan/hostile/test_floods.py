@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from mesh import messages as m
+from mesh.base import messages as m
+from mesh.base.wire import encode
 from mesh.protocol import record
 from mesh.transport.base import Lane
 from mesh.transport.identity import Identity, Origin
 from mesh.transport.system import SystemEnv
-from mesh.wire import encode
 from tests.lan.hostile.liar import Liar
 from tests.lan.hostile.stranger import secret_mesh
 from tests.lan.hostile.victim import unmoved

@@ -6,13 +6,13 @@ import asyncio
 import contextlib
 import random
 
-from mesh import messages as m
+from mesh.base import messages as m
+from mesh.base.wire import encode
 from mesh.protocol import record
 from mesh.transport.base import FRAME_BYTES_MAX, Lane
 from mesh.transport.frame import parse
 from mesh.transport.identity import Identity, NodeId
 from mesh.transport.system import SystemEnv
-from mesh.wire import encode
 from tests.lan.hostile.liar import Liar, vector_of
 from tests.lan.hostile.stranger import BOMBS, secret_mesh
 from tests.lan.hostile.victim import unmoved

@@ -8,14 +8,14 @@ import os
 from pathlib import Path
 from typing import Any
 
-from mesh import messages as m
+from mesh.base import messages as m
+from mesh.base.wire import encode
 from mesh.transport.base import Lane
 from mesh.transport.errors import BadProof
 from mesh.transport.identity import Identity
 from mesh.transport.link import EstablishedLink
 from mesh.transport.opening import Opening
 from mesh.transport.system import SystemEnv
-from mesh.wire import encode
 from tests.lan.hostile.liar import Liar, vector_of
 from tests.lan.hostile.middle import Middle, Tap
 from tests.lan.hostile.stranger import Raw, Stranger, secret_mesh

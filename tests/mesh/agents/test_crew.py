@@ -12,7 +12,7 @@ import pytest
 
 from mesh import Agent, ProvidersBusy
 from mesh.cli.crew import Crew, Member, Role, read_crew
-from mesh.cli.errors import Misused
+from mesh.control.errors import Misused
 from sim import World
 from tests.test_docs import environment
 

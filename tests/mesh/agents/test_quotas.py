@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from mesh import Fact, Node, QuotaExceeded, QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
 from mesh.agents.quota import Quota
 from mesh.agents.quota_hand_over import HAND_OVER_S, HOLDS_S
-from mesh.quota_service import CLOCK, INHERIT
+from mesh.agents.quota_service import CLOCK, INHERIT
 from sim import World
 from sim.node import SimNode
 
@@ -170,7 +170,7 @@ def test_a_node_with_rights_on_its_disk_starts_without_importing_agents(tmp_path
     )
     for body in (
         "n.run(lambda n: n.namespace().quota('q').grant(1))",
-        "assert n.spaces() and 'mesh.agents' not in sys.modules",
+        "assert n.space('mesh.quotas').live_keys() and 'mesh.agents.quota' not in sys.modules",
     ):
         subprocess.run([sys.executable, "-c", f"{start} {body}"], check=True)
 

@@ -11,11 +11,16 @@ from types import SimpleNamespace
 from typing import Any
 
 from crdt import Document
-from mesh.cli.server import ControlServer
-from mesh.errors import HandlerFailed, MeshError, UnknownMember
+from mesh import Member
+from mesh.agents.extension import AgentsExtension
+from mesh.base.errors import HandlerFailed, MeshError, UnknownMember
+from mesh.control.server import ControlServer
+from mesh.keepers.extension import KeepersExtension
+from mesh.tasks.extension import TasksExtension
 from mesh.transport.identity import NodeId
 
 ME, OTHER = NodeId(bytes(range(32))), NodeId(bytes(range(1, 33)))
+EXTENSIONS = AgentsExtension, TasksExtension, KeepersExtension  # their requests are read, and not answered
 
 
 class Clash(Exception):
@@ -123,6 +128,10 @@ class FakeNode:
     cut: list[NodeId] | None = None
     is_loopback_only: bool = True
     bug: Exception | None = None
+    _extensions: dict[type, Any] = field(default_factory=lambda: dict.fromkeys(EXTENSIONS))
+
+    def _extension(self, kind: type) -> Any:
+        return self._extensions.setdefault(kind, kind())
 
     def space(self, name: str) -> FakeSpace:
         return self.spaces.setdefault(name, FakeSpace())
@@ -131,12 +140,8 @@ class FakeNode:
         if self.bug is not None:
             raise self.bug
         return [
-            SimpleNamespace(
-                id=self.id, name=self.name, state="alive", addresses=self.addresses, incarnation=1, rtt_ms=None
-            ),
-            SimpleNamespace(
-                id=OTHER, name="bob \x1b[31m", state="down", addresses=("10.0.0.2:1",), incarnation=4, rtt_ms=1.5
-            ),
+            Member(id=self.id, name=self.name, state="alive", addresses=self.addresses, incarnation=1, rtt_ms=None),
+            Member(id=OTHER, name="bob \x1b[31m", state="down", addresses=("10.0.0.2:1",), incarnation=4, rtt_ms=1.5),
         ]
 
     def explain(self) -> list[dict[str, Any]]:

@@ -9,12 +9,12 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
-from types import SimpleNamespace
 
 import click
 import pytest
 from click.testing import CliRunner
 
+from mesh import Member
 from mesh.cli.__main__ import run
 from tests import inside
 from tests.lan.lan import NEVER_S
@@ -209,7 +209,7 @@ async def test_status_doctor_messages(node: FakeNode, capsys: pytest.CaptureFixt
 
 async def test_what_is_worth_a_note_is_not_wrong(node: FakeNode, capsys: pytest.CaptureFixture[str]) -> None:
     """An interface that just came up cannot be sent on for a second: with others found, ``doctor`` is content."""
-    carl = SimpleNamespace(id="carl-id", name="carl", state="alive", addresses=(), incarnation=1, rtt_ms=1.0)
+    carl = Member(id="carl-id", name="carl", state="alive", addresses=(), incarnation=1, rtt_ms=1.0)
     scout = {**node.explain()[0], "errors": {"fe80::1 (eth0)": "Cannot assign requested address"}}
     node.members = lambda: [carl]  # type: ignore[method-assign]
     node.explain = lambda: [scout]  # type: ignore[method-assign]

@@ -16,15 +16,18 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from mesh.cli import requests
-from mesh.cli.control import LENGTH, REQUEST_BYTES_MAX, Client, Names, pack, unpack
-from mesh.cli.data_directories import SOCKET, socket_of
-from mesh.cli.errors import ControlError, NoNode, Refused, UnknownRequest
+from mesh.cli.member_names import Names
 from mesh.cli.node_access import ControlAccess
-from mesh.cli.version import own_version
+from mesh.control import requests
+from mesh.control.connection import LENGTH, REQUEST_BYTES_MAX, Client, pack, unpack
+from mesh.control.data_directories import SOCKET, socket_of
+from mesh.control.errors import ControlError, NoNode, Refused, UnknownRequest
+from mesh.control.node_requests import Status
+from mesh.control.version import own_version
+from mesh.tasks.control import TaskCommand
 from mesh.transport.identity import NodeId, Origin
 from tests.lan.lan import NEVER_S
-from tests.mesh.cli.fake import ME, OTHER, FakeNode, eventually, served
+from tests.mesh.cli.fake import EXTENSIONS, ME, OTHER, FakeNode, eventually, served
 
 
 async def ask(data: Path, do: str, **fields: Any) -> Any:
@@ -252,10 +255,10 @@ async def test_a_request_that_the_node_does_not_know_names_both_versions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_released: bool
 ) -> None:
     """It was "Invalid value 'task-list' - at `$.do`". Released nodes still answer with only these words."""
-    monkeypatch.setattr(requests, "decode", msgspec.msgpack.Decoder(requests.Status | requests.TaskCommand).decode)
+    monkeypatch.setattr(requests, "decode", lambda raw, _: msgspec.msgpack.decode(raw, type=Status | TaskCommand))
     if is_released:
         monkeypatch.setattr(
-            "mesh.cli.server.ControlServer._refusal", lambda _, wrong: f"the request is not valid: {wrong}"
+            "mesh.control.server.ControlServer._refusal", lambda _, wrong: f"the request is not valid: {wrong}"
         )
 
     def watch() -> None:
@@ -299,7 +302,7 @@ async def test_a_giant_is_refused_before_it_is_read(tmp_path: Path) -> None:
 
 
 async def test_beyond_the_bound_a_client_is_told_to_come_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.cli.server.CLIENTS_MAX", 2)
+    monkeypatch.setattr("mesh.control.server.CLIENTS_MAX", 2)
     async with served(tmp_path):
         held = [await asyncio.open_unix_connection(tmp_path / SOCKET) for _ in range(2)]
         with pytest.raises(Refused, match="already running"):
@@ -335,7 +338,7 @@ def test_any_bytes_are_a_request_or_one_typed_error(raw: bytes) -> None:
     import msgspec
 
     try:
-        requests.decode(raw)
+        requests.decode(raw, tuple(each.control for each in EXTENSIONS))
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, ValueError):
         return
 

@@ -7,18 +7,19 @@ import select
 import socket
 import threading
 from pathlib import Path
-from typing import Any, get_args
+from typing import Any
 
 import msgpack
 import pytest
 
-from mesh.cli import requests, server
-from mesh.cli.control import LENGTH, READS, Client, pack
-from mesh.cli.data_directories import SOCKET
 from mesh.cli.demo_nodes import Conversation
-from mesh.cli.errors import ConnectionLost, NoNode
+from mesh.control import requests, server
+from mesh.control.connection import LENGTH, READS, Client, pack
+from mesh.control.data_directories import SOCKET
+from mesh.control.errors import ConnectionLost, NoNode
+from mesh.control.state_requests import Write
 from tests.lan.lan import NEVER_S
-from tests.mesh.cli.fake import FakeNode, served
+from tests.mesh.cli.fake import EXTENSIONS, FakeNode, served
 
 # -- a node that goes away ---------------------------------------------------------------------------------------------
 from tests.mesh.cli.test_control import ask
@@ -114,18 +115,9 @@ def test_a_node_that_ended_before_it_accepted_went_away(tmp_path: Path) -> None:
             client.ask("status")
 
 
-def test_a_node_reads_every_request_there_is() -> None:
-    found, known = [requests.Request], set()
-    while found:
-        kind = found.pop()
-        found += kind.__subclasses__()
-        known |= set() if kind.__subclasses__() else {kind}
-    assert known == {*get_args(requests.AnyRequest)}
-
-
 def test_what_may_be_asked_twice_changes_nothing() -> None:
-    kinds = {each.__struct_config__.tag: each for each in get_args(requests.AnyRequest)}
-    writes = {name for name, each in kinds.items() if issubclass(each, requests.Write)}
+    kinds = requests.requests_in((*requests.CORE, *(each.control for each in EXTENSIONS)))
+    writes = {name for name, each in kinds.items() if issubclass(each, Write)}
     others = {"leave", "retire", "send", "request", "publish", "redeliver", "cut", "heal", "watch", "subscribe"}
     others |= {"drop-space", "discard-letters", "call", "call-stream", "drain", "blob-put", "blob-get"}
     others |= {"task-submit", "task-wish", "task-answer", "task-resolve", "task-watch", "blob-delete"}

@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.cli import data_directories
-from mesh.cli.errors import ControlError
+from mesh.control import data_directories
+from mesh.control.errors import ControlError
 
 names = st.text(min_size=1, max_size=12)
 

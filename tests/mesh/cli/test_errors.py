@@ -10,7 +10,7 @@ import click
 import mesh
 from mesh import NoProvider
 from mesh.cli.commands import gossamer
-from mesh.cli.errors import COMMANDS, Refused
+from mesh.control.errors import COMMANDS, Refused
 
 CONTEXT = click.Context(gossamer)
 ONLY_IN_PROGRAMS = {"`node.stop()`", "`node.store()`"}

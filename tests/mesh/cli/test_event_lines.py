@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from mesh.cli import event_lines
-from mesh.diagnosis import Finding
+from mesh.core.diagnosis import Finding
 from mesh.protocol.facts import Fact, MemberDown, MemberSuspect, MemberUp, PartitionSuspected, PeerRefused
 from mesh.transport.identity import NodeId
 from tests.mesh.cli.fake import ME, OTHER, FakeNode
@@ -17,7 +17,7 @@ BOB = NodeId(bytes(range(2, 34)))
 
 
 class Printed:
-    """In the place of the lines and of the control server."""
+    """In the place of the lines."""
 
     def __init__(self) -> None:
         self.events: list[dict[str, Any]] = []
@@ -30,12 +30,6 @@ class Printed:
     def say(self, text: str) -> None:
         self.texts.append(text)
 
-    def notice(self, fact: Fact) -> None:
-        """For ``gossamer doctor``, later."""
-
-    async def diagnosis(self) -> list[Finding]:
-        return [Finding("bad", "no other member is alive"), Finding("bad", "no multicast", "name one")]
-
 
 async def told(*facts: Fact) -> Printed:
     async def happen() -> AsyncIterator[Fact]:
@@ -43,7 +37,7 @@ async def told(*facts: Fact) -> Printed:
             yield fact
 
     printed: Any = Printed()
-    await event_lines.EventPrinter(FakeNode(), printed, printed).print_events(happen())  # type: ignore[arg-type]
+    await event_lines.EventPrinter(FakeNode(), printed).print_events(happen())  # type: ignore[arg-type]
     printed.events, printed.texts = printed.events[1:], printed.texts[1:]  # whom it knew already
     return printed  # type: ignore[no-any-return]
 
@@ -66,7 +60,11 @@ async def test_a_refusal_is_told_once_with_its_remedy() -> None:
 
 
 async def test_who_is_alone_is_told_why(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def diagnosis(node: FakeNode) -> list[Finding]:
+        return [Finding("bad", "no other member is alive"), Finding("bad", "no multicast", "name one")]
+
+    monkeypatch.setattr(event_lines, "diagnosis", diagnosis)
     monkeypatch.setattr(event_lines, "ALONE_S", 0)
     printed: Any = Printed()
-    await event_lines.EventPrinter(FakeNode(), printed, printed).explain_if_alone()  # type: ignore[arg-type]
+    await event_lines.EventPrinter(FakeNode(), printed).explain_if_alone()  # type: ignore[arg-type]
     assert printed.texts == ["no other node found yet: no multicast — name one"]

@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
-from mesh.cli.errors import ControlError
 from mesh.cli.program import agents_in
+from mesh.control.errors import ControlError
 
 AGENT = """
 from queue import SimpleQueue

@@ -7,8 +7,8 @@ import shlex
 
 import pytest
 
-from mesh.cli.control import TASK_WAIT_S
-from mesh.extension import JOIN_S
+from mesh.control.connection import TASK_WAIT_S
+from mesh.core.extension import JOIN_S
 from mesh.records.records import CREATE_S, LIST_SILENT_S
 from mesh.tasks.handle import LOADED_BYTES_MAX
 from mesh.tasks.store import COMMAND_S

@@ -17,9 +17,9 @@ pytest.importorskip("a2a", reason="needs gossamer[a2a]")
 
 from a2a.client import create_client
 
-from mesh.cli.errors import Misused
 from mesh.cli.gateway import main
 from mesh.cli.gateways import Gateways
+from mesh.control.errors import Misused
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.test_up import gossamer, home
 from tests.mesh.gateway.test_a2a import answers, message

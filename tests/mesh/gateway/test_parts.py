@@ -19,7 +19,7 @@ from google.protobuf.struct_pb2 import Value
 
 from mesh import Part
 from mesh.gateway.a2a.parts import from_a2a, to_a2a
-from mesh.gateway.values import NoParameter, to_arguments, to_json
+from mesh.gateway.base.values import NoParameter, to_arguments, to_json
 
 words = st.text(st.characters(exclude_categories=["Cs"]), max_size=8)
 plain = st.one_of(

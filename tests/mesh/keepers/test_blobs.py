@@ -12,10 +12,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh import BlobsFull, Node, NodeConfig, UnknownBlob
+from mesh.base.state_config import StateConfig
 from mesh.keepers.blobs import BlobRef
 from mesh.keepers.chunks import CHUNK_BYTES, pack, unpack
 from mesh.keepers.temporary import open_beside
-from mesh.state.config import StateConfig
 from sim import World
 from tests.inside import record_store, records
 
@@ -228,7 +228,7 @@ def test_a_temporary_file_of_another_process_with_the_same_id_is_left_alone(tmp_
 @pytest.mark.usefixtures("version_1")
 def test_members_of_a_release_without_keepers_are_not_chosen(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr("mesh.hosting.ARCHIVES", ())
+        patch.setattr("mesh.keepers.extension.ARCHIVES", ())
         oldest = world.spawn(names=[f"oldest{each}" for each in range(4)])
     old, new = world.spawn(names=["old", "new"])
     world.run_for(1.0)

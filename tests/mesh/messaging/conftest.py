@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from mesh.messages import Send
+from mesh.base.messages import Send
+from mesh.base.wire import encode
 from mesh.transport.base import Lane
-from mesh.wire import encode
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import SimNode, World
 from tests import inside

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from mesh import Node
-from mesh.errors import MeshError
+from mesh.base.errors import MeshError
 
 SURE = 2000  # of the 2048 answers that a receiver remembers of one sender: a few of them were not written down here
 SECRET = "courier-" + "0" * 24

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from mesh.errors import BodyInvalid, HandlerFailed, NoHandler, NotReached, RequestTimeout
+from mesh.base.errors import BodyInvalid, HandlerFailed, NoHandler, NotReached, RequestTimeout
 from mesh.messaging.content.received import Message
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World

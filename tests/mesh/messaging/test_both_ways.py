@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from mesh.errors import BodyInvalid, HandlerFailed, MeshError, NoHandler, RequestTimeout
-from mesh.messages import StreamOpen
+from mesh.base.errors import BodyInvalid, HandlerFailed, MeshError, NoHandler, RequestTimeout
+from mesh.base.messages import StreamOpen
 from mesh.messaging.calls import stream_reader
 from mesh.messaging.content.received import Request
 from mesh.transport.errors import ValueRefused

@@ -13,8 +13,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.errors import ChainTooLong, HandlerFailed
-from mesh.messages import ABOUT_BYTES_MAX
+from mesh.base.errors import ChainTooLong, HandlerFailed
+from mesh.base.messages import ABOUT_BYTES_MAX
 from mesh.messaging.content.metadata import CHAIN_MAX, NOTHING, Context, Trace, read_about
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId

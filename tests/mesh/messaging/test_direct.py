@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from mesh.errors import AnswerLost, BodyInvalid, HandlerFailed, NoHandler, NotReached, RequestTimeout
-from mesh.messages import StreamItem
+from mesh.base.errors import AnswerLost, BodyInvalid, HandlerFailed, NoHandler, NotReached, RequestTimeout
+from mesh.base.messages import StreamItem
 from mesh.messaging.calls import stream_reader
 from mesh.messaging.content.handler import Handler
 from mesh.messaging.content.received import Message, Request

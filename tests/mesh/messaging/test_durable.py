@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from mesh.config import NodeConfig
-from mesh.errors import NoSuchLetter, OutboxFull
-from mesh.messages import Post, Receipt
+from mesh.base.errors import NoSuchLetter, OutboxFull
+from mesh.base.messages import Post, Receipt
+from mesh.core.config import NodeConfig
 from mesh.messaging.config import MessagingConfig
 from mesh.protocol.facts import MessageDeadLettered
 from sim.scenarios import away

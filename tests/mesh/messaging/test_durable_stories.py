@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from mesh.config import NodeConfig
-from mesh.errors import StorageFailed
+from mesh.base.errors import StorageFailed
+from mesh.core.config import NodeConfig
 from mesh.messaging.config import MessagingConfig
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World

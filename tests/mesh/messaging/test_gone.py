@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from mesh.config import NodeConfig
-from mesh.errors import MemberGone, NotConfirmed, OutboxFull, UnknownMember
+from mesh.base.errors import MemberGone, NotConfirmed, OutboxFull, UnknownMember
+from mesh.core.config import NodeConfig
 from mesh.messaging.config import MessagingConfig
 from mesh.protocol.facts import MessageDeadLettered
 from mesh.transport.identity import NodeId

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from mesh.errors import SpaceReadOnly
+from mesh.base.errors import SpaceReadOnly
 from sim.node import SimNode
 from sim.scenarios.split import everybody_sees_everybody
 from sim.world import World

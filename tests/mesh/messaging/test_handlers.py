@@ -13,9 +13,9 @@ from typing import Any, Literal, TypedDict
 import msgspec
 import pytest
 
-from mesh.config import NodeConfig
-from mesh.errors import BodyInvalid, Busy, HandlerFailed, MeshError, RequestTimeout
-from mesh.messages import Request as Question
+from mesh.base.errors import BodyInvalid, Busy, HandlerFailed, MeshError, RequestTimeout
+from mesh.base.messages import Request as Question
+from mesh.core.config import NodeConfig
 from mesh.messaging.calls import handlers
 from mesh.messaging.config import MessagingConfig
 from mesh.messaging.content.body import BodyRefused, encode_body

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from mesh.messages import ABOUT_BYTES_MAX, BODY_BYTES_MAX, Post, Send
-from mesh.messages import Request as Question
+from mesh.base.messages import ABOUT_BYTES_MAX, BODY_BYTES_MAX, Post, Send
+from mesh.base.messages import Request as Question
 from mesh.messaging.calls import handlers
 from mesh.messaging.durable import inbox
 from sim.world import SimNode, World

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.errors import Busy, HandlerFailed, RequestTimeout
+from mesh.base.errors import Busy, HandlerFailed, RequestTimeout
 from mesh.messaging.calls.idempotency import ANSWERS_MAX, ASKERS_MAX, BYTES_MAX, EXTRA, SHARE, WINDOW_NS, Once, Slot
 from mesh.transport.identity import NodeId
 from sim.scenarios.split import everybody_sees_everybody

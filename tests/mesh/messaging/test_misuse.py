@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from crdt import InvalidValue
-from mesh.errors import NoHandler
+from mesh.base.errors import NoHandler
 from mesh.protocol.facts import EventLoopBlocked, PeerMisbehaved
 from sim.world import World
 from tests.mesh.messaging.conftest import Start

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from mesh.errors import Expired, MeshError, RequestTimeout
+from mesh.base.errors import Expired, MeshError, RequestTimeout
 from sim.world import SimNode, World
 from tests import inside
 from tests.mesh.messaging.conftest import Start

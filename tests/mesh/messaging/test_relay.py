@@ -7,15 +7,15 @@ from typing import Any
 import msgspec
 import pytest
 
-from mesh.config import NodeConfig
-from mesh.errors import NotReached, UnknownMember
-from mesh.messages import Relayed, Send
+from mesh.base.errors import NotReached, UnknownMember
+from mesh.base.messages import Relayed, Send
+from mesh.base.wire import encode
+from mesh.core.config import NodeConfig
 from mesh.messaging.routing import relay
 from mesh.protocol.hyparview import HyParViewConfig
 from mesh.protocol.stack import StackConfig
 from mesh.transport.base import Lane
 from mesh.transport.identity import ED25519, Identity, NodeId
-from mesh.wire import encode
 from sim.world import SimNode, World
 from tests import inside
 from tests.mesh.messaging.conftest import Start

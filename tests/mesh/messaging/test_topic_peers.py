@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.messages import Evidence, Gone, Had, Have, IHave, Past
+from mesh.base.messages import Evidence, Gone, Had, Have, IHave, Past
 from mesh.messaging.topics.topic import TOPICS
 from mesh.protocol.effects import Slot
 from mesh.protocol.facts import LogForked

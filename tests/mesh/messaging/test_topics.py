@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from mesh.config import NodeConfig
-from mesh.errors import PublishFull
+from mesh.base.errors import PublishFull
+from mesh.core.config import NodeConfig
 from mesh.messaging.config import MessagingConfig
 from mesh.messaging.topics.subscription import TopicMessage
 from mesh.messaging.topics.topic import Topics

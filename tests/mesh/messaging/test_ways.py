@@ -9,10 +9,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from mesh.config import NodeConfig
-from mesh.errors import AnswerLost, HandlerFailed, NoHandler
-from mesh.messages import Disconnect, Relayed, Send
-from mesh.messages import Request as Ask
+from mesh.base.errors import AnswerLost, HandlerFailed, NoHandler
+from mesh.base.messages import Disconnect, Relayed, Send
+from mesh.base.messages import Request as Ask
+from mesh.base.wire import decode, encode, with_hops
+from mesh.core.config import NodeConfig
 from mesh.messaging.calls import stream_reader
 from mesh.messaging.calls.requests import PRIORITIES
 from mesh.messaging.routing.loopback import BYTES_MAX, Loopback
@@ -21,7 +22,6 @@ from mesh.protocol.hyparview import HyParViewConfig
 from mesh.protocol.stack import StackConfig
 from mesh.transport.base import Lane
 from mesh.transport.identity import NodeId
-from mesh.wire import decode, encode, with_hops
 from sim.world import SimNode, World
 from tests import inside
 from tests.fake_env import FakeEnv

@@ -8,7 +8,8 @@ from random import Random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh import messages as m
+from mesh.base import messages as m
+from mesh.base.wire import encode
 from mesh.protocol import effects as fx
 from mesh.protocol.antientropy import AntiEntropyConfig
 from mesh.protocol.effects import Head, Slot
@@ -18,7 +19,6 @@ from mesh.protocol.stack import Stack, StackConfig
 from mesh.protocol.swim import SwimConfig
 from mesh.transport.base import SECOND
 from mesh.transport.identity import Identity, NodeId, Origin
-from mesh.wire import encode
 from tests.box import MESH, QuickSuite
 from tests.pair import Wire
 

@@ -6,7 +6,7 @@ from collections import deque
 from itertools import pairwise
 from random import Random
 
-from mesh.messages import Contact, Disconnect, Records, Shuffle
+from mesh.base.messages import Contact, Disconnect, Records, Shuffle
 from mesh.protocol import effects as fx
 from mesh.protocol.facts import LinkLost
 from mesh.protocol.hyparview import DUTY, HyParView, HyParViewConfig

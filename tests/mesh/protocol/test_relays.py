@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from mesh.messages import Graft, IHave, Listen, Prune
+from mesh.base.messages import Graft, IHave, Listen, Prune
 from mesh.protocol.announcements import CROWD_LOGS, IHAVE
 from mesh.protocol.effects import (
     Effect,

@@ -8,7 +8,7 @@ from random import Random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.messages import ENTRIES_MAX, Digest, Graft, Have, IHave, LinkMessage, Vector, Want
+from mesh.base.messages import ENTRIES_MAX, Digest, Graft, Have, IHave, LinkMessage, Vector, Want
 from mesh.protocol import effects as fx
 from mesh.protocol.effects import Effect, Event, Head, Slot
 from mesh.protocol.logs import NOTHING, Logs

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from mesh.messages import Graft, IHave, Listen, Prune, Vector, Want
+from mesh.base.messages import Graft, IHave, Listen, Prune, Vector, Want
 from mesh.protocol.frame_sources import TellersConfig
 from tests.mesh.protocol.test_overlay import grown
 from tests.pair import Wire

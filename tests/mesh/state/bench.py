@@ -8,11 +8,12 @@ from random import Random
 from typing import Any
 
 from crdt import Document
-from mesh.messages import CHUNK_BYTES_MAX, Evidence, LinkMessage, SnapshotPart, Want
+from mesh.base.messages import CHUNK_BYTES_MAX, Evidence, LinkMessage, SnapshotPart, Want
+from mesh.base.state_config import StateConfig
+from mesh.base.wire import decode, encode
 from mesh.protocol.effects import Event, Held, Slot
 from mesh.protocol.facts import Fact
 from mesh.state.base.services import Services
-from mesh.state.config import StateConfig
 from mesh.state.disk.memory import MemoryStorage
 from mesh.state.replica import own_log
 from mesh.state.replica.actions import Actions
@@ -24,7 +25,6 @@ from mesh.state.spaces import Spaces
 from mesh.transport.base import Cut, Put, Storage, StorageFault
 from mesh.transport.frame import seal
 from mesh.transport.identity import Identity, Mesh, NodeId, Origin
-from mesh.wire import decode, encode
 from tests import inside
 from tests.fake_env import FakeEnv, FastSuite
 

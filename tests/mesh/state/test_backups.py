@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.messages import Have
+from mesh.base.messages import Have
 from mesh.protocol.facts import (
     LogForked,
     LogRenewed,

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.errors import NotConfirmed
+from mesh.base.errors import NotConfirmed
 from mesh.state.base import records
 from mesh.transport.base import SECOND
 from mesh.transport.identity import NodeId

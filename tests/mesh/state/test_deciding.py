@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from mesh.state.config import StateConfig
+from mesh.base.state_config import StateConfig
 from mesh.state.replica import base, folding
 from mesh.state.replica.actions import Actions, Bridge, Keep, Save, Sweep, Work
 from mesh.state.replica.snapshot import Snapshot

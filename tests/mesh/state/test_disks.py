@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdt import fold
-from mesh.errors import BacklogFull, SpaceReadOnly
+from mesh.base.errors import BacklogFull, SpaceReadOnly
 from mesh.protocol.facts import (
     Dropped,
     LogForked,

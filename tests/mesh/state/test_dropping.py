@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from mesh.errors import SpaceDropped, TooManySpaces
+from mesh.base.errors import SpaceDropped, TooManySpaces
 from mesh.protocol.effects import Ended
 from mesh.protocol.facts import Dropped, SpaceRemoved
 from mesh.protocol.generations import Generations, read_stream

@@ -12,7 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crdt import fold as with_events
-from mesh.messages import Durable, DurableAsk, Have
+from mesh.base.messages import Durable, DurableAsk, Have
+from mesh.base.wire import decode
 from mesh.protocol.effects import Held
 from mesh.protocol.facts import Dropped
 from mesh.state.base import records
@@ -24,7 +25,6 @@ from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.transport.frame import parse
 from mesh.transport.identity import NodeId
 from mesh.transport.worker_process import Helper
-from mesh.wire import decode
 from tests import inside
 from tests.mesh.state.bench import MESH, Peer, Table, forged, slot_of, write
 

@@ -6,14 +6,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.messages import Evidence
+from mesh.base.messages import Evidence
+from mesh.base.wire import encode
 from mesh.protocol.facts import Dropped
 from mesh.state.replica.fork_proof import Proof
 from mesh.transport.errors import FrameInvalid
 from mesh.transport.frame import GENESIS, SignedFrame, seal
 from mesh.transport.identity import ED25519, Identity
 from mesh.transport.mesh_keys import admission
-from mesh.wire import encode
 from tests import inside
 from tests.mesh.state.bench import MESH as BENCH_MESH
 from tests.mesh.state.bench import Peer, Table

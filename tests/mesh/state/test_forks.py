@@ -5,7 +5,8 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.messages import Evidence
+from mesh.base.messages import Evidence
+from mesh.base.wire import encode
 from mesh.protocol.effects import Forked
 from mesh.protocol.facts import (
     LogForked,
@@ -13,7 +14,6 @@ from mesh.protocol.facts import (
     StateLost,
 )
 from mesh.transport.frame import GENESIS, parse
-from mesh.wire import encode
 from tests.mesh.state.bench import Peer, Table, forged, frames_of, pair, slot_of
 
 

@@ -8,7 +8,7 @@ import pytest
 from crdt import Document, fold
 from crdt.engine import snapshot as snapshots
 from mesh import Node, NodeConfig
-from mesh.state.config import StateConfig
+from mesh.base.state_config import StateConfig
 from mesh.state.disk.journal import Journal
 from mesh.state.replica import new_document
 from mesh.state.replica.actions import Work

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.state.config import StateConfig
+from mesh.base.state_config import StateConfig
 from mesh.state.disk.journal import BREATH_NS, GIVE_WAY_NS_MAX, LONG_TURN_NS, Journal
 from mesh.state.disk.memory import MemoryStorage
 from mesh.transport.base import Cut, Put, StorageFault

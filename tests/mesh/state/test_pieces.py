@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from mesh.base.state_config import StateConfig
 from mesh.protocol.facts import LogRenewed, StateDamaged, StateLost
 from mesh.state.base import records
-from mesh.state.config import StateConfig
 from mesh.state.disk import pieces
 from mesh.state.disk.journal import Journal
 from mesh.state.disk.memory import MemoryStorage

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.errors import SpaceReadOnly, SpaceRestoring
+from mesh.base.errors import SpaceReadOnly, SpaceRestoring
 from mesh.protocol.facts import LogForked, StateLost
 from mesh.transport.frame import parse
 from tests import inside

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.errors import SpaceReadOnly
+from mesh.base.errors import SpaceReadOnly
 from mesh.protocol.facts import (
     LogForked,
     LogRenewed,

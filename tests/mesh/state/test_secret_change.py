@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from mesh.errors import DataOfAnotherMesh
-from mesh.messages import Have
+from mesh.base.errors import DataOfAnotherMesh
+from mesh.base.messages import Have
 from mesh.protocol.effects import Forked
 from mesh.protocol.facts import LogForked, LogRenewed, StateLost, WritesLost
 from mesh.state.base import records

@@ -1,7 +1,7 @@
 """More state comes from a peer than a node takes, or than its disk keeps up with."""
 
 from mesh import Dropped, NodeConfig, PeerMisbehaved
-from mesh.state.config import StateConfig
+from mesh.base.state_config import StateConfig
 from sim import World, converged
 
 

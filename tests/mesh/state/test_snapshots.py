@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.messages import CHUNK_BYTES_MAX, PARTS_AHEAD, SnapshotPart, SnapshotPull
+from mesh.base.messages import CHUNK_BYTES_MAX, PARTS_AHEAD, SnapshotPart, SnapshotPull
+from mesh.base.wire import decode
 from mesh.protocol.facts import Dropped
 from mesh.state.intake.snapshot_transfers import STILL_NS
 from mesh.state.replica.snapshot import Snapshot
 from mesh.transport.base import SECOND
 from mesh.transport.errors import PeerFault
 from mesh.transport.frame import parse, parse_stub
-from mesh.wire import decode
 from tests import inside
 from tests.mesh.state.bench import MESH, Peer, Table, slot_of, write
 

@@ -10,14 +10,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crdt import Document
-from mesh.errors import TooManySpaces
+from mesh.base.errors import TooManySpaces
+from mesh.base.state_config import FRAME_OPERATIONS, TURN_NS_MAX, StateConfig
 from mesh.protocol.effects import Gap, Held, Implied, Repeated
 from mesh.protocol.facts import (
     ClockAhead,
     Dropped,
     SpaceStalled,
 )
-from mesh.state.config import FRAME_OPERATIONS, TURN_NS_MAX, StateConfig
 from mesh.state.disk.journal import UNASKED_BYTES_MAX, Journal
 from mesh.transport.base import SECOND
 from mesh.transport.frame import GENESIS, parse

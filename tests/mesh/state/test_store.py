@@ -14,9 +14,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mesh import Node, NodeConfig, Store
-from mesh.errors import Closed, StorageFault
+from mesh.base.errors import Closed, StorageFault
+from mesh.base.state_config import StateConfig
 from mesh.state.base import records
-from mesh.state.config import StateConfig
 from mesh.state.store import KEY_BYTES_MAX, UPDATE_BYTES_MAX
 from mesh.transport.errors import ValueRefused
 from sim import World

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.errors import SpaceReadOnly
+from mesh.base.errors import SpaceReadOnly
 from mesh.protocol.facts import LogForked
 from tests import inside
 from tests.mesh.state.bench import Disk, Peer, Table

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.state.config import StateConfig
+from mesh.base.state_config import StateConfig
 from mesh.state.intake.verifier import LONE_OPERATIONS, Pending, Verifier
 from mesh.transport.frame import GENESIS, SignedFrame, seal
 from mesh.transport.identity import Identity, Mesh

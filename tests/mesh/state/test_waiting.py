@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from mesh.errors import Closed, NotConfirmed, SpaceReadOnly, TransactionSpansAwait
+from mesh.base.errors import Closed, NotConfirmed, SpaceReadOnly, TransactionSpansAwait
+from mesh.base.wire import encode
 from mesh.protocol.facts import LogForked
 from mesh.state.replica import bridge
 from mesh.state.replica.fork_proof import Proof
 from mesh.transport.frame import GENESIS, parse
-from mesh.wire import encode
 from tests import inside
 from tests.mesh.state.bench import Peer, Table, forged, frames_of, slot_of
 

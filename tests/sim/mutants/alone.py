@@ -14,10 +14,10 @@ from contextlib import ExitStack, contextmanager
 from typing import Any
 from unittest.mock import patch
 
-from sim.checkers import bounds, convergence
+from sim import convergence
+from sim.checkers import bounds
 from sim.checkers.calls import Calls
 from sim.checkers.causality import Causality
-from sim.checkers.convergence import converged
 from sim.checkers.counting import Tally
 from sim.checkers.delivery import Delivered
 from sim.checkers.losses import Losses
@@ -25,6 +25,7 @@ from sim.checkers.messages import Letters, Reader
 from sim.checkers.overlay import Connected
 from sim.checkers.steps import Steps
 from sim.checkers.winners import Winners
+from sim.convergence import converged
 from tests.sim.mutants import MUTANTS
 
 Off = tuple[Any, str, Any]  # where a checker is looked up, its name there, and what stands in for it

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import Any
 from unittest.mock import patch
 
+from mesh.core.runtime import Runtime
 from mesh.protocol.facts import StateDamaged
-from mesh.runtime import Runtime
 from mesh.state import space
 from mesh.state.base import records
 from mesh.state.members.quorum import Quorum

@@ -7,8 +7,11 @@ from dataclasses import replace
 from typing import Any
 from unittest.mock import patch
 
-from mesh import runtime
-from mesh.messages import Graft, Want
+from mesh.base.messages import Graft, Want
+from mesh.base.wire import KindUnknown
+from mesh.core import runtime
+from mesh.core.runtime import Runtime
+from mesh.core.serving import Serving
 from mesh.protocol import effects as do
 from mesh.protocol.announcements import Announcements
 from mesh.protocol.antientropy import AntiEntropy
@@ -17,13 +20,10 @@ from mesh.protocol.plumtree import Plumtree
 from mesh.protocol.roster import Roster
 from mesh.protocol.stack import Stack
 from mesh.protocol.swim import Swim
-from mesh.runtime import Runtime
-from mesh.serving import Serving
 from mesh.transport.base import SECOND
 from mesh.transport.dialer import Dialer
 from mesh.transport.errors import PeerFault
 from mesh.transport.lanes import Lanes
-from mesh.wire import KindUnknown
 from tests.sim.mutants.mutant import mutant
 
 

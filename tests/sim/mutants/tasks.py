@@ -15,7 +15,7 @@ from itertools import islice
 from typing import Any
 from unittest.mock import AsyncMock, patch
 
-from mesh.extension import Context
+from mesh.core.extension import Context
 from mesh.records import writer
 from mesh.records.members import Members
 from mesh.records.records import Records
@@ -23,9 +23,9 @@ from mesh.records.repair import Repair
 from mesh.records.store import RecordStore
 from mesh.tasks import values
 from mesh.tasks.attempt import Attempt
+from mesh.tasks.engine import Engine
 from mesh.tasks.entries import Answered, StepFailed, TimedOut
 from mesh.tasks.status import Status
-from mesh.tasks.tasks import Tasks
 from tests.mesh.tasks.promises.generator import case_of
 from tests.mesh.tasks.promises.laws import violations
 from tests.mesh.tasks.promises.simulation import simulate
@@ -108,7 +108,7 @@ def no_hand_over() -> Iterator[None]:
 @mutant("one answer", 1297, 1633, 500)
 def late_answer_is_accepted() -> Iterator[None]:
     """An answer replaces the timeout of its question."""
-    refusal, init = Status.refusal, Tasks.__init__
+    refusal, init = Status.refusal, Engine.__init__
 
     def accept(self: Status, command: Any) -> Any:
         outcome = self.outcomes.get(command.name) if isinstance(command, Answered) else None
@@ -116,11 +116,11 @@ def late_answer_is_accepted() -> Iterator[None]:
             del self.outcomes[command.name]
         return refusal(self, command)
 
-    def without_clock(self: Tasks, *arguments: Any) -> None:
+    def without_clock(self: Engine, *arguments: Any) -> None:
         init(self, *arguments)
         self.now_ms = AsyncMock(return_value=0)
 
-    with patch.object(Status, "refusal", accept), patch.object(Tasks, "__init__", without_clock):
+    with patch.object(Status, "refusal", accept), patch.object(Engine, "__init__", without_clock):
         yield
 
 

@@ -8,7 +8,9 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from mesh.messages import Evidence, Had, Relayed
+from mesh.base.messages import Evidence, Had, Relayed
+from mesh.base.wire import decode, encode
+from mesh.core.runtime import Runtime
 from mesh.messaging.calls.stream_reader import StreamReaders
 from mesh.messaging.calls.stream_sender import StreamSenders
 from mesh.messaging.routing.relay import Relay
@@ -16,10 +18,8 @@ from mesh.messaging.topics.readers import Readers
 from mesh.messaging.topics.topic import Topics
 from mesh.messaging.topics.topicforks import TopicForks
 from mesh.messaging.topics.topiclog import TopicLog
-from mesh.runtime import Runtime
 from mesh.transport.base import MILLISECOND, Lane
 from mesh.transport.identity import NodeId
-from mesh.wire import decode, encode
 from tests.sim.mutants.mutant import mutant
 
 # -- streams -----------------------------------------------------------------------------------------------------------

@@ -1,0 +1,6 @@
+from mesh.agents import agent
+from mesh.node import Node
+
+class Agent(agent.Agent):
+    @property
+    def node(self) -> Node: ...

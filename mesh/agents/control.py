@@ -1,0 +1,111 @@
+"""The control requests about agents."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from dataclasses import asdict
+from typing import Annotated, Any
+
+from msgspec import Meta
+
+from mesh.agents.extension import AgentsExtension
+from mesh.agents.records import AgentRecord, Capability
+from mesh.agents.wire import DRAIN
+from mesh.core.control_request import ControlRequest, ControlStream, Name, Seconds, member
+from mesh.core.node import CoreNode
+
+
+class Agents(ControlRequest, frozen=True, tag="agents"):
+    """The agents of all nodes. Each field is a filter."""
+
+    capability: Name | None = None
+    type: Name | None = None
+    tag: Name | None = None
+    namespace: Name | None = None
+
+    async def answer(self, node: CoreNode) -> Any:
+        agents = AgentsExtension.of(node).list(self.capability, type=self.type, tag=self.tag, namespace=self.namespace)
+        return [*map(agent_fields, agents)]
+
+
+class Pools(ControlRequest, frozen=True, tag="pools"):
+    """The capabilities of a namespace, with how many agents offer each and how busy they are."""
+
+    namespace: Name = "default"
+
+    async def answer(self, node: CoreNode) -> Any:
+        return [asdict(each) for each in await AgentsExtension.of(node).namespace(self.namespace).pools()]
+
+
+class Wanted(ControlRequest, frozen=True):
+    """The base class of calls: the function of an agent, and its arguments."""
+
+    capability: Name
+    arguments: Any = None
+    version: Name | None = None
+    namespace: Name = "default"
+    agent: Name | None = None
+
+
+class Call(Wanted, frozen=True, tag="call"):
+    """The answer of an agent that offers ``capability``."""
+
+    timeout: Seconds = 30.0
+    retries: Annotated[int, Meta(ge=0, le=100)] | None = None
+
+    async def answer(self, node: CoreNode) -> Any:
+        return await AgentsExtension.of(node).call(
+            self.capability, self.arguments, timeout=self.timeout, retries=self.retries, version=self.version,
+            namespace=self.namespace, agent=self.agent,
+        )  # fmt: skip
+
+
+class ExplainCall(Wanted, frozen=True, tag="explain-call"):
+    """Which agents would be asked, the best first, and why."""
+
+    async def answer(self, node: CoreNode) -> Any:
+        return AgentsExtension.of(node).explain(self.capability, version=self.version, namespace=self.namespace)
+
+
+class CallStream(Wanted, ControlStream, frozen=True, tag="call-stream"):
+    """The items that an agent yields: a stream."""
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        answers = AgentsExtension.of(node).call(
+            self.capability, self.arguments, stream=True, version=self.version, namespace=self.namespace,
+            agent=self.agent,
+        )  # fmt: skip
+        async with aclosing(answers):
+            async for item in answers:
+                yield item
+
+
+class Drain(ControlRequest, frozen=True, tag="drain"):
+    """Let the agents of a node (default: this one) finish their calls and refuse new ones. ``end`` undoes this."""
+
+    member: Name | None = None
+    end: bool = False
+    timeout: Seconds = 300.0
+
+    async def answer(self, node: CoreNode) -> Any:
+        to = node.id if self.member is None else member(self.member)
+        return await node.request(to, DRAIN, not self.end, timeout=self.timeout)
+
+
+def agent_fields(agent: AgentRecord) -> dict[str, Any]:
+    """An agent as ``agents --json`` prints it."""
+    return {
+        "name": agent.name, "namespace": agent.namespace, "node": agent.node.as_dict(), "type": agent.type,
+        "tags": list(agent.tags), "state": agent.state, "ready": agent.ready, "stale": agent.stale,
+        "age_s": round(agent.age_s, 3), "callers": None if agent.callers is None else list(agent.callers),
+        "capabilities": {name: _offer_fields(each) for name, each in agent.capabilities.items()},
+        "tasks": {each.name: _offer_fields(each) for each in agent.tasks},
+    }  # fmt: skip
+
+
+def _offer_fields(offer: Capability) -> dict[str, Any]:
+    return {
+        "version": offer.version, "tags": list(offer.tags), "idempotent": offer.idempotent, "streams": offer.streams,
+        "description": offer.description, "arguments": offer.arguments, "result": offer.result,
+    }  # fmt: skip

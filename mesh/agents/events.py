@@ -1,0 +1,42 @@
+"""The events of quotas."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import ClassVar
+
+from mesh.protocol.facts import Fact
+
+__all__ = ["QuotaOverdrawn", "QuotaReclaimed", "QuotaRevoked"]
+
+
+@dataclass(frozen=True, slots=True)
+class QuotaReclaimed(Fact):
+    """This node took over ``units`` of ``quota`` from retired nodes, or from logs that ended. If such a node still
+    runs, or used units without reaching any member, the limit can be exceeded by that many."""
+
+    name: ClassVar[str] = "quota.reclaimed"
+    level: ClassVar[str] = "warning"
+    quota: str
+    units: int
+
+
+@dataclass(frozen=True, slots=True)
+class QuotaRevoked(Fact):
+    """This node was retired, and another one took over its ``units`` of ``quota``. If this node used them meanwhile,
+    the limit may have been exceeded."""
+
+    name: ClassVar[str] = "quota.revoked"
+    level: ClassVar[str] = "warning"
+    quota: str
+    units: int
+
+
+@dataclass(frozen=True, slots=True)
+class QuotaOverdrawn(Fact):
+    """``units`` of ``quota`` were given out twice. They are deducted from the free units, or from later grants."""
+
+    name: ClassVar[str] = "quota.overdrawn"
+    level: ClassVar[str] = "warning"
+    quota: str
+    units: int

@@ -1,0 +1,106 @@
+"""The extension for agents: those that run on this node, and the calls that it makes."""
+
+from __future__ import annotations
+
+import builtins
+from collections.abc import Callable, Coroutine, Iterable
+from typing import TYPE_CHECKING, Any
+
+from mesh.agents.quota_service import QuotaExtension
+from mesh.core.extension import Context, Extension
+
+if TYPE_CHECKING:
+    from mesh.agents.agent import Agent
+    from mesh.agents.caller import Selector
+    from mesh.agents.host import Host, TaskRunner
+    from mesh.agents.namespace import Namespace
+    from mesh.agents.records import AgentRecord
+
+CALL_S = 30.0
+
+
+class AgentsExtension(Extension):
+    """``Node`` describes the methods. The extension for tasks sets ``task_runner``."""
+
+    control = "mesh.agents.control"
+    task_runner: Callable[[], TaskRunner]
+
+    def __init__(self) -> None:
+        self._added: builtins.list[Agent] = []  # they start again with the node
+        self._host: Host | None = None
+
+    def open(self, context: Context) -> None:
+        super().open(context)
+        self._calls = context.metrics.counter("agent_calls_total", "Calls of agents that this node has made.")
+
+    def start(self) -> None:
+        for each in self._added:
+            self.host.add(each)
+
+    def close(self) -> None:
+        host, self._host = self._host, None
+        if host is not None:
+            host.close()
+        super().close()
+
+    @property
+    def host(self) -> Host:
+        """The running agents and the directory, created at first use."""
+        if self._host is None:
+            from mesh.agents.host import Host
+
+            self._host = Host(self.context, self.task_runner)
+        return self._host
+
+    def add(self, agent: Agent) -> Agent:
+        if agent not in self._added:
+            if self._context is not None:
+                self.host.add(agent)
+            self._added.append(agent)
+        return agent
+
+    def list(
+        self, capability: str | None = None, *, type: str | None = None, tag: str | None = None,
+        namespace: str | None = None,
+    ) -> builtins.list[AgentRecord]:  # fmt: skip
+        return [
+            each
+            for each in self.host.directory.records()
+            if (capability is None or capability in each.capabilities)
+            and (type is None or each.type == type)
+            and (tag is None or tag in each.tags or any(tag in offer.tags for offer in each.capabilities.values()))
+            and (namespace is None or each.namespace == namespace)
+        ]
+
+    def call(
+        self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
+        stream: bool = False, key: str = "", **selected: Any,
+    ) -> Any:  # fmt: skip
+        """``selected``: the fields of a ``Selector``."""
+        caller, selector = self.host.caller, _selector(capability, **selected)
+        self._calls.add()
+        if stream:
+            return caller.stream(selector, arguments)
+        return caller.call(selector, arguments, timeout=timeout, retries=retries, key=key)
+
+    def call_each(
+        self, capability: str, items: Iterable[Any], *, namespace: str, **options: Any
+    ) -> Coroutine[Any, Any, builtins.list[Any]]:
+        from mesh.agents.parallel_map import ParallelMap
+
+        return ParallelMap(self.host.caller, _selector(capability, namespace=namespace), [*items], **options).run()
+
+    def explain(self, capability: str, **selected: Any) -> builtins.list[dict[str, Any]]:
+        return self.host.caller.explain(_selector(capability, **selected))
+
+    def namespace(self, name: str) -> Namespace:
+        from mesh.agents.namespace import Namespace
+
+        node = self.context.node
+        return Namespace(node, name, QuotaExtension.of(node).quotas)
+
+
+def _selector(capability: str, **selected: Any) -> Selector:
+    from mesh.agents.caller import Selector
+
+    return Selector(capability=capability, **selected)

@@ -1,0 +1,3 @@
+"""What all layers of a node share: errors, the messages on a link, and small helpers."""
+
+__all__: list[str] = []

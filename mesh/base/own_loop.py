@@ -1,0 +1,21 @@
+"""Checks that a node is used on its own event loop, in its own thread and process."""
+
+from __future__ import annotations
+
+from mesh.base.errors import AnotherLoop, AnotherThread
+from mesh.transport.base import Env
+from mesh.transport.errors import Forked
+
+
+def check_home(env: Env, what: str) -> None:
+    """Raise unless the caller may use what lives in ``env``: ``AnotherThread``, ``AnotherLoop``, and ``Forked`` in a
+    forked process. Nothing has happened then."""
+    match env.elsewhere():
+        case "":
+            return
+        case "thread":
+            raise AnotherThread(what)
+        case "process":
+            raise Forked
+        case where:
+            raise AnotherLoop(what, is_closed=where == "closed loop")

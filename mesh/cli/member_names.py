@@ -1,0 +1,27 @@
+"""The names of members, for commands that print who did something."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from mesh.cli.values import escape
+from mesh.control.connection import Client
+from mesh.control.errors import ControlError
+
+ID_LETTERS = 51  # that identify the node: in the text of an actor, the 52nd includes a bit of its log id
+
+
+class Names:
+    """The names of the members, by id. They are fetched from the node when an unknown id appears."""
+
+    def __init__(self, client: Client) -> None:
+        self._data = client.data
+        self._known: dict[str, str] = {}
+
+    def of(self, who: str) -> str:
+        """Return the escaped name for a node id or an actor, or the first letters of an id that is not a member's."""
+        node = who[:ID_LETTERS]
+        if node not in self._known:
+            with suppress(ControlError), Client(self._data) as client:
+                self._known |= {each["id"][:ID_LETTERS]: each["name"] for each in client.ask("members", wait=5.0)}
+        return escape(self._known.setdefault(node, node[:8]))

@@ -1,0 +1,133 @@
+"""The control requests about the node itself and its members."""
+
+from __future__ import annotations
+
+import os
+from collections import deque
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated, Any
+
+from msgspec import Meta
+
+from mesh.core.control_request import ControlRequest, Name, NotSo, member
+from mesh.core.diagnosis import Finding, diagnose
+from mesh.core.extension import Extension
+from mesh.core.node import CoreNode
+from mesh.protocol.facts import ClockAhead, Fact, PeerMisbehaved, PeerRefused
+from mesh.transport.identity import NodeId
+
+NOTICED_MAX = 64  # past events that are kept for `gossamer doctor`; the oldest is dropped
+
+
+class Process(Extension):
+    """What the process knows that runs a node for commands.
+
+    ``chaos`` allows the requests that inject faults. ``invitation`` has the settings to join as this node did.
+    """
+
+    def __init__(self) -> None:
+        self.data, self.version, self.chaos = Path(), "", False
+        self.invitation: Mapping[str, Any] = {}
+        self.noticed: deque[dict[str, Any]] = deque(maxlen=NOTICED_MAX)
+
+    def metrics(self) -> dict[str, float]:
+        """Those of all extensions."""
+        return {} if self._context is None else self._context.metrics.values()
+
+    def notice(self, fact: Fact) -> None:
+        """Record the events that ``gossamer doctor`` needs, such as refused peers and clocks that are ahead."""
+        match fact:
+            case PeerRefused():
+                peer = None if fact.peer is None else str(fact.peer)
+                self.noticed.append({"kind": "refused", "address": fact.address, "reason": fact.reason, "peer": peer})
+            case ClockAhead():
+                self.noticed.append({"kind": "clock", "member": fact.origin.node.short, "by_ms": fact.by_ms})
+            case PeerMisbehaved():
+                self.noticed.append({"kind": "misbehaved", "member": fact.peer.short, "rule": fact.rule})
+
+    def check_chaos(self) -> None:
+        """Raises ``NotSo`` unless faults may be injected."""
+        if not self.chaos:
+            raise NotSo("this node does not allow faults on purpose; start it with: gossamer up --chaos")
+
+
+async def diagnosis(node: CoreNode) -> list[Finding]:
+    """The current findings of ``gossamer doctor``."""
+    return diagnose(await Status().answer(node), await Members().answer(node), await Explain().answer(node))
+
+
+class Status(ControlRequest, frozen=True, tag="status"):
+    """The identity and state of the node."""
+
+    async def answer(self, node: CoreNode) -> Any:
+        process, members = Process.of(node), node.members()
+        states = {state: sum(each.state == state for each in members) for state in ("alive", "suspect", "down", "left")}
+        return {
+            "id": str(node.id), "name": node.name, "mesh": node.mesh_name, "addresses": list(node.addresses),
+            "data": str(process.data), "pid": os.getpid(), "version": process.version, "members": states,
+            "loopback_only": node.is_loopback_only, "chaos": process.chaos, "metrics": process.metrics(),
+        }  # fmt: skip
+
+
+class Members(ControlRequest, frozen=True, tag="members"):
+    """All members that the node knows, itself included."""
+
+    async def answer(self, node: CoreNode) -> Any:
+        return [each.as_dict() for each in node.members()]
+
+
+class Explain(ControlRequest, frozen=True, tag="explain"):
+    """Why the node did or did not reach each peer."""
+
+    async def answer(self, node: CoreNode) -> Any:
+        return [*node.explain(), *Process.of(node).noticed]
+
+
+class Invite(ControlRequest, frozen=True, tag="invite"):
+    """What another node of this user needs to join through this one; the secret only as the name of its file."""
+
+    async def answer(self, node: CoreNode) -> Any:
+        return {
+            "mesh": node.mesh_name,
+            "name": node.name,
+            "addresses": list(node.addresses),
+            **Process.of(node).invitation,
+        }
+
+
+class Leave(ControlRequest, frozen=True, tag="leave"):
+    """Leave the mesh, then end the process."""
+
+    async def answer(self, node: CoreNode) -> Any:
+        return True  # the server does the rest
+
+
+class Retire(ControlRequest, frozen=True, tag="retire"):
+    """Declare that a member will not return, and close its logs."""
+
+    member: Name
+
+    async def answer(self, node: CoreNode) -> Any:
+        node.retire(member(self.member))
+        return True
+
+
+class Cut(ControlRequest, frozen=True, tag="cut"):
+    """Block all traffic to and from these nodes (``up --chaos`` only)."""
+
+    nodes: Annotated[list[Name], Meta(max_length=1024)]
+
+    async def answer(self, node: CoreNode) -> Any:
+        Process.of(node).check_chaos()
+        node.chaos_cut([NodeId.parse(each) for each in self.nodes])
+        return True
+
+
+class Heal(ControlRequest, frozen=True, tag="heal"):
+    """Undo ``Cut`` (``up --chaos`` only)."""
+
+    async def answer(self, node: CoreNode) -> Any:
+        Process.of(node).check_chaos()
+        node.chaos_heal()
+        return True

@@ -1,0 +1,195 @@
+"""The control requests about shared state."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from typing import Annotated, Any, Literal, TypeAlias
+
+from msgspec import Meta
+
+from crdt import TypeClash
+from mesh.core.control_request import ControlRequest, ControlStream, Name, NotSo, Seconds
+from mesh.core.node import CoreNode
+from mesh.state.space import Space
+
+Key: TypeAlias = Annotated[str, Meta(max_length=512)]
+Amount: TypeAlias = Annotated[int, Meta(ge=-(1 << 62), le=1 << 62)]
+Level: TypeAlias = Literal["one", "quorum", "all"]
+
+KEYS_MAX = 1000  # for shell completion
+_NOTHING = object()  # not a value: None is one
+
+
+class Get(ControlRequest, frozen=True, tag="get"):
+    """The value under ``key``."""
+
+    key: Key
+    space: Name = "main"
+
+    async def answer(self, node: CoreNode) -> Any:
+        value = node.space(self.space).get(self.key, _NOTHING)
+        if value is _NOTHING:
+            raise NotSo(f"the space {self.space!r} has no key {self.key!r}")
+        return value
+
+
+class Keys(ControlRequest, frozen=True, tag="keys"):
+    """The keys of a space that begin with ``prefix``, at most a thousand, for shell completion."""
+
+    prefix: Annotated[str, Meta(max_length=512)] = ""
+    space: Name = "main"
+
+    async def answer(self, node: CoreNode) -> Any:
+        return sorted(key for key in node.space(self.space).live_keys() if key.startswith(self.prefix))[:KEYS_MAX]
+
+
+class Text(ControlRequest, frozen=True, tag="text"):
+    """The text under ``key``, "" if nothing is there."""
+
+    key: Key
+    space: Name = "main"
+
+    async def answer(self, node: CoreNode) -> Any:
+        return node.space(self.space).text(self.key).value
+
+
+class Dump(ControlRequest, frozen=True, tag="dump"):
+    """All of a space: value, clock and digest."""
+
+    space: Name = "main"
+
+    async def answer(self, node: CoreNode) -> Any:
+        space = node.space(self.space)
+        return {"space": self.space, "clock": dict(space.clock), "digest": space.digest(), "value": space.value}
+
+
+class Digest(ControlRequest, frozen=True, tag="digest"):
+    """The digest of a space."""
+
+    space: Name = "main"
+
+    async def answer(self, node: CoreNode) -> Any:
+        return node.space(self.space).digest()
+
+
+class Watch(ControlStream, frozen=True, tag="watch"):
+    """Changes from now on: a stream."""
+
+    key: Key | None = None
+    space: Name = "main"
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        async for event in node.space(self.space).watch(self.key):
+            yield {
+                "space": self.space, "key": event.key, "path": list(event.path), "type": event.type,
+                "value": event.value, "origin": str(event.origin), "local": event.local,
+            }  # fmt: skip
+
+
+class DropSpace(ControlRequest, frozen=True, tag="drop-space"):
+    """Remove a space from every member; answered with whether there was one."""
+
+    space: Name
+
+    async def answer(self, node: CoreNode) -> Any:
+        return await node.drop_space(self.space)
+
+
+class Write(ControlRequest, frozen=True, kw_only=True):
+    """A change of one key. Answered once it is durable here and, with ``confirm``, held by others."""
+
+    key: Key
+    space: Name = "main"
+    confirm: Level | None = None
+    timeout: Seconds = 10.0
+
+    def change(self, space: Space) -> Any:
+        """Make the change, and return the answer."""
+        raise NotImplementedError
+
+    async def answer(self, node: CoreNode) -> Any:
+        space = node.space(self.space)
+        answer = self.change(space)
+        await space.flush()
+        if self.confirm is not None:
+            await space.confirm(self.confirm, timeout=self.timeout)
+        return answer
+
+
+class Put(Write, frozen=True, tag="put"):
+    """Set a register."""
+
+    value: Any
+
+    def change(self, space: Space) -> Any:
+        space.register(self.key).set(self.value)
+
+
+class Increment(Write, frozen=True, tag="incr"):
+    """Add to a counter; a negative amount is subtracted."""
+
+    amount: Amount = 1
+
+    def change(self, space: Space) -> Any:
+        counter = space.counter(self.key)
+        if self.amount >= 0:
+            counter.increment(self.amount)
+        else:
+            counter.decrement(-self.amount)
+        return counter.value
+
+
+class Add(Write, frozen=True, tag="add"):
+    """Add a value to a set."""
+
+    value: Any
+
+    def change(self, space: Space) -> Any:
+        _set(space, self.key).add(self.value)
+
+
+class Remove(Write, frozen=True, tag="remove"):
+    """Remove a value from a set."""
+
+    value: Any
+
+    def change(self, space: Space) -> Any:
+        _set(space, self.key).discard(self.value)
+
+
+class Field(Write, frozen=True, tag="field"):
+    """Set one entry of a map."""
+
+    field: Key
+    value: Any
+
+    def change(self, space: Space) -> Any:
+        space.map(self.key)[self.field] = self.value
+
+
+class Edit(Write, frozen=True, tag="edit"):
+    """Make the changes to a text that lead from ``base`` to ``new``."""
+
+    base: str
+    new: str
+
+    def change(self, space: Space) -> Any:
+        space.text(self.key).edit(self.new, self.base)
+
+
+class Delete(Write, frozen=True, tag="delete"):
+    """Remove a key and what is under it."""
+
+    def change(self, space: Space) -> Any:
+        space.delete(self.key)
+
+
+def _set(space: Space, key: str) -> Any:
+    """The set under ``key``, of whichever of the two kinds is there; a new one is add-wins."""
+    try:
+        return space.set(key)
+    except TypeClash as clash:
+        try:
+            return space.set(key, remove_wins=True)
+        except TypeClash:
+            raise clash from None

@@ -1,0 +1,279 @@
+"""The blocking form of a node, for programs without asyncio: ``with Node(…) as node``.
+
+The node runs on an event loop in a thread of its own. The program holds a proxy, which runs each call on that thread
+and waits for its result. A result that is bound to the loop gets a proxy, too (``is_loop_bound``), so a new feature
+needs no code here. ``blocking_types.pyi`` has the signatures for type checkers.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import ExitStack, suppress
+from enum import Enum
+from functools import cache, cached_property, partial, wraps
+from typing import Any
+
+from msgspec import Struct
+
+from crdt import Event, Set
+from crdt.types.handle import Handle
+from mesh.base.errors import Closed
+from mesh.core.reserved_loop import is_reserved, reserve, run_reserved
+from mesh.transport.errors import Misuse
+from mesh.transport.system import LoopThread
+
+_VALUES = (Struct, Enum, BaseException, Event, str, bytes, tuple, list, dict)
+_ASYNC_PROTOCOLS = ("__aiter__", "__aenter__")
+
+
+def begin(node: Any) -> Any:
+    """Start ``node`` on a thread of its own, and return its proxy."""
+    thread = LoopThread()
+    try:
+        thread.run(node.start)
+    except BaseException:
+        thread.close()
+        raise
+    blocking = Blocking(node, thread)
+    thread.farewell = partial(end, blocking)
+    return blocking
+
+
+def end(blocking: Blocking) -> None:
+    """Stop the node and its thread. This also runs when the program exits. In a forked process it does nothing."""
+    if blocking._thread.is_left_behind:
+        return
+    try:
+        blocking._thread.run(blocking._live.stop)
+    finally:
+        blocking._thread.close()
+
+
+@cache
+def is_loop_bound(cls: type) -> bool:
+    """Whether objects of ``cls`` may be used on the node's thread only.
+
+    This holds for async iterators, async context managers, and all our classes except values: dataclasses, structs,
+    errors, subclasses of built-in types, and classes that set ``_is_value``.
+    """
+    if any(hasattr(cls, each) for each in _ASYNC_PROTOCOLS):
+        return True
+    is_value = issubclass(cls, _VALUES) or dataclasses.is_dataclass(cls) or getattr(cls, "_is_value", False)
+    return not is_value and any(map(_is_ours, cls.__mro__))
+
+
+def _is_ours(cls: type) -> bool:
+    return cls.__module__.partition(".")[0] in ("crdt", "mesh")
+
+
+class Blocking:
+    """A proxy for an object on a node's thread. Any thread may use it.
+
+    A handler, which runs on the node's thread, is not blocked: it gets what the object itself returns, and awaits it.
+    """
+
+    __slots__ = ("_entered", "_live", "_thread")
+
+    def __new__(cls, live: Any, thread: LoopThread) -> Any:
+        return object.__new__(blocking_class(live.__class__))
+
+    def __init__(self, live: Any, thread: LoopThread) -> None:
+        self._live, self._thread = live, thread
+        self._entered: list[ExitStack] = []
+
+    def run(self, work: Callable[[Any], Any]) -> Any:
+        """Call ``work(node)`` on the node's thread, await it if it is async, and return its result. This is faster
+        than many single calls."""
+
+        def call() -> Any:
+            result = work(self._live)
+            return _awaited(result) if _is_awaitable_object(result) and not self._thread.is_here() else result
+
+        return self._do(call)
+
+    def stop(self, *args: Any, **kwargs: Any) -> Awaitable[None] | None:
+        """Stop the node, if it still runs. A handler may await the result, but does not have to."""
+        stop = partial(self._live.stop, *args, **kwargs)
+        if self._thread.is_here():
+            return self._thread.begin(stop)
+        if not self._thread.has_ended:
+            self._do(stop)
+        return None
+
+    def _do(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+        """Call ``function`` on the node's thread, and wait for its result."""
+        call = partial(function, *map(self._unwrap, args), **{name: self._unwrap(it) for name, it in kwargs.items()})
+        if self._thread.is_here():
+            return call()
+        if self._thread.has_ended:
+            raise Closed("this object of a node")
+        if is_reserved(self._thread):
+            return self._wrap(run_reserved(self._thread, partial(_call_without_waiting, call)))
+        return self._wrap(self._thread.run(partial(_call_and_wait, call)))
+
+    def _wrap(self, result: Any) -> Any:
+        """``result`` in a form that other threads may use."""
+        if result is self._live:
+            return self
+        if is_loop_bound(result.__class__):
+            return Blocking(result, self._thread)
+        if isinstance(result, Event) and result._later is not None:  # a large value is read from the space on first use
+            result._later = partial(self._read, result._later)
+        if type(result) is list and result and (isinstance(result[0], Event) or is_loop_bound(result[0].__class__)):
+            return [*map(self._wrap, result)]
+        return result
+
+    def _read(self, function: Callable[[], Any]) -> Any:
+        """Like ``_do``, for reads that are still possible after the node has stopped."""
+        return function() if self._thread.has_ended else self._do(function)
+
+    def _unwrap(self, argument: Any) -> Any:
+        """The object behind a proxy of this node, or the current value of another node's shared object."""
+        if not isinstance(argument, Blocking):
+            return argument
+        if argument._thread is self._thread:
+            return argument._live
+        if not isinstance(argument._live, Handle):
+            return argument
+        value = argument.value
+        try:
+            return set(value) if isinstance(argument._live, Set) else value
+        except TypeError:  # an element is not hashable
+            return value
+
+    def __getattr__(self, name: str) -> Any:
+        if isinstance(inspect.getattr_static(self._live, name, None), property | cached_property):
+            return self._do(getattr, self._live, name)
+        found = getattr(self._live, name)
+        if inspect.isroutine(found):
+            return wraps(found)(partial(self._do, found))
+        return found if self._thread.is_here() else self._wrap(found)
+
+    def __dir__(self) -> list[str]:
+        return ["run", *(name for name in dir(self._live) if not name.startswith("_"))]
+
+    def __eq__(self, other: object) -> bool:
+        if isinstance(self._live, Handle):
+            return bool(self._do(self._live.__eq__, other))
+        return self._live is (other._live if isinstance(other, Blocking) else other)
+
+    def __hash__(self) -> int:
+        return hash(self._live)
+
+    def __reversed__(self) -> Iterator[Any]:
+        yield from self._do(lambda: [*reversed(self._live)])
+
+    def __repr__(self) -> str:
+        if self._thread.has_ended:
+            return f"<{type(self).__name__} of a node that has stopped>"
+        return str(self._do(repr, self._live))
+
+
+def _is_awaitable_object(result: Any) -> bool:
+    """Whether it can be awaited but is also useful without that, like the handle of a task."""
+    return isinstance(result, Awaitable) and is_loop_bound(result.__class__)
+
+
+def _is_pending(result: Any) -> bool:
+    return isinstance(result, Awaitable) and not _is_awaitable_object(result)
+
+
+async def _awaited(result: Awaitable[Any]) -> Any:
+    return await result
+
+
+async def _call_and_wait(call: Callable[[], Any]) -> Any:
+    result = call()
+    return await result if _is_pending(result) else result
+
+
+def _call_without_waiting(call: Callable[[], Any]) -> Any:
+    result = call()
+    if _is_pending(result):
+        if inspect.iscoroutine(result):
+            result.close()
+        raise Misuse("a call that waits is not possible inside a transaction: move it after the block")
+    return result
+
+
+# -- special methods, which Python looks up in the class ---------------------------------------------------------------
+
+
+def _forward(name: str) -> Callable[..., Any]:
+    def method(self: Blocking, *args: Any) -> Any:
+        result = self._do(getattr(self._live, name), *args)
+        return self if result is self._live else result
+
+    return method
+
+
+def _iterate_over_copy(self: Blocking) -> Iterator[Any]:
+    yield from self._do(list, self._live)
+
+
+def _iterate(self: Blocking) -> Any:
+    if not hasattr(self._live, "__anext__"):
+        return self._do(aiter, self._live)
+    with suppress(Closed):
+        self._do(aiter, self._live)  # a subscription raises here if it is not open
+    return self
+
+
+def _next(self: Blocking) -> Any:
+    try:
+        return self._do(anext, self._live)
+    except (StopAsyncIteration, Closed):
+        raise StopIteration from None
+
+
+def _enter(self: Blocking) -> Any:
+    return self._do(self._live.__aenter__)
+
+
+def _exit(self: Blocking, *error: Any) -> Any:
+    return None if self._thread.has_ended else self._do(self._live.__aexit__, *error)
+
+
+def _enter_atomic(self: Blocking) -> Any:
+    """A synchronous block, such as a transaction, relies on no other code running on the loop until it ends."""
+    with ExitStack() as here:
+        here.enter_context(reserve(self._thread))
+        there = ExitStack()
+        here.push(partial(self._do, there.__exit__))
+        result = self._do(there.enter_context, self._live)
+        self._entered.append(here.pop_all())
+    return result
+
+
+def _exit_atomic(self: Blocking, *error: Any) -> Any:
+    return self._entered.pop().__exit__(*error)
+
+
+# A special method of a class, and the one that its proxy gets for it. Async ones come last, and so take precedence.
+_TRANSLATED: dict[str, tuple[str, Callable[..., Any]]] = {
+    "__iter__": ("__iter__", _iterate_over_copy),
+    "__enter__": ("__enter__", _enter_atomic),
+    "__exit__": ("__exit__", _exit_atomic),
+    "__aiter__": ("__iter__", _iterate),
+    "__anext__": ("__next__", _next),
+    "__aenter__": ("__enter__", _enter),
+    "__aexit__": ("__exit__", _exit),
+    "__await__": ("__await__", lambda self: self._live.__await__()),  # for handlers
+}
+_NOT_FORWARDED = {*vars(Blocking), *_TRANSLATED, "__del__", "__setattr__", "__delattr__", "__annotate_func__"}
+
+
+@cache
+def blocking_class(cls: type) -> type[Blocking]:
+    """The class of proxies for objects of ``cls``. It supports the same operators and protocols."""
+    methods: dict[str, Any] = {
+        name: _forward(name)
+        for base in filter(_is_ours, cls.__mro__)
+        for name, member in vars(base).items()
+        if name.startswith("__") and inspect.isfunction(member) and name not in _NOT_FORWARDED
+    }
+    methods |= dict(translated for name, translated in _TRANSLATED.items() if hasattr(cls, name))
+    name = f"Blocking{cls.__name__}" if _is_ours(cls) else "Blocking"
+    return type(name, (Blocking,), {**methods, "__slots__": (), "__doc__": cls.__doc__})

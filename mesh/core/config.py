@@ -1,0 +1,55 @@
+"""All settings of a node, with defaults."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from gossamer.moved import with_old_settings
+from mesh.base.state_config import StateConfig
+from mesh.messaging.config import MessagingConfig
+from mesh.protocol.stack import StackConfig
+from mesh.transport.address import DEFAULT_PORT
+from mesh.transport.config import DialerConfig
+
+PORTS_TRIED = 64
+
+
+@with_old_settings(compare_s="startup_peer_wait_s")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeConfig:
+    """All settings of one node."""
+
+    # The protocols for membership and gossip.
+    stack: StackConfig = field(default_factory=StackConfig)
+    # Opening and accepting connections.
+    dialer: DialerConfig = field(default_factory=DialerConfig)
+    # Spaces, the disk and blobs.
+    state: StateConfig = field(default_factory=StateConfig)
+    # Messages, topics and durable messages.
+    messaging: MessagingConfig = field(default_factory=MessagingConfig)
+    # The first TCP port on which the node tries to listen.
+    port: int = DEFAULT_PORT
+    # Seconds between checks whether the addresses of this machine have changed.
+    addresses_interval_s: float = 2.0
+    # Seconds that a starting node waits to compare its own log with a peer's copy. This detects that its disk was
+    # restored from an old backup.
+    startup_peer_wait_s: float = 0.15
+    # Seconds that running steps of tasks may take to finish when the node stops.
+    grace_s: float = 10.0
+    # Events that may wait for one reader of `node.events()`. Beyond that, the oldest are dropped.
+    events_max: int = 1024
+    # While a large space is loaded, shorten Python's switch interval and postpone full garbage collections. Both are
+    # settings of the whole process, so this is for programs that run little else than the node.
+    tune_interpreter: bool = False
+
+    def __post_init__(self) -> None:
+        if (
+            not 0 <= self.port < 65536
+            or self.events_max < 1
+            or not self.grace_s >= 0
+            or min(self.addresses_interval_s, self.startup_peer_wait_s) <= 0
+        ):
+            raise ValueError(f"need 0 <= port < 65536, events_max >= 1, grace_s >= 0 and positive waits, got {self}")
+
+
+DEFAULT = NodeConfig()  # one for all nodes of a process: a simulated world then finds it in the processor's cache

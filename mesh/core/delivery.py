@@ -1,0 +1,138 @@
+"""Creates the components that send and receive messages of programs, and connects them.
+
+program ──▶ direct, streams, outbox ──▶ send ──▶ link, else sealed over others (relay), else this node itself (loopback)
+program ◀── handlers, feeds, inbox ◀── runtime ◀──┘
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+
+from mesh.base.dispatch import Handler, join
+from mesh.messaging.calls.answers import Answers
+from mesh.messaging.calls.handlers import BYTES_LEAST, BYTES_MAX, Handlers
+from mesh.messaging.calls.registry import Registry
+from mesh.messaging.calls.requests import Direct
+from mesh.messaging.calls.stream_reader import StreamReaders
+from mesh.messaging.calls.stream_sender import StreamSenders
+from mesh.messaging.config import MessagingConfig
+from mesh.messaging.content.drops import Drops
+from mesh.messaging.content.shares import Shares
+from mesh.messaging.content.trace import TraceContexts
+from mesh.messaging.durable.dead_letters import DeadLetters
+from mesh.messaging.durable.inbox import Inbox
+from mesh.messaging.durable.outbox import Outbox
+from mesh.messaging.routing.expiry import LANES
+from mesh.messaging.routing.outgoing import Outgoing
+from mesh.protocol.facts import Fact
+from mesh.state.spaces import Spaces
+from mesh.transport.base import Env, Lane, Storage
+from mesh.transport.identity import Identity, Mesh, NodeId
+from mesh.transport.link import EstablishedLink
+
+
+class Delivery:
+    """One node's messages to and from others.
+
+    ``is_present`` says whether a member may be reached, ``called`` which members of a name may be. ``dial`` asks for a
+    link to one; False: none can be had. ``deliver`` gets the messages that came without a link.
+    """
+
+    def __init__(
+        self, env: Env, identity: Identity, mesh: Mesh, storage: Storage, config: MessagingConfig, *, durable: bool,
+        links: Mapping[NodeId, EstablishedLink], spaces: Spaces, registry: Registry,
+        is_present: Callable[[NodeId], bool], called: Callable[[str], list[NodeId]], dial: Callable[[NodeId], bool],
+        deliver: Handler, tell: Callable[[Fact], None], on_fault: Callable[[NodeId, str], None], drop: Drops,
+    ) -> None:  # fmt: skip
+        self._me = identity.id
+        first = env.rng("questions").getrandbits(31)
+        self.causes = TraceContexts(env.rng("causes"))
+        self.out = Outgoing(
+            env, identity, mesh, links=links, is_present=is_present, dial=dial, deliver=deliver,
+            on_space=self._has_space_here, drop=drop,
+        )  # fmt: skip
+        self.relay = self.out.relay
+        self.direct = Direct(self.out, first=first)
+        self.streams = StreamReaders(env, self.out, on_fault=on_fault, first=first)
+        self.answers = Answers(env, storage if durable else None, spaces.journal, spaces.commit)
+        self.begun = asyncio.Event()  # set once the program can use the node
+        held = Shares(BYTES_MAX, BYTES_LEAST)
+        self.handlers = Handlers(
+            env, registry, self.out, handler_s=config.handler_s, answers=self.answers,
+            items_of=self.streams.items_of, held=held, begun=self.begun, drop=drop,
+        )  # fmt: skip
+        self.feeds = StreamSenders(
+            env, registry, self.out, on_fault=on_fault, items_of=self.streams.items_of,
+            held=held, begun=self.begun, first=first, drop=drop,
+        )  # fmt: skip
+        self.outbox = Outbox(
+            env, storage, spaces.journal, config, out=self.out, is_present=is_present, why_gone=spaces.why_gone,
+            called=called, dead=DeadLetters(storage, spaces.journal, config, tell=tell, drop=drop),
+            drop=drop,
+        )  # fmt: skip
+        self.inbox = Inbox(env, storage, self.out, take=self.handlers.take, commit=spaces.commit)
+        parts = (self.handlers, self.direct, self.streams, self.feeds, self.outbox, self.inbox)
+        self.handles = join(*(each.handles for each in parts))
+
+    def load(self) -> None:
+        """Take up what the disk holds. Raises ``StorageFault``."""
+        self.outbox.load()
+        self.inbox.load()
+        self.answers.load()
+
+    # -- links -------------------------------------------------------------------------------------------------------
+
+    def linked(self, peer: NodeId) -> None:
+        """There is a link to ``peer``, or it is this node, which starts."""
+        self.inbox.linked(peer)
+        self.outbox.linked(peer)
+        self.out.linked(peer)
+
+    def lost(self, link: EstablishedLink, *, is_well: bool) -> None:
+        """``link`` ended. ``is_well``: its peer is there all the same, and so is the way over others."""
+        peer = link.peer
+        for lane in LANES:
+            self.relay.take_over(peer, lane, link.unsent(lane), is_well=is_well)
+        if not is_well:
+            self.direct.lost(peer)
+            self.handlers.lost(peer)
+        self.out.lost(peer)
+        self.streams.lost(peer)
+        self.feeds.lost(peer)
+        self.outbox.lost(peer)
+
+    def gone(self, peer: NodeId) -> None:
+        """``peer`` is down: what was asked of it over others has no link whose end would tell."""
+        if not self.out.is_near(peer):
+            self.direct.lost(peer)
+
+    def writable(self, peer: NodeId, lane: Lane) -> None:
+        """There is room again for what goes to ``peer``."""
+        if lane is Lane.DIRECT:
+            self.outbox.writable(peer)
+        self.out.writable(peer, lane)
+
+    def _has_space_here(self) -> None:
+        """For what this node tells itself: one way, whatever lane it was meant for."""
+        for lane in LANES:
+            self.writable(self._me, lane)
+
+    # -- the end -----------------------------------------------------------------------------------------------------
+
+    def finish(self) -> None:
+        """Letters rest: what is not acknowledged comes again in the next life. Questions are told to come again."""
+        self.handlers.finish()
+        self.feeds.finish()
+        self.inbox.close()
+        self.outbox.close()
+        self.answers.close()
+
+    def close(self) -> None:
+        """Whoever waits is told that the node stopped."""
+        self.out.stop()
+        self.direct.close()
+        self.handlers.close()
+        self.streams.close()
+        self.feeds.close()
+        self.out.close()

@@ -1,0 +1,257 @@
+"""The interface between a node and its features: ``Extension`` is a feature, and ``Context`` is what it may use.
+
+``docs/contributing.md`` has an example.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Mapping
+from dataclasses import dataclass
+from random import Random
+from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeAlias, TypeVar
+
+from mesh.base.errors import Closed
+from mesh.core.config import NodeConfig
+from mesh.core.handles import OWN_SPACES
+from mesh.core.metrics import Metrics
+from mesh.core.runtime import Runtime
+from mesh.messaging.calls.hooks import OWN
+from mesh.messaging.content.handler import RequestHandler
+from mesh.protocol.effects import Announce
+from mesh.protocol.facts import Fact
+from mesh.protocol.members import MemberState
+from mesh.protocol.record import PROTOCOL_VERSION, Status
+from mesh.state.space import Space
+from mesh.state.store import Store
+from mesh.transport.base import MILLISECOND, SECOND
+from mesh.transport.identity import NodeId
+from mesh.transport.offload import offloaded
+
+if TYPE_CHECKING:
+    from mesh.core.node import CoreNode
+
+T = TypeVar("T")
+
+Spawn: TypeAlias = Callable[[Coroutine[Any, Any, None], str], Any]
+"""Runs a coroutine under a name until it ends or the node stops. What it returns has ``cancel()``."""
+
+DISCOVERY_S = 1.0  # a new node waits this long for discovery to find a member; it takes 12 ms on a LAN
+JOIN_S = 10.0  # and this long for an address that it was given
+
+
+@dataclass(frozen=True, slots=True)
+class Peer:
+    """A member, this node included, with what decides whether it can keep data.
+
+    ``cause``: why it is down, as in ``MemberDown``. ``since``: when it got its state, by ``Context.clock``.
+    ``version``: of the protocol. ``has_ended``: it left in order, or this node saw its host close the link and refuse
+    a new one. A member that is only silent may still run.
+    """
+
+    id: NodeId
+    name: str
+    state: MemberState
+    cause: str
+    since: float
+    incarnation: int
+    has_disk: bool
+    version: int
+    status: Status
+    has_ended: bool
+
+    @property
+    def is_present(self) -> bool:
+        """Whether it is alive, or only suspected."""
+        return self.state in ("alive", "suspect")
+
+
+class Extension:
+    """A feature of a node. One object lives as long as the node, and is opened for each of its runs.
+
+    Nodes import all their extensions when they start, so an extension imports its heavy parts when they are first used.
+
+    ``control``: the name of a module whose ``ControlRequest`` classes the node answers for commands.
+    """
+
+    control: ClassVar[str] = ""
+    _context: Context | None = None
+
+    @classmethod
+    def of(cls, node: CoreNode) -> Self:
+        """This extension of ``node``. One that ``Node._EXTENSIONS`` does not list is created and opened now."""
+        return node._extension(cls)
+
+    @staticmethod
+    def control_of(node: CoreNode) -> tuple[str, ...]:
+        """The modules with the control requests of all extensions of ``node``."""
+        return tuple(each.control for each in node._extensions if each.control)
+
+    @property
+    def context(self) -> Context:
+        """That of the current run. Raises ``Closed`` if the node is not running."""
+        if self._context is None:
+            raise Closed("this part of a node")
+        return self._context
+
+    def open(self, context: Context) -> None:
+        """A run of the node begins: register handlers and callbacks, and declare metrics."""
+        self._context = context
+
+    def start(self) -> None:
+        """All extensions are open, and the node is about to answer others: continue what an earlier run has stored."""
+
+    async def drain(self, grace_s: float) -> None:
+        """The node will stop: take no new work, and let running work finish within ``grace_s``."""
+
+    async def hand_over(self, deadline: float) -> None:
+        """All extensions have drained: give what this node holds to other members, by ``deadline`` of the clock."""
+
+    def close(self) -> None:
+        """The node ends, also after a start that failed. It cancels what ``Context.spawn`` has started."""
+        self._context = None
+
+
+class Context:
+    """Clocks, tasks, random numbers, storage, requests, events, metrics and members of one run of a node, real or
+    simulated. ``node`` is for what an extension does in the program's name, such as the call of an agent.
+
+    ``discovers``: the node searches the LAN. ``joins``: it was given addresses of other nodes. ``remembers``: it has
+    such addresses on its disk.
+    """
+
+    def __init__(
+        self, node: CoreNode, runtime: Runtime, config: NodeConfig, *, discovers: bool, joins: bool, remembers: bool
+    ) -> None:
+        self._runtime, self._env = runtime, runtime.env
+        self.node, self.config, self.metrics = node, config, Metrics()
+        self.id = runtime.identity.id
+        self.spawn: Spawn = runtime.env.spawn
+        self.began = self.clock()
+        self.joins = joins
+        self._alone_at = self.began + (JOIN_S if joins else DISCOVERY_S if discovers or remembers else 0.0)
+        self._peers: dict[NodeId, Peer] | None = None
+        self._has_older: bool | None = None
+        runtime.on_members.add(self._forget_peers)
+
+    def clock(self) -> float:
+        """Monotonic time in seconds."""
+        return self._env.mono() / SECOND
+
+    def now_ms(self) -> int:
+        """Wall time of this machine, which may be wrong and may jump."""
+        return self._env.now() // MILLISECOND
+
+    def rng(self, stream: str) -> Random:
+        """The random numbers of that name."""
+        return self._env.rng(stream)
+
+    async def offload(self, work: Callable[[], T]) -> T:
+        """The result of ``work``, which runs off the event loop and must be short."""
+        return await offloaded(self._env, work)
+
+    def emit(self, event: Fact) -> None:
+        """Log an event, and pass it to ``node.events()`` and the observers."""
+        self._runtime.tell(event)
+
+    # -- storage and requests, under names that programs do not see ---------------------------------------------------
+
+    def store(self, name: str) -> Store:
+        """A key-value store on this node's disk. Its name begins with "mesh."."""
+        return self.node.store(_own(name, OWN_SPACES))
+
+    def space(self, name: str) -> Space:
+        """Shared state that ``node.spaces()`` does not list. Its name begins with "mesh."."""
+        return self.node.space(_own(name, OWN_SPACES))
+
+    def has_space(self, name: str) -> bool:
+        """Whether this node has that space. ``space`` would create it."""
+        return name in self._runtime.spaces.names
+
+    def serve(self, name: str, handler: RequestHandler, *, timeout: float | None = None) -> None:
+        """Answer requests, as ``node.on`` does. The name begins with "mesh/", so ``node.instrument`` skips them."""
+        self.node.on(_own(name, OWN), timeout=timeout)(handler)
+
+    def request(self, to: NodeId, name: str, body: Any = None, *, timeout: float | None) -> Coroutine[Any, Any, Any]:
+        """Ask what ``serve`` has registered on a member. Raises what ``node.request`` raises."""
+        return self.node.request(to, _own(name, OWN), body, timeout=timeout)
+
+    # -- members -----------------------------------------------------------------------------------------------------
+
+    @property
+    def peers(self) -> Mapping[NodeId, Peer]:
+        """All known members. It is the same object until one of them changes."""
+        if self._peers is None:
+            refusing, self._peers = self._runtime.refusing, {}
+            for each in self._runtime.stack.swim.table.by_name():
+                record, state = each.record, each.state.word
+                has_ended = state == "left" or (state == "down" and each.cause == "closed" and record.node in refusing)
+                self._peers[record.node] = Peer(
+                    id=record.node,
+                    name=record.name,
+                    state=state,
+                    cause=each.cause,
+                    since=each.since / SECOND,
+                    incarnation=record.incarnation,
+                    has_disk=record.durable,
+                    version=record.version,
+                    status=record.status,
+                    has_ended=has_ended,
+                )
+        return self._peers
+
+    @property
+    def has_older_members(self) -> bool:
+        """Whether any known member, present or not, speaks an earlier version of the protocol."""
+        if self._has_older is None:
+            self._has_older = any(each.version < PROTOCOL_VERSION for each in self.peers.values())
+        return self._has_older
+
+    def _forget_peers(self) -> None:
+        self._peers = self._has_older = None
+
+    def is_present(self, member: NodeId) -> bool:
+        """Whether ``member`` is alive, or only suspected."""
+        return self._runtime.stack.is_present(member)
+
+    def is_retired(self, member: NodeId) -> bool:
+        """Whether ``member`` was retired, and has not returned."""
+        return self._runtime.spaces.is_retired(member) and not self.is_present(member)
+
+    def voters(self) -> list[NodeId]:
+        """The other members that count for ``space.confirm``, also those that this node knows only from its disk."""
+        return self._runtime.spaces.counted()
+
+    def unheard(self) -> list[NodeId]:
+        """The ``voters`` with a disk that are not in ``peers``: this node has not heard of them since it started."""
+        return self._runtime.spaces.unheard()
+
+    def on_members(self, callback: Callable[[], object]) -> Callable[[], None]:
+        """Call ``callback`` when ``peers`` or ``is_retired`` may have changed. It runs inside a step of the node, so it
+        should only set a flag. Returns a function that ends this."""
+        return self._runtime.on_members.add(callback)
+
+    def announce(self, status: Status) -> None:
+        """Show ``status`` to all members, in ``Peer.status``. A node that is stopping stays so."""
+        if self.peers[self.id].status != "stopping":
+            self._runtime.feed(Announce(status))
+
+    async def wait_for_mesh(self) -> None:
+        """Return when this node has met another member since it started, or has looked for one long enough:
+        ``DISCOVERY_S`` by discovery, ``JOIN_S`` at addresses that it was given."""
+        while self.clock() < self._alone_at and len(self.peers) == 1:
+            changed = asyncio.Event()
+            end = self.on_members(changed.set)
+            try:
+                async with asyncio.timeout(self._alone_at - self.clock()):
+                    await changed.wait()
+            except TimeoutError:
+                return
+            finally:
+                end()
+
+
+def _own(name: str, prefix: str) -> str:
+    if not name.startswith(prefix):
+        raise ValueError(f"the names of an extension begin with {prefix!r}: write {prefix + name!r}")
+    return name

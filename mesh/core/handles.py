@@ -1,0 +1,89 @@
+"""The shared state of a node: ``node.space()``, ``node.counter()`` and the other values of the space "main"."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from functools import partial
+
+from crdt import Bounded, Counter, Flag, List, Map, Multi, Register, Set, Text
+from gossamer.moved import Renamed
+from mesh.core.runtime import Runtime
+from mesh.state.space import Space
+from mesh.state.store import Store
+
+OWN_SPACES = "mesh."  # the names of the spaces and stores of extensions begin with this
+
+
+class SharedState:
+    """Spaces and private records of one node. ``node.counter(k)`` is ``node.space("main").counter(k)``, and so on."""
+
+    @abstractmethod
+    def _running(self, what: str) -> Runtime:
+        """What runs behind the node. Raises ``Closed``."""
+
+    def space(self, name: str = "main") -> Space:
+        """The shared state named ``name``. Every member of the mesh has a copy. Repeated calls return the same
+        object."""
+        return self._running("node.space()").spaces.space(name)
+
+    def spaces(self) -> list[str]:
+        """The names of all spaces that this node has, including those created by other members.
+
+        The mesh's own spaces are left out: their names begin with "mesh.".
+        """
+        names = self._running("node.spaces()").spaces.names
+        return [each for each in names if not each.startswith(OWN_SPACES)]
+
+    def store(self, name: str) -> Store:
+        """Return the store ``name``: a key-value store on this node's disk, which is not replicated."""
+        return self._running("node.store()").spaces.store(name, partial(self._running, f"store {name!r}"))
+
+    async def drop_space(self, name: str) -> bool:
+        """Remove the space ``name`` and its values from all members. Returns False if this node has no such space.
+
+        It is removed on this node before this returns, and on the others as soon as they learn of it. Their concurrent
+        writes are removed, too. ``node.space`` creates the space again, empty; older objects of it raise
+        ``SpaceDropped``. Raises the same errors as a write; the space then remains.
+        """
+        return await self._running("node.drop_space()").spaces.drop(name)
+
+    # -- the space "main" --------------------------------------------------------------------------------------------
+
+    def counter(self, key: str) -> Counter:
+        """The counter ``key`` in the space "main". Concurrent increments and decrements add up."""
+        return self.space().counter(key)
+
+    def bounded_counter(self, key: str) -> Bounded:
+        """The bounded counter ``key`` in the space "main": a counter that never falls below zero."""
+        return self.space().bounded_counter(key)
+
+    def register(self, key: str) -> Register:
+        """The register ``key`` in the space "main": one value. Of concurrent writes, the later one wins."""
+        return self.space().register(key)
+
+    def multi_value(self, key: str) -> Multi:
+        """The multi-value register ``key`` in the space "main": one value, or all that were written concurrently."""
+        return self.space().multi_value(key)
+
+    bounded, multi = Renamed("bounded_counter"), Renamed("multi_value")
+
+    def set(self, key: str, *, remove_wins: bool = False) -> Set:
+        """The set ``key`` in the space "main". Of a concurrent add and remove, the add wins, unless ``remove_wins``."""
+        return self.space().set(key, remove_wins=remove_wins)
+
+    def flag(self, key: str, *, disable_wins: bool = False) -> Flag:
+        """The flag ``key`` in the space "main". Of a concurrent enable and disable, the enable wins, unless
+        ``disable_wins``."""
+        return self.space().flag(key, disable_wins=disable_wins)
+
+    def map(self, key: str) -> Map:
+        """The shared map ``key`` in the space "main": values and nested objects under keys."""
+        return self.space().map(key)
+
+    def list(self, key: str) -> List:
+        """The list ``key`` in the space "main". An element that two nodes move at the same time is not duplicated."""
+        return self.space().list(key)
+
+    def text(self, key: str) -> Text:
+        """The text ``key`` in the space "main", which several nodes can edit at the same time."""
+        return self.space().text(key)

@@ -1,0 +1,46 @@
+"""Opens the port at which a node listens: the given one, or the next that is free."""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import Callable
+
+from mesh.base.errors import CannotListen, MayNotListen
+from mesh.core.config import PORTS_TRIED
+from mesh.transport.base import Conduit, Listener, Transport
+
+
+async def listen(
+    transport: Transport, accept: Callable[[Conduit], None], *, address: str | None, host: str, port: int
+) -> Listener:
+    """Listen at ``address``, or without one at the first free port of ``host`` from ``port`` on. Raises
+    ``CannotListen``."""
+    try:
+        if address is None:
+            return await _at_free_port(transport, accept, host, port)
+        return await _at(transport, accept, address)
+    except OSError as wrong:
+        refused = MayNotListen if isinstance(wrong, PermissionError) else CannotListen
+        raise refused(*wrong.args) from wrong
+
+
+async def _at(transport: Transport, accept: Callable[[Conduit], None], address: str) -> Listener:
+    try:
+        return await transport.listen(address, accept)
+    except socket.gaierror as wrong:
+        why = f"cannot listen at {address}: no such host ({wrong.strerror})"
+        raise socket.gaierror(wrong.errno, why) from None
+    except OSError as wrong:
+        remedy = "; without `listen` the next free port is taken" if wrong.errno == errno.EADDRINUSE else ""
+        raise OSError(wrong.errno, f"cannot listen at {address}: {wrong.strerror}{remedy}") from None
+
+
+async def _at_free_port(transport: Transport, accept: Callable[[Conduit], None], host: str, port: int) -> Listener:
+    for each in range(port, min(port + PORTS_TRIED, 65536)):
+        try:
+            return await transport.listen(f"{host}:{each}", accept)
+        except OSError as wrong:
+            if wrong.errno != errno.EADDRINUSE:
+                raise
+    return await transport.listen(f"{host}:0", accept)

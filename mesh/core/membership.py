@@ -1,0 +1,225 @@
+"""Members and events of a node, as applications see them: ``node.members()``, ``node.events()``, ``node.retire()``."""
+
+from __future__ import annotations
+
+import asyncio
+from abc import abstractmethod
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from dataclasses import dataclass, fields
+from typing import Any
+
+from gossamer.moved import warn_renamed
+from mesh.base.callbacks import Callbacks
+from mesh.base.errors import MembersMissing, UnknownMember
+from mesh.base.reader import Reader, Readers
+from mesh.core.runtime import Runtime
+from mesh.protocol.facts import Dropped, Fact
+from mesh.protocol.members import MemberState
+from mesh.protocol.reasons import DropReason
+from mesh.protocol.record import PROTOCOL_VERSION
+from mesh.transport.base import Discovery
+from mesh.transport.errors import KeyCopied
+from mesh.transport.identity import NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """A node that this node knows. ``rtt_ms``: the round-trip time; None without a link, 0.0 for this node itself.
+    ``has_disk``: its state survives a restart."""
+
+    id: NodeId
+    name: str
+    state: MemberState
+    addresses: tuple[str, ...]
+    incarnation: int
+    rtt_ms: float | None
+    has_disk: bool = False
+
+    def as_dict(self) -> dict[str, Any]:
+        """The member as plain values, for JSON."""
+        plain = {each.name: getattr(self, each.name) for each in fields(self) if each.name != "has_disk"}
+        return plain | {"id": str(self.id), "addresses": list(self.addresses)}
+
+
+def _limited_members(runtime: Runtime) -> Iterator[dict[str, Any]]:
+    """Rows of ``explain`` for members with an older version of the protocol, or with a full disk."""
+    for each in runtime.stack.swim.table.by_name():
+        record = each.record
+        row = {"id": str(record.node), "name": record.name, "state": each.state.word, "version": record.version}
+        if record.version < PROTOCOL_VERSION:
+            yield {"kind": "older", **row}
+        if record.status == "full" and each.state.is_present:
+            yield {"kind": "full", **row}
+
+
+class FactReader(Reader[Fact]):
+    """One reader of ``node.events()``. If more than ``limit`` events wait, the oldest are dropped, and a ``Dropped``
+    event counts them."""
+
+    def __init__(self, readers: Readers[FactReader], limit: int) -> None:
+        super().__init__(readers)
+        self._facts: deque[Fact] = deque()
+        self._limit, self._lost = limit, 0
+
+    def put(self, fact: Fact) -> None:
+        if len(self._facts) >= self._limit:
+            self._facts.popleft()
+            self._lost += 1
+        self._facts.append(fact)
+        self._filled.set()
+
+    def _next(self) -> Fact | None:
+        if self._lost:
+            lost, self._lost = self._lost, 0
+            return Dropped(DropReason.EVENTS_READ_TOO_SLOWLY, lost)
+        return self._facts.popleft() if self._facts else None
+
+
+class Membership:
+    """The members and events of a node. At most ``events_max`` events wait for one reader."""
+
+    _runtime: Runtime | None
+
+    def __init__(self, events_max: int) -> None:
+        self._events_max = events_max
+        self._sources: list[Discovery] = []
+        self._readers = Readers[FactReader](lambda: self._running("node.events()"))
+        self._observers = Callbacks[Callable[[Fact], None]]()
+        self._early: deque[Fact] = deque(maxlen=events_max)  # noticed before anybody could read
+        self._changed: asyncio.Event = asyncio.Event()
+
+    @property
+    @abstractmethod
+    def id(self) -> NodeId:
+        """This node's."""
+
+    @property
+    @abstractmethod
+    def is_loopback_only(self) -> bool:
+        """Whether only programs on this machine can reach this node."""
+
+    @abstractmethod
+    def _running(self, what: str) -> Runtime:
+        """What runs behind the node. Raises ``Closed``."""
+
+    @abstractmethod
+    def _resolve(self, runtime: Runtime, to: NodeId | str, *, may_be_unknown: bool = False) -> NodeId:
+        """The member that ``to`` names."""
+
+    def members(self) -> list[Member]:
+        """All known members, including this node and those that are down or have left."""
+        return [
+            Member(each.id, each.name, each.state, each.addresses, each.incarnation, each.rtt_ms, each.durable)
+            for each in self._running("node.members()").stack.members()
+        ]
+
+    async def wait_for_members(self, count: int, timeout: float | None = None) -> list[Member]:
+        """Wait until ``count`` members are alive, including this node, and return all members. Raises
+        ``MembersMissing``, a ``TimeoutError`` that names the members that are alive."""
+        self._running("node.wait_for_members()")
+        try:
+            async with asyncio.timeout(timeout):
+                while True:
+                    self._changed.clear()
+                    members = self.members()
+                    if sum(each.state == "alive" for each in members) >= count:
+                        return members
+                    await self._changed.wait()
+        except TimeoutError:
+            here = ", ".join(each.name for each in self.members() if each.state == "alive")
+            raise MembersMissing(
+                f"timed out after {timeout} s waiting for {count} members; alive: {here}; "
+                f"{self._cause()} (details: node.explain())"
+            ) from None
+
+    def _cause(self) -> str:
+        """The likeliest reason why others are not found."""
+        from mesh.core.diagnosis import diagnose
+
+        members = [{"id": each.id, "name": each.name, "state": each.state} for each in self.members()]
+        status = {"id": self.id, "loopback_only": self.is_loopback_only}
+        _, *causes = diagnose(status, members, self.explain())
+        cause = next((each.text for each in causes if each.level == "bad"), "no other node was found")
+        if self.is_loopback_only:
+            cause += "; it talks to nodes of this machine only: give secret=… (or listen=…) to reach others"
+        return cause
+
+    def retire(self, member: NodeId | str) -> None:
+        """Declare that ``member`` (an id or a name) will not return, so that no member waits for it.
+
+        It no longer counts for ``confirm`` and clean-up, durable messages to it become dead letters, and its logs are
+        closed. If it returns after all, it is a member again and continues in new logs. Writes that only it had are not
+        merged, but returned to it (``space.rejected_writes()``). Raises ``UnknownMember``, ``AmbiguousName``,
+        ``ValueError`` for this node itself, and what a write raises.
+        """
+        runtime = self._running("node.retire()")
+        node = self._resolve(runtime, member, may_be_unknown=True)
+        if not (runtime.knows(node) or runtime.spaces.knows(node) or runtime.spaces.has_log_of(node)):
+            raise UnknownMember(str(node))
+        if node == self.id:
+            raise ValueError("a node cannot retire itself: stop it, then call retire() on another node")
+        runtime.spaces.retire(node)
+
+    def events(self) -> AsyncIterator[Fact]:
+        """The events of this node from now on: ``MemberUp``, ``MemberDown``, ``PartitionSuspected`` … It ends with the
+        node. The first reader also receives events from the start of the node, such as damaged records.
+
+        A reader that lags by more than ``config.events_max`` events loses the oldest, and a ``Dropped`` event counts
+        them.
+        """
+        self._running("node.events()")
+        reader = FactReader(self._readers, self._events_max)
+        while self._early:
+            reader.put(self._early.popleft())
+        return reader
+
+    def observe(
+        self, callback: Callable[[Fact], None] | None = None, **old: Callable[[Fact], None]
+    ) -> Callable[[], None]:
+        """Call ``callback`` with each event as it happens, for metrics. Returns a function that ends this.
+
+        The callback runs between two steps of the node. So it must return quickly, and must not write to a space. An
+        exception that it raises is logged.
+        """
+        if callback is None:
+            warn_renamed("observe(look=…)", "callback")
+            callback = old["look"]
+        return self._observers.add(callback)
+
+    def explain(self) -> list[dict[str, Any]]:
+        """Why other nodes are reached, or are not: each way of discovery, each address with the result of the last
+        attempt, other processes with this node's key, an error of the disk, and members that cannot keep tasks."""
+        runtime = self._running("node.explain()")
+        sources = [{"kind": "source", "source": each.name, **each.explain()} for each in self._sources]
+        candidates = [{"kind": "candidate", **each} for each in runtime.dialer.explain()]
+        me = str(self.id)
+        copies = [
+            {"kind": "refused", "address": each, "reason": KeyCopied.reason, "peer": me} for each in runtime.copies
+        ]
+        fault = runtime.spaces.journal.fault
+        disk = [{"kind": "disk", "refused": str(fault)}] if fault else []
+        return [*sources, *candidates, *copies, *disk, *_limited_members(runtime)]
+
+    def chaos_cut(self, nodes: Iterable[NodeId]) -> None:
+        """For demos and tests: close the links to ``nodes`` and refuse new ones, until ``chaos_heal``."""
+        self._running("node.chaos_cut()").dialer.deny(set(nodes))
+
+    def chaos_heal(self) -> None:
+        """Accept links to all nodes again."""
+        self._running("node.chaos_heal()").dialer.deny(set())
+
+    def _tell(self, fact: Fact) -> None:
+        self._changed.set()
+        if self._observers:
+            self._observers(fact)
+        if self._runtime is None:
+            self._early.append(fact)
+        for reader in self._readers or ():
+            reader.put(fact)
+
+    def _end_readers(self) -> None:
+        """Nothing more happens here: those who wait for it are told."""
+        self._readers.end()
+        self._changed.set()
+        self._changed = asyncio.Event()  # the node may start again on another loop

@@ -1,0 +1,356 @@
+"""Messages, as applications see them: ``node.send()``, ``request()``, ``stream()``, ``publish()``, ``subscribe()``."""
+
+from __future__ import annotations
+
+import builtins
+import contextlib
+from abc import abstractmethod
+from collections import Counter as Tally
+from collections.abc import AsyncGenerator, AsyncIterable, Callable, Coroutine, Sequence
+from contextvars import copy_context
+from functools import partial
+from math import inf, isnan
+from typing import TYPE_CHECKING, Any, TypeVar, overload
+
+from mesh.base.errors import AmbiguousName, UnknownMember
+from mesh.core.runtime import Runtime
+from mesh.messaging.calls.hooks import Hook
+from mesh.messaging.calls.registry import Registry
+from mesh.messaging.calls.requests import PRIORITIES, Priority
+from mesh.messaging.content.answer_type import answer_as
+from mesh.messaging.content.body import encode_body
+from mesh.messaging.content.handler import Handler, MessageHandler, RequestHandler, check_name
+from mesh.messaging.content.metadata import NOTHING, Context
+from mesh.messaging.content.trace import Cause
+from mesh.messaging.durable.message import DeadLetter, PendingLetter
+from mesh.messaging.topics.group import Group, topic_of
+from mesh.messaging.topics.publisher import ON_FULL, OnFull
+from mesh.messaging.topics.subscription import Subscription
+from mesh.protocol.reasons import DropCounts, DropReason
+from mesh.state.space import Space
+from mesh.transport.identity import NodeId
+
+ACK_S = 10.0  # how long a message may take to be acknowledged, as a question to be answered
+
+MessageHandlerT = TypeVar("MessageHandlerT", bound=MessageHandler)
+RequestHandlerT = TypeVar("RequestHandlerT", bound=RequestHandler)
+if TYPE_CHECKING:
+    import typing_extensions
+
+    Answer = typing_extensions.TypeVar("Answer", default=Any)  # for who does not say what it is
+
+
+class Messenger:
+    """The messages of a node: sending, and registering handlers. ``docs/messages.md`` says what each call promises."""
+
+    _runtime: Runtime | None
+
+    def __init__(self) -> None:
+        self._registry = Registry()
+        self._dropped: Tally[DropReason] = Tally()
+
+    @property
+    @abstractmethod
+    def id(self) -> NodeId:
+        """This node's public key."""
+
+    @abstractmethod
+    def space(self, name: str = "main") -> Space:
+        """The space of that name."""
+
+    @abstractmethod
+    def _running(self, what: str) -> Runtime:
+        """What runs behind the node. Raises ``Closed``."""
+
+    @overload
+    def on_message(self, handler: MessageHandlerT) -> MessageHandlerT: ...
+
+    @overload
+    def on_message(self, *, timeout: float | None = None) -> Callable[[MessageHandlerT], MessageHandlerT]: ...
+
+    def on_message(self, handler: Any = None, *, timeout: float | None = None) -> Any:
+        """Decorator: ``handler(message)`` receives what other nodes ``send`` to this node, or broadcast.
+
+        Annotate ``message: Message[Order]`` to check bodies against ``Order``: a dataclass, a ``TypedDict``, ``int`` …
+        A handler that takes longer than ``timeout`` seconds (default 300) is cancelled; a durable message is then tried
+        again.
+
+        If there are several handlers, each receives every message that fits its annotation, one after the other. The
+        message counts as handled when all have succeeded. ``off`` removes a handler. Running the same definition again
+        replaces the handler.
+        """
+
+        def register(handler: MessageHandlerT) -> MessageHandlerT:
+            self._registry.listen(Handler(handler, timeout))
+            return handler
+
+        return register if handler is None else register(handler)
+
+    def on(self, name: str, *, timeout: float | None = None) -> Callable[[RequestHandlerT], RequestHandlerT]:
+        """Decorator: the handler answers requests named ``name`` with its return value (a MessagePack value). An async
+        generator answers ``stream`` with the values that it yields.
+
+        Annotate ``request: Request[Order]`` to check bodies. The handler is cancelled when its caller no longer waits,
+        and after ``timeout`` seconds.
+
+        Each name has one handler: the one registered last. The log warns when it replaces another.
+        """
+        check_name(name)
+
+        def register(handler: RequestHandlerT) -> RequestHandlerT:
+            self._registry.answer(name, Handler(handler, timeout))
+            return handler
+
+        return register
+
+    def off(self, handler: Callable[[Any], object], name: str | None = None) -> None:
+        """Remove a handler that was registered by ``on`` or ``on_message``; with ``name``, only from that name.
+
+        It receives nothing new. Calls that are running finish, and are answered. Nothing happens if the handler is not
+        registered, so calling this twice is safe.
+        """
+        if not callable(handler):
+            raise TypeError(f"off() expects the handler function, not {handler!r:.80}")
+        self._registry.remove(handler, name)
+
+    def instrument(self, hook: Hook) -> Callable[[], None]:
+        """Run ``with hook(call):`` around each call of this node and each run of its handlers, for traces and metrics.
+        Returns a function that ends this.
+
+        ``hook`` is most simply a ``@contextmanager``. It receives a ``CallInfo``. An exception in a hook is
+        logged, and does not affect the call. The mesh's own requests, whose names begin with "mesh/", are left out.
+        """
+        return self._registry.hooks.add(hook)
+
+    async def send(
+        self, to: NodeId | str, body: Any, *, durable: bool = False, ack: bool = False, ttl: float | None = None,
+        priority: Priority = "normal", key: str = "", cause: Cause = None,
+    ) -> str:  # fmt: skip
+        """Send ``body`` to one node, where it is handled at most once. This waits only until the message is queued.
+
+        ``priority``: "high" is sent before other messages to that node, "low" after everything else. ``ttl``: the
+        message is dropped if it was not sent within so many seconds. If that happens during this call, it raises
+        ``Expired``; later it is counted in ``node.dropped``. Also raises ``UnknownMember``, ``AmbiguousName``,
+        ``NotReached``, ``ChainTooLong`` and ``ValueRefused``: nothing was sent.
+
+        ``ack=True``: return when the handler has succeeded, within ``ttl`` seconds (default 10). Until then the message
+        is sent again if the node cannot be reached. Also raises what ``request`` raises; each error says whether the
+        handler may have run.
+
+        ``durable=True``: return the id of the message when it is on this node's disk. It is then sent until the handler
+        has succeeded, in order, and also after restarts of either node. It is handled at least once; the receiver
+        ignores repeats while it remembers them. A durable message cannot have another priority. It becomes a dead
+        letter when it was not sent within ``ttl`` seconds, when the handler has failed five times, or when the receiver
+        will not return. Raises ``UnknownMember`` (``MemberGone`` if the member will not return), ``AmbiguousName``,
+        ``OutboxFull``, ``StorageFailed`` and ``ValueRefused``: the message was not stored.
+
+        ``key``: an idempotency key. The handler runs once for all messages of this node with the same key, as long as
+        the receiver remembers it: 10 minutes, also over a restart if it has a disk.
+
+        ``cause``: continues a trace. Give a message or request, a W3C ``traceparent``, or ``Trace.parse`` of that and
+        its ``tracestate``. Inside a handler, the message that it handles is used by default.
+        """
+        runtime = self._running("node.send()")
+        _check_priority(priority)
+        _check_seconds("ttl", ttl)
+        if durable and priority != "normal":
+            raise ValueError(
+                "durable messages are delivered in order, "
+                f"so priority={priority!r} cannot be combined with durable=True"
+            )
+        peer = self._resolve(runtime, to, may_be_unknown=durable)
+        if durable and ack:
+            raise ValueError(
+                "ack=True cannot be combined with durable=True: a durable message is acknowledged after this call"
+            )
+        raw, context = encode_body(body), runtime.delivery.causes.of(cause, key)
+        with self._registry.hooks.calling("send", "", peer, context) as about:
+            if ack:
+                await runtime.delivery.direct.deliver(peer, raw, about, ACK_S if ttl is None else ttl, priority)
+                return ""
+            if ttl == inf:
+                ttl = None
+            if durable:
+                return await runtime.delivery.outbox.put(peer, raw, about, ttl, to if isinstance(to, str) else "")
+            await runtime.delivery.direct.send(peer, raw, about, ttl, priority)
+            return ""
+
+    def dead_letters(self) -> builtins.list[DeadLetter]:
+        """Durable messages of this node that could not be delivered, the oldest first."""
+        return self._running("node.dead_letters()").delivery.outbox.dead.all()
+
+    async def redeliver(self, message_id: str, to: NodeId | str | None = None) -> str:
+        """Send a dead letter again as a new message, and return its new id. ``to``: send it to this member instead.
+        Raises ``NoSuchLetter``, and what ``send(durable=True)`` raises; it then stays a dead letter."""
+        runtime = self._running("node.redeliver()")
+        peer = None if to is None else self._resolve(runtime, to, may_be_unknown=True)
+        return await runtime.delivery.outbox.redeliver(message_id, peer, to if isinstance(to, str) else "")
+
+    def pending_letters(self, to: NodeId | str | None = None) -> builtins.list[PendingLetter]:
+        """Durable messages of this node that are not handled yet, the oldest first; with ``to``, only those to one
+        member. Raises ``UnknownMember`` and ``AmbiguousName``."""
+        runtime = self._running("node.pending_letters()")
+        peer = None if to is None else self._resolve(runtime, to, may_be_unknown=True)
+        return runtime.delivery.outbox.pending(peer)
+
+    def discard_letters(self, to: NodeId | str) -> int:
+        """Delete the durable messages that wait for one member, and return their number. Messages that were already
+        sent may still be handled. Raises ``UnknownMember`` and ``AmbiguousName``."""
+        runtime = self._running("node.discard_letters()")
+        return runtime.delivery.outbox.discard(self._resolve(runtime, to, may_be_unknown=True))
+
+    def stream(
+        self, to: NodeId | str, name: str, body: Any = None, *, returns: type[Answer] | None = None, cause: Cause = None
+    ) -> AsyncGenerator[Answer, None]:
+        """The values that the async generator ``name`` on one node yields, in order. It runs only as fast as you read.
+
+        Ending the iteration early closes the generator. Raises what ``request`` raises, except timeouts. ``body`` may
+        be an async iterator, as in ``request``; both directions then stream at the same time. ``returns``: the type of
+        each item.
+        """
+        runtime = self._running("node.stream()")
+        check_name(name)
+        peer, context = self._resolve(runtime, to), runtime.delivery.causes.of(cause)
+        calling = self._registry.hooks.calling
+        variables = copy_context()  # whoever reads goes in and out of this call
+
+        def begin(scope: contextlib.ExitStack) -> tuple[bytes, int]:
+            about = scope.enter_context(calling("stream", name, peer, context, variables))
+            offered = isinstance(body, AsyncIterable)
+            return about, scope.enter_context(runtime.delivery.feeds.offer(peer, body)) if offered else 0
+
+        raw = b"" if isinstance(body, AsyncIterable) else encode_body(body)
+        take = None if returns is None else partial(answer_as, returns, peer=peer, name=name)
+        return runtime.delivery.streams.read(peer, name, raw, begin, take)
+
+    async def request(
+        self,
+        to: NodeId | str,
+        name: str,
+        body: Any = None,
+        *,
+        returns: type[Answer] | None = None,
+        timeout: float | None = 10.0,
+        priority: Priority = "normal",
+        key: str = "",
+        cause: Cause = None,
+    ) -> Answer:
+        """Call the handler ``name`` on one node, and return its answer. Raises what ``send`` raises, and
+        ``AnswerLost``, ``RequestTimeout``, ``NoHandler``, ``BodyInvalid``, ``HandlerFailed`` or ``Busy``; each says
+        whether the handler may have run.
+
+        ``body`` may be an async iterator: the handler then reads its items (``Request[AsyncIterator[Order]]``) as they
+        are produced, at its own speed. An exception in the iterator is raised here.
+
+        ``returns``: the type of the answer, such as a dataclass. An answer that does not fit raises ``HandlerFailed``.
+        Without it, answers are plain values. ``timeout=None``: no limit.
+
+        ``key``: an idempotency key. A repeated request with the same key gets the first answer, and the handler does
+        not run again, also if that node was restarted meanwhile. The handler then runs to its end even if this call
+        gives up. ``priority`` (of the request) and ``cause`` are as in ``send``.
+        """
+        runtime = self._running("node.request()")
+        _check_priority(priority)
+        _check_seconds("timeout", timeout)
+        check_name(name)
+        peer, context = self._resolve(runtime, to), runtime.delivery.causes.of(cause, key)
+        with self._registry.hooks.calling("request", name, peer, context) as about:
+            if isinstance(body, AsyncIterable):
+                with runtime.delivery.feeds.offer(peer, body) as items:
+                    answer = await runtime.delivery.direct.request(peer, name, b"", about, timeout, priority, items)
+            else:
+                answer = await runtime.delivery.direct.request(peer, name, encode_body(body), about, timeout, priority)
+            return answer if returns is None else answer_as(returns, answer, peer, name)
+
+    def subscribe(self, pattern: str) -> Subscription:
+        """``async with node.subscribe("orders.*.new") as messages:``, then ``async for message in messages``.
+
+        ``*`` matches one level, ``**`` any number of levels. The messages that this node publishes are included. A
+        subscription that lags by more than 8 MiB loses the oldest messages. ``messages.dropped`` counts them, and those
+        lost on the network.
+        """
+        return self._running("node.subscribe()").topics.subscribe(pattern)
+
+    def publish(
+        self, topic: str, body: Any, *, on_full: OnFull = "wait", priority: Priority = "normal", cause: Cause = None
+    ) -> Coroutine[Any, Any, None]:
+        """``await`` this: send ``body`` to all subscribers in the mesh. Each receives it at most once and in order, or
+        counts it as missed.
+
+        Returns when the message is queued. ``on_full`` says what to do when this node publishes faster than the network
+        can send: "wait", "error" (raises ``PublishFull``) or "drop_oldest" (counted in ``node.dropped``). A "high"
+        priority message is not delayed to be signed together with others. ``cause`` is as in ``send``; without one, and
+        outside of a handler, the message carries no trace. Raises ``ValueError`` (topic) and ``ValueRefused`` (body):
+        nothing was queued.
+        """
+        if (on_full != "wait" or priority != "normal") and (on_full not in ON_FULL or priority not in PRIORITIES):
+            raise ValueError(
+                f"on_full must be one of {ON_FULL} and priority one of {PRIORITIES}, got {on_full!r} and {priority!r}"
+            )
+        runtime = self._running("node.publish()")
+        context = runtime.delivery.causes.of_topic(cause)
+        if self._registry.hooks:
+            return self._publish(runtime, topic, body, context, on_full, priority == "high")
+        about = b"" if context is NOTHING else context.about
+        return runtime.topics.publish(topic, body, about, on_full, priority == "high")
+
+    async def _publish(
+        self, runtime: Runtime, topic: str, body: Any, context: Context, on_full: OnFull, urgent: bool
+    ) -> None:
+        """The same within the hooks."""
+        with self._registry.hooks.calling("publish", topic, None, context) as about:
+            await runtime.topics.publish(topic, body, about, on_full, urgent)
+
+    def group(self, name: str) -> Group:
+        """``async with node.group("cooks") as group:`` joins the group for the block, and receives its messages.
+
+        ``await group.send(body)``, ``group.members()``, ``group.join()``, ``group.leave()``. Raises ``ValueError``.
+        """
+        runtime = self._running("node.group()")
+        return Group(
+            name, groups=runtime.groups, messages=self.subscribe(topic_of(name)), publish=self.publish
+        )  # fmt: skip
+
+    async def broadcast(self, body: Any, *, cause: Cause = None) -> None:
+        """Send ``body`` to the ``on_message`` handlers of all other members. Each handles it at most once. This waits
+        only until the message is queued. ``cause`` is as in ``publish``."""
+        runtime = self._running("node.broadcast()")
+        with self._registry.hooks.calling("broadcast", "", None, runtime.delivery.causes.of_topic(cause)) as about:
+            await runtime.topics.broadcast(body, about)
+
+    @property
+    def dropped(self) -> dict[str, int]:
+        """How many messages were not delivered, by ``DropReason``."""
+        return DropCounts(self._dropped)
+
+    def _resolve(self, runtime: Runtime, to: NodeId | str, *, may_be_unknown: bool = False) -> NodeId:
+        """The node that is meant. Raises ``AmbiguousName`` and ``UnknownMember``; a letter may wait for one that is not
+        known yet, but not for a name."""
+        peer = to if isinstance(to, NodeId) else self._named(runtime, to)
+        if not may_be_unknown and not runtime.knows(peer):
+            raise UnknownMember(str(peer))
+        return peer
+
+    def _named(self, runtime: Runtime, to: str) -> NodeId:
+        if not isinstance(to, str):
+            raise TypeError(f"name the receiver by id or name (member.id, member.name), not by a {type(to).__name__}")
+        found: Sequence[NodeId] = runtime.stack.resolve(to) or runtime.spaces.shown_as(to)
+        if not found:
+            with contextlib.suppress(ValueError):
+                return NodeId.parse(to)
+            raise UnknownMember(to)
+        if len(found) > 1:  # of those that do not come back any will do: it is refused by its reason
+            found = [each for each in found if not runtime.spaces.why_gone(each)] or found[:1]
+        if len(found) > 1:
+            raise AmbiguousName(to, found)
+        return found[0]
+
+
+def _check_priority(priority: Priority) -> None:
+    if priority not in PRIORITIES:
+        raise ValueError(f"priority must be one of {PRIORITIES}, not {priority!r}")
+
+
+def _check_seconds(what: str, given: float | None) -> None:
+    if given is not None and (not isinstance(given, int | float) or isnan(given)):
+        raise ValueError(f"{what} must be a number of seconds or None, not {given!r:.80}")

@@ -1,0 +1,400 @@
+"""``CoreNode``: the arguments, start and stop of a node, and its extensions."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+from collections.abc import Iterable
+from functools import partial
+from itertools import islice
+from os import PathLike
+from pathlib import Path
+from types import TracebackType
+from typing import ClassVar, Self, TypeVar, cast
+
+from mesh.base.errors import AnotherLoop, Closed
+from mesh.base.own_loop import check_home
+from mesh.core.config import DEFAULT, NodeConfig
+from mesh.core.extension import Context, Extension
+from mesh.core.handles import SharedState
+from mesh.core.listening import listen
+from mesh.core.membership import Membership
+from mesh.core.messenger import Messenger
+from mesh.core.runtime import Runtime
+from mesh.messaging.content.received import Message, at_work, handling
+from mesh.state.disk.memory import open_storage
+from mesh.state.replica.secret_change import META, belong, name_of
+from mesh.transport.address import ALL_INTERFACES, is_loopback, read_address, read_addresses
+from mesh.transport.base import SECOND, Announcement, Env, Listener, Put, Storage, Thread
+from mesh.transport.discovery.bootstrap import Bootstrap
+from mesh.transport.identity import Identity, Mesh, NodeId, verify
+from mesh.transport.mesh_keys import admission
+from mesh.transport.offload import offloaded
+
+DEFAULT_MESH = type("str", (str,), {})("default")  # equal to the name, and known as the one that nobody gave
+SCOUT = b"scout"  # the purpose under which discovery's datagrams are signed
+LOOPBACK = "127.0.0.1"
+KNOWN = "known"  # a table: where others were reached
+SLEPT_NS = 5 * SECOND  # wall time that passed beside monotonic time: the machine slept, or its clock was set
+KNOWN_MAX = 256  # peers remembered for the next start
+HAND_OVER_S = 60.0  # at most, after the grace period; it ends sooner when nothing moves
+
+E = TypeVar("E", bound=Extension)
+
+
+class CoreNode(SharedState, Messenger, Membership):
+    """The base class of ``Node``, without agents and tasks. Where a signature names it, pass a ``Node``."""
+
+    _EXTENSIONS: ClassVar[tuple[type[Extension], ...]] = ()  # opened at each start, since other nodes may ask them
+
+    def __init__(
+        self,
+        name: str | None = None,
+        *,
+        mesh: str = DEFAULT_MESH,
+        secret: str | bytes | None = None,
+        open: bool = False,
+        listen: str | None = None,
+        bootstrap: str | Iterable[str] = (),
+        discovery: bool = True,
+        data: str | PathLike[str] | None = None,
+        config: NodeConfig | None = None,
+        env: Env | None = None,
+    ) -> None:
+        for what, given, kinds in (
+            ("name", name, (str,)), ("mesh", mesh, (str,)), ("secret", secret, (str, bytes)),
+            ("listen", listen, (str,)), ("data", data, (str, PathLike)), ("config", config, (NodeConfig,)),
+        ):  # fmt: skip
+            if not isinstance(given, kinds) and (given is not None or what == "mesh"):
+                wanted = " or ".join(each.__name__ for each in kinds)
+                raise TypeError(f"{what} must be {wanted}, not {type(given).__name__}")
+        if secret is not None and open:
+            raise ValueError("secret=… and open=True cannot be combined")
+        if isinstance(secret, str):
+            secret = secret.encode()
+        if secret is not None and not (secret := secret.strip()):
+            raise ValueError("the secret is empty: make one with 'gossamer secret > FILE'")
+        if listen is not None:
+            listen = read_address(listen)
+            if secret is None and not open and not is_loopback(listen):
+                raise ValueError(
+                    f"listening at {listen} without a secret would admit anyone: "
+                    "give secret=…, or open=True to allow that"
+                )
+        if isinstance(data, str) and not data.strip():
+            raise ValueError("data is empty: name a directory, or leave it out to keep everything in memory")
+        self._given_name = name
+        self._mesh_name, self._secret, self._open = mesh, secret, open
+        self._listen_at = listen
+        self._bootstrap = read_addresses(bootstrap)
+        self._discover = discovery
+        self._data = None if data is None else str(Path(data).expanduser())
+        self._config = config or DEFAULT
+        Messenger.__init__(self)
+        Membership.__init__(self, self._config.events_max)
+        self._given_env = env
+        self._env: Env | None = None  # while it runs, and before and after that as long as it is under way
+        self._opened: contextlib.AsyncExitStack | None = None  # what stop() closes, in reverse order
+        self._under_way: asyncio.Event | None = None  # a start, or a stop; set at its end
+        self._starting: asyncio.Timeout | None = None  # what calls off the start that is under way
+        self._known: list[Put] = []  # as last written down
+        self._storage: Storage | None = None
+        self._runtime: Runtime | None = None
+        self._listener: Listener | None = None
+        self._id: NodeId | None = None
+        self._context: Context | None = None
+        self._extensions: dict[type[Extension], Extension] = {each: each() for each in self._EXTENSIONS}
+
+    # -- life ------------------------------------------------------------------------------------------------------
+
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, wrong: BaseException | None,
+                        trace: TracebackType | None) -> None:  # fmt: skip
+        await self.stop()
+
+    async def start(self) -> None:
+        """Open the data directory, listen, and search for other nodes. ``async with`` does this.
+
+        If a ``stop`` is running, this waits for it. If the start is cancelled, or the node is stopped meanwhile (this
+        then raises ``Closed``), nothing is left running.
+        """
+        if self._env is not None:
+            check_home(self._env, "node.start()")
+        while self._under_way is not None and self._starting is None:
+            await self._under_way.wait()
+        if self._env is not None:
+            raise RuntimeError("this node is already running")
+        self._env = env = self._given_env or _system_env(self._config)
+        self._under_way, self._starting = asyncio.Event(), asyncio.timeout(None)
+        try:
+            async with self._starting as called_off, contextlib.AsyncExitStack() as opened:
+                if env is not self._given_env:
+                    opened.push_async_callback(env.close)
+                await self._start(env, opened)
+                self._opened = opened.pop_all()
+        except TimeoutError:
+            if called_off.expired():
+                raise Closed("node.start()", "the node was stopped while it was starting") from None
+            raise
+        finally:
+            self._settle()
+
+    def _settle(self) -> None:
+        """A start or a stop is over: those who wait for that go on."""
+        if self._opened is None:
+            self._env = None
+        if self._under_way is not None:
+            self._under_way.set()
+        self._under_way = self._starting = None
+
+    async def _start(self, env: Env, opened: contextlib.AsyncExitStack) -> None:
+        """Open one thing after another; what was opened closes in the reverse order, also when a later one fails."""
+        self._storage = None
+        opened.push_async_callback(offloaded, env, self._close_storage, Thread.DISK)  # behind what is being written
+        storage = await offloaded(env, partial(self._open_storage, env), Thread.DISK)  # a large one is looked through
+        if self._mesh_name is DEFAULT_MESH:
+            self._mesh_name = name_of(storage) or DEFAULT_MESH
+        mesh = await offloaded(env, partial(admission, self._mesh_name, secret=self._secret, open=self._secret is None))
+        identity = Identity(env.load_seed(self._data), env.suite)
+        self._id = identity.id
+        await offloaded(env, partial(belong, storage, identity, mesh, self._data or "", env.entropy), Thread.DISK)
+        incarnation = int.from_bytes(storage.get(META, b"incarnation") or b"\0", "big") + 1
+        storage.commit([(META, b"incarnation", incarnation.to_bytes(8, "big"))])
+        runtime = Runtime(
+            env, identity, mesh, storage, self._config, name=self.name, incarnation=incarnation,
+            durable=self._data is not None, tell=self._tell, dropped=self._dropped,
+            registry=self._registry,
+        )  # fmt: skip
+        opened.push_async_callback(runtime.close, leave=False)
+        await runtime.open()
+        listener = self._listener = await listen(
+            env.transport, runtime.dialer.accept, address=self._listen_at, port=self._config.port,
+            host=LOOPBACK if self.is_loopback_only else ALL_INTERFACES,
+        )  # fmt: skip
+        opened.push_async_callback(listener.close)
+        if not listener.addresses:
+            raise OSError(errno.ENETDOWN, "no network interface of this machine is up, not even loopback (lo)")
+        runtime.start(listener.addresses)
+        known = [(NodeId(key), value.decode().split("\n")) for key, value in storage.scan(KNOWN, b"")]
+        await self._find(opened, env, mesh, identity, runtime, known)
+        opened.push_async_callback(runtime.close)  # says goodbye, before the slow farewells of discovery
+        if runtime.spaces.has_own_log and (known or self._bootstrap):
+            # A restored backup that wrote at once would sign a second history of its log, and lose both.
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self._config.startup_peer_wait_s):
+                    await runtime.compared.wait()
+        opened.callback(env.spawn(self._watch_addresses(env, listener, runtime), "addresses").cancel)
+        opened.callback(self._end, runtime)
+        self._runtime = runtime
+        self._context = Context(
+            self, runtime, self._config, discovers=self._discover, joins=bool(self._bootstrap), remembers=bool(known)
+        )
+        extensions = [*self._extensions.values()]
+        for each in extensions:
+            each.open(self._context)
+        for each in extensions:
+            each.start()
+        runtime.delivery.begun.set()
+
+    def _end(self, runtime: Runtime) -> None:
+        """From here on nobody may use the node; those who wait on it are told."""
+        for each in reversed([*self._extensions.values()]):
+            each.close()
+        self._remember(runtime)
+        self._runtime = self._listener = self._context = None
+        self._end_readers()
+
+    async def stop(self, grace: float | None = None) -> None:
+        """Leave the mesh: other members see ``left``, all writes are on disk, and links, port and data directory are
+        released.
+
+        Running steps of tasks first get ``grace`` seconds to finish (default: ``config.grace_s``, 10). Then tasks,
+        blobs and quota rights are handed over to the members that stay.
+
+        Everyone who calls this waits until that is done; repeated calls are safe. A handler of the node may call it,
+        and continues afterwards: its caller gets ``AnswerLost``, and a durable message counts as handled. A start that
+        is running is cancelled. In a child process after ``fork()`` it does nothing. Raises ``AnotherLoop`` and
+        ``AnotherThread``, which say what happened to the node.
+        """
+        if self._env is None or self._env.elsewhere() == "process":
+            return
+        if self._env.elsewhere() == "closed loop":
+            self._abandon()
+            raise AnotherLoop("node.stop()", is_closed=True)
+        check_home(self._env, "node.stop()")
+        if self._starting is not None:
+            called_off, self._starting = self._starting, None
+            called_off.reschedule(0)
+        if self._under_way is not None:
+            await self._under_way.wait()
+        opened, self._opened = self._opened, None
+        if opened is None:
+            return
+        if (handler := at_work.get()) is not None:
+            self._env.release(handler)
+            if self._runtime is not None and isinstance(letter := handling.get(), Message):
+                self._runtime.delivery.inbox.settle(letter.id)
+        self._under_way = asyncio.Event()
+        try:
+            async with opened:
+                await self._hand_over(self._config.grace_s if grace is None else grace)
+        finally:
+            self._settle()
+
+    async def _hand_over(self, grace_s: float) -> None:
+        """The node is about to stop, and still answers: let running work finish, and give what it holds to the members
+        that stay. An extension goes before those that it was built on."""
+        assert self._context is not None
+        for each in reversed([*self._extensions.values()]):
+            await each.drain(grace_s)
+        deadline = self._context.clock() + HAND_OVER_S
+        for each in reversed([*self._extensions.values()]):
+            await each.hand_over(deadline)
+
+    def _extension(self, kind: type[E]) -> E:
+        """See ``Extension.of``."""
+        if (found := self._extensions.get(kind)) is None:
+            found = kind()
+            if self._context is not None:
+                found.open(self._context)
+                found.start()
+            self._extensions[kind] = found
+        return cast(E, found)
+
+    def _use(self, kind: type[E], what: str) -> E:
+        """That extension, for the public call ``what``. Raises ``Closed``, ``AnotherLoop`` and ``AnotherThread``."""
+        self._running(what)
+        return self._extension(kind)
+
+    def _abandon(self) -> None:
+        """Its loop is closed, so nothing of it can end in order: let go of what it has open."""
+        from mesh.transport.system import SystemEnv
+
+        assert isinstance(self._env, SystemEnv)  # no other env has a loop that closes
+        self._env.abandon()
+        if self._storage is not None:
+            self._storage.close()
+        self._runtime = self._listener = self._context = self._opened = None
+        self._settle()
+
+    def _open_storage(self, env: Env) -> Storage:
+        self._storage = env.open_storage(self._data)
+        return self._storage
+
+    def _close_storage(self) -> None:
+        if self._storage is not None:
+            self._storage.close()
+
+    async def _find(
+        self, opened: contextlib.AsyncExitStack, env: Env, mesh: Mesh, identity: Identity, runtime: Runtime,
+        known: list[tuple[NodeId, list[str]]],
+    ) -> None:  # fmt: skip
+        self._sources = [Bootstrap(self._bootstrap, known)]
+        if self._discover:
+            self._sources += env.discoveries()
+        announcement = Announcement(
+            mesh_tag=mesh.tag,
+            node=identity.id,
+            port=int(self.addresses[0].rpartition(":")[2]),
+            sign=partial(identity.sign, SCOUT, mesh.id),
+            verify=lambda node, datagram, signature: verify(env.suite, node, SCOUT, mesh.id, datagram, signature),
+            loopback_only=self.is_loopback_only,
+            size=lambda: runtime.stack.overlay.size,
+        )
+        for source in self._sources:
+            await source.start(announcement, runtime.hint)
+            opened.push_async_callback(source.stop)
+
+    async def _watch_addresses(self, env: Env, listener: Listener, runtime: Runtime) -> None:
+        """Tell the others when this host's addresses change, and look around again: another Wi-Fi, sleep, resume. And
+        write down whom it knows: after a power cut nobody else may."""
+        seen, ahead = listener.addresses, env.now() - env.mono()
+        version = 0
+        while True:
+            await env.sleep(self._config.addresses_interval_s)
+            addresses, was_ahead = listener.addresses, ahead
+            ahead = env.now() - env.mono()  # monotonic time stands still while the machine sleeps
+            if addresses != seen or ahead - was_ahead > SLEPT_NS:
+                seen = addresses
+                runtime.start(addresses)
+                for source in self._sources:
+                    source.rescan()
+            if version != runtime.stack.members_version:
+                version = runtime.stack.members_version
+                self._remember(runtime)
+
+    def _remember(self, runtime: Runtime) -> None:
+        """Keep where the members were reached, for the next start. Who is alone keeps those it knew last."""
+        present = (each.record for each in runtime.stack.swim.table.by_name() if each.state.is_present)
+        others = islice((each for each in present if each.node != self._id and each.addresses), KNOWN_MAX)
+        known = [(KNOWN, bytes(each.node), "\n".join(each.addresses).encode()) for each in others]
+        if known and known != self._known and self._data is not None:
+            self._known = known
+            runtime.spaces.keep(known, [(KNOWN, b"", b"\xff" * 33)])
+
+    def _running(self, what: str) -> Runtime:
+        if self._runtime is None:
+            raise Closed(what)
+        if self._runtime.env.elsewhere():
+            check_home(self._runtime.env, what)
+        return self._runtime
+
+    def __repr__(self) -> str:
+        if self._runtime is None:
+            return f"<Node {self.name!r}, not running>"
+        alive = sum(each.state == "alive" for each in self._runtime.stack.members())
+        return f"<Node {self.name!r} ({self.id.short}) of the mesh {self._mesh_name!r}, {alive} alive>"
+
+    # -- who it is ------------------------------------------------------------------------------------------------
+
+    @property
+    def id(self) -> NodeId:
+        """The public key of this node. ``str(node.id)`` is its text form."""
+        if self._id is None:
+            raise Closed("node.id")
+        return self._id
+
+    @property
+    def name(self) -> str:
+        """The name of this node."""
+        if self._given_name is None:
+            from mesh.transport.system import host_name  # late, as the whole system is (``_system_env``)
+
+            self._given_name = host_name()
+        return self._given_name
+
+    def sign_token(self, token: str) -> bytes:
+        """This node's Ed25519 signature of ``HEADER.PAYLOAD`` (a JWS, RFC 7515), which programs outside of the mesh can
+        check with ``node.id``."""
+        return self._running("node.sign_token()").identity.sign_token(token)
+
+    @property
+    def mesh_name(self) -> str:
+        """The name of the mesh that this node belongs to."""
+        return self._mesh_name
+
+    @property
+    def is_loopback_only(self) -> bool:
+        """Whether only programs on this machine can reach this node: it has no secret, is not open, and listens on
+        loopback."""
+        if self._listen_at is not None:
+            return is_loopback(self._listen_at)
+        return self._secret is None and not self._open
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """The addresses at which this node can be reached, as ``bootstrap`` of another node accepts them."""
+        if self._listener is None:
+            raise Closed("node.addresses")
+        return self._listener.addresses
+
+
+def _system_env(config: NodeConfig) -> Env:
+    """The real world, imported when first used: it brings aiohttp."""
+    from mesh.transport.system import SystemEnv
+
+    return SystemEnv(open_storage, tune_interpreter=config.tune_interpreter)

@@ -1,0 +1,413 @@
+"""Runs the protocols of one node: passes events and messages to them, and carries out what they decide.
+
+links ──frames──▶ runtime ──events──▶ stack (membership, overlay, broadcast, repair)
+  ▲                  │  ◀──effects──────┘
+  └──frames──────────┤
+                     └──frames──▶ spaces (verify, journal, apply) ──Held, Gap …──▶ stack
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter, deque
+from collections.abc import Callable, Hashable
+from functools import partial
+from typing import assert_never
+
+from mesh.base.callbacks import Callbacks, write
+from mesh.base.dispatch import Handled, check_complete, join
+from mesh.base.messages import Digest, Evidence, IHave, LinkMessage, Relayed, UnknownKind, Vector
+from mesh.base.wire import KindUnknown, decode, encode
+from mesh.core.config import NodeConfig
+from mesh.core.delivery import Delivery
+from mesh.core.serving import Serving
+from mesh.core.timers import Timers
+from mesh.messaging.calls.registry import Registry
+from mesh.messaging.content.drops import Drops
+from mesh.messaging.topics.group import Groups
+from mesh.messaging.topics.topic import Topics
+from mesh.protocol import effects as do
+from mesh.protocol.antientropy import SWEEP
+from mesh.protocol.facts import EventLoopBlocked, Fact, MemberDown, PeerMisbehaved, PeerRefused
+from mesh.protocol.members import MEMBERS_FEW
+from mesh.protocol.reasons import DropReason
+from mesh.protocol.stack import Stack
+from mesh.state.base.services import Services
+from mesh.state.replica.fork_proof import hear
+from mesh.state.spaces import Spaces
+from mesh.transport.address import for_others
+from mesh.transport.base import MILLISECOND, SECOND, Env, Hint, Lane, Link, Storage, Thread, Timer
+from mesh.transport.dialer import Dialer
+from mesh.transport.errors import KeyCopied, PeerFault
+from mesh.transport.frame import KIND_TOPIC, is_signed_frame, kind_of
+from mesh.transport.identity import Identity, Mesh, NodeId
+from mesh.transport.link import EstablishedLink
+from mesh.transport.offload import offloaded
+from mesh.transport.opening import Refusal
+from mesh.transport.switch_interval import SHARING
+
+HELD_NS = SECOND  # a loop that stood still for longer is told of: others begin to doubt the node (a probe's time)
+COPIES_MAX = 8  # of those that have a copy of this node's key, the latest are named
+MEMBERS_NS = 50 * MILLISECOND  # changes of many members are gathered for so long: spaces look at all each time
+BULK_BYTES = 8 << 10  # of a frame that was asked for: this node is catching up with much
+DRAIN_LOOK_S = 0.005  # how often a node that stops looks whether its lanes are empty
+
+events = logging.getLogger("gossamer.facts")  # its own, so that a program that shows events can turn it off
+LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
+
+
+class Runtime:
+    """One node's cores, links and timers. ``Node`` is the face; this is what runs behind it."""
+
+    __slots__ = (  # and a dict, where injected faults take the place of methods
+        "__dict__", "_busy", "_closed", "_drain_ns", "_drop", "_handlers", "_heard", "_heard_ns", "_members_version",
+        "_queue", "_quiet_ns", "_recount", "_tell_node", "_timers", "_tunes", "compared", "copies", "delivery",
+        "dialer", "env", "groups", "identity", "mesh", "on_members", "refusing", "serving", "spaces", "stack", "topics",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        env: Env,
+        identity: Identity,
+        mesh: Mesh,
+        storage: Storage,
+        config: NodeConfig,
+        *,
+        name: str,
+        incarnation: int,
+        durable: bool,
+        tell: Callable[[Fact], None],
+        dropped: Counter[DropReason],
+        registry: Registry,
+    ) -> None:
+        self.env, self.identity, self.mesh = env, identity, mesh
+        self._tell_node = tell
+        self._tunes = config.tune_interpreter
+        self._drop = drop = Drops(env, dropped, self.tell)
+        self._timers = Timers(env, on_due=self._on_due, on_late=self._on_late)
+        self._heard: dict[NodeId, int] = {}  # linked peers: when to tell the stack again that something came
+        self._quiet_ns = config.stack.swim.prober.quiet_ns
+        self._heard_ns = self._quiet_ns(1) // 2  # once in so long is enough: half the silence before a probe
+        self.compared = asyncio.Event()  # a peer has said what it holds, so also how much of our own log
+        self.copies: tuple[str, ...] = ()  # where others with a copy of this node's key were met
+        self.on_members = Callbacks[Callable[[], object]]()  # a member has another state or status, or was retired
+        self.refusing: set[NodeId] = set()  # members whose host refused the last dial; bounded by the member table
+        self._closed = False
+        self._queue: deque[do.Event] = deque()
+        self._busy = False
+        self._members_version = 0
+        self._recount: Timer | None = None  # members changed, and the state room is about to be told
+        self.stack = Stack(
+            identity, mesh, config.stack, env.rng("stack"), name=name, incarnation=incarnation, durable=durable
+        )
+        self.dialer = Dialer(
+            env, identity, mesh, config=config.dialer,
+            on_link=self._on_link, on_lost=self._on_lost, on_refused=self._on_refused, on_unreached=self._on_unreached,
+            is_served=self.stack.overlay.serves,
+        )  # fmt: skip
+        self.spaces = Spaces(
+            Services(
+                env=env, identity=identity, mesh=mesh, storage=storage, config=config.state, tell=self.tell,
+                feed=self.feed, send=self._send, reach=self._report, on_fault=self._on_fault,
+            )
+        )  # fmt: skip
+        self.delivery = Delivery(
+            env, identity, mesh, storage, config.messaging, durable=durable, links=self.dialer.links,
+            spaces=self.spaces, registry=registry, is_present=self.stack.is_present, called=self.stack.called,
+            dial=self._dial, deliver=self._deliver, tell=self.tell, on_fault=self._on_fault, drop=drop,
+        )  # fmt: skip
+        self.groups = Groups(env, identity.id, self.spaces, is_present=self.stack.is_present)
+        self.spaces.on_recount = self._recounted
+        self.topics = Topics(
+            env, identity, mesh, config.messaging, config.state, feed=self.feed, tell=self.tell,
+            on_fault=self._on_fault, send=self._send, outlets=self.dialer.links.values, is_asked=self._is_asked,
+            forget=self.stack.forget, on_broadcast=self.delivery.handlers.on_send_of, drop=drop,
+        )  # fmt: skip
+        self.serving = Serving(
+            env, links=self.dialer.links, spaces=self.spaces, topics=self.topics, feed=self.feed
+        )  # fmt: skip
+        self._drain_ns = int(config.messaging.drain_s * SECOND)
+        seen_by_others: Handled = {IHave: self._on_ihave, Vector: self._on_vector, Digest: self._on_digest}
+        self._handlers: Handled = join(
+            {**dict.fromkeys(self.stack.handles, self._receive), **seen_by_others}, self.spaces.handles,
+            self.topics.handles, self.serving.handles, self.delivery.handles,
+            {Evidence: self._on_evidence, UnknownKind: lambda peer, message: drop(DropReason.UNKNOWN_TO_PEER)},
+        )  # fmt: skip
+        check_complete((Relayed, *self._handlers))
+
+    async def open(self) -> None:
+        """Load what the disk holds; the stack learns it before anything else."""
+        self.delivery.load()
+        await offloaded(self.env, self.spaces.read, Thread.LONG, to_end=True)  # called off, the disk is closed next
+        self.spaces.open()
+        self.delivery.linked(self.identity.id)
+        self.delivery.outbox.look()
+
+    def start(self, addresses: tuple[str, ...]) -> None:
+        """The node listens at ``addresses``; from now on it may be found. Called again when they change."""
+        self.feed(do.Started(for_others(addresses)))
+
+    async def close(self, *, leave: bool = True) -> None:
+        """Make everything durable, tell the others, end the links. Safe to call twice, and again when it was cancelled:
+        the others have been told by then."""
+        if self._closed:
+            return
+        self.topics.finish()
+        self.delivery.finish()
+        try:
+            await self.spaces.close()
+            await self._drain()
+        finally:
+            if leave:
+                self.feed(do.Leave())
+        self.topics.close()
+        self._closed = True
+        self._timers.close()
+        if self._recount is not None:
+            self._recount.cancel()
+        self.delivery.close()
+        self.serving.close()
+        self.dialer.close()
+        self._drop.close()
+
+    async def _drain(self) -> None:
+        """Let the lanes take what was queued for them, for a moment: a program that publishes and ends is heard."""
+        until = self.env.mono() + self._drain_ns
+        lanes = (Lane.DIRECT, Lane.BROADCAST, Lane.SYNC)  # what was refused there goes out here
+        while self.env.mono() < until and (
+            self.stack.tree.routes.is_behind
+            or any(link.queued(lane) for link in self.dialer.links.values() for lane in lanes)
+        ):
+            await self.env.sleep(DRAIN_LOOK_S)
+
+    # -- events in, effects out ------------------------------------------------------------------------------------
+
+    def feed(self, event: do.Event) -> None:
+        """Give the stack one event and perform what it asks; events that follow from that wait their turn."""
+        if self._closed:
+            return
+        if event.__class__ is do.Held and event.source is not None:
+            self.delivery.relay.heard(event.slot.origin.node, event.source)
+            if self._tunes and event.size >= BULK_BYTES and event.slot in self.stack.logs.asked:
+                SHARING.go_on()
+        if self._busy:
+            self._queue.append(event)
+            return
+        self._busy = True
+        try:
+            stack, queue = self.stack, self._queue
+            while True:
+                effects = stack.handle(event, self.env.mono())
+                if self._members_version != stack.members_version:
+                    self._members_changed()
+                for effect in effects:
+                    self._perform(effect)
+                if not queue:
+                    break
+                event = queue.popleft()
+        finally:
+            self._busy = False
+
+    def _perform(self, effect: do.Effect) -> None:
+        match effect:
+            case _ if type(effect) is do.SetTimer:
+                self._timers.set(effect.key, effect.after_ns)
+            case _ if type(effect) is do.Send:
+                self._send(effect.peer, effect.message)
+            case _ if type(effect) is do.Push:
+                self.serving.push(effect.held, effect.peers)
+            case _ if type(effect) is do.Emit:
+                if isinstance(effect.fact, MemberDown):
+                    self.delivery.gone(effect.fact.member)
+                self.tell(effect.fact)
+            case do.CancelTimer():
+                self._timers.cancel(effect.key)
+            case do.Serve(peer, slot, after):
+                self.serving.serve(peer, slot, after)
+            case do.Connect(member, addresses):
+                self.dialer.connect(member, addresses)
+            case do.Forget(member):
+                self.dialer.forget(member)
+            case do.CloseLink(peer, why):
+                if link := self.dialer.links.get(peer):
+                    link.close(why)
+            case _:
+                assert_never(effect)
+
+    def _on_due(self, key: Hashable) -> None:
+        if key == SWEEP:
+            for peer in self.spaces.arriving():
+                self.feed(do.Arriving(peer))
+        self.feed(do.TimerFired(key))
+
+    def tell(self, fact: Fact) -> None:
+        """Log a fact, and pass it to the node's observers."""
+        if events.isEnabledFor(level := LEVELS[fact.level]):
+            write(events, level, "%s", fact.line())
+        self._tell_node(fact)
+
+    def _members_changed(self) -> None:
+        """Also for changes that are no fact: a member first heard of when it was down already still counts."""
+        self._members_version = self.stack.members_version
+        self.on_members()
+        if len(self.stack.swim.table) <= MEMBERS_FEW:
+            self._tell_members()
+        elif self._recount is None:
+            self._recount = self.env.call_at(self.env.mono() + MEMBERS_NS, self._tell_members)
+
+    def _tell_members(self) -> None:
+        self._recount = None
+        if self._closed:
+            return
+        self._heard_ns = self._quiet_ns(len(self.stack.swim.table)) // 2
+        self.spaces.members(self.stack.swim.table.standings())
+
+    def _recounted(self) -> None:
+        """Members may be known not to come back: nothing waits for them."""
+        self.delivery.outbox.look()
+        self.groups.look()
+        self.on_members()
+
+    # -- links -----------------------------------------------------------------------------------------------------
+
+    def hint(self, hint: Hint) -> None:
+        """A source of discovery saw somebody."""
+        if not self._closed:
+            self.dialer.hint(hint)
+
+    def _on_link(self, link: Link) -> None:
+        peer = link.peer
+        self.refusing.discard(peer)
+        link.on_frame = lambda lane, raw: self._on_frame(link, lane, raw)  # a ``partial`` would go through C
+        link.on_writable = partial(self._on_writable, peer)
+        self._heard[peer] = self.env.mono() + self._heard_ns
+        self.feed(do.LinkUp(peer, link.rtt_ns))
+        self.spaces.linked(peer, True)
+        self.topics.linked(peer)
+        self.delivery.linked(peer)
+
+    def _on_lost(self, link: EstablishedLink, cause: str) -> None:
+        if link.fault is not None:
+            self.tell(PeerMisbehaved(link.peer, link.fault.rule))
+        self.serving.lost(link.peer)
+        self._heard.pop(link.peer, None)
+        self.spaces.linked(link.peer, False)
+        is_well = self.stack.overlay.cause(link.peer, cause) == "evicted"  # that peer, and so the way over others
+        self.delivery.lost(link, is_well=is_well)
+        self.feed(do.LinkClosed(link.peer, cause))
+
+    def _on_late(self, by_ns: int, busy_ns: int) -> None:
+        if by_ns >= HELD_NS:
+            self.tell(EventLoopBlocked(by_ns // MILLISECOND, busy_ns // MILLISECOND))
+        self.feed(do.LoopLate(by_ns))
+
+    def _on_refused(self, refusal: Refusal) -> None:
+        if refusal.reason == KeyCopied.reason:
+            self.copies = (*self.copies, refusal.address)[-COPIES_MAX:]
+        self.tell(PeerRefused(refusal.address, refusal.reason, refusal.peer))
+
+    def _on_unreached(self, member: NodeId, refused: bool) -> None:
+        if not refused:
+            self.refusing.discard(member)
+        elif member not in self.refusing:
+            self.refusing = {each for each in (*self.refusing, member) if each in self.stack.swim.table}
+            self.on_members()
+        self.feed(do.DialRefused(member, refused))
+
+    def _on_fault(self, peer: NodeId, rule: str) -> None:
+        self.tell(PeerMisbehaved(peer, rule))
+        if link := self.dialer.links.get(peer):
+            link.close("banned")
+
+    def _send(self, peer: NodeId, message: LinkMessage) -> bool:
+        link = self.dialer.links.get(peer)
+        return link is not None and link.try_send(message.lane, encode(message))
+
+    def _on_frame(self, link: Link, lane: Lane, raw: bytes) -> None:
+        peer = link.peer
+        if is_signed_frame(raw):
+            self._lives(peer)
+            room = self.topics if kind_of(raw) == KIND_TOPIC else self.spaces
+            room.receive(peer, raw, lambda: link.consumed(lane, len(raw)))
+            return
+        try:
+            message = decode(peer, raw)
+        except PeerFault as fault:
+            self._on_fault(peer, fault.rule)
+            return
+        except KindUnknown as unknown:  # of a newer version: it is told, and the link goes on
+            self._drop(DropReason.UNKNOWN_KIND)
+            self._send(peer, UnknownKind(unknown.kind))
+            link.consumed(lane, len(raw))
+            return
+        if message.__class__ is Relayed:
+            self.delivery.relay.on_message(peer, message, raw)  # goes on as it came, with all that is new in it
+        else:
+            self._deliver(peer, message)
+        self._lives(peer)
+        link.consumed(lane, len(raw))
+
+    def _deliver(self, sender: NodeId, message: LinkMessage) -> None:
+        """Hand ``message`` to the component that handles it, whichever way it came."""
+        self._handlers[message.__class__](sender, message)
+
+    def _lives(self, peer: NodeId) -> None:
+        """Something came from ``peer``: tell the stack, unless it saw that itself or was told just now."""
+        if (due := self._heard.get(peer)) is not None and (now := self.env.mono()) >= due:
+            self._heard[peer] = now + self._heard_ns
+            self.feed(do.Heard(peer))
+
+    def _receive(self, peer: NodeId, message: LinkMessage) -> None:
+        """``message`` is the stack's."""
+        self._heard[peer] = self.env.mono() + self._heard_ns
+        self.feed(do.Received(peer, message))
+
+    def _on_ihave(self, peer: NodeId, message: IHave) -> None:
+        self.topics.on_ihave(peer, message)
+        self._receive(peer, message)
+
+    def _on_vector(self, peer: NodeId, message: Vector) -> None:
+        self.spaces.peer_holds(peer, message.entries)  # a peer that knows more of our own log than we do
+        self.compared.set()
+        self._receive(peer, message)
+
+    def _on_digest(self, peer: NodeId, message: Digest) -> None:
+        if message.hash == self.stack.logs.digest():
+            self.compared.set()
+        self._receive(peer, message)
+
+    def _on_evidence(self, peer: NodeId, message: Evidence) -> None:
+        hear(
+            peer, message, lambda slot: self.topics if self.topics.holds(slot) else self.spaces.reception,
+            mesh=self.mesh, suite=self.env.suite, on_fault=self._on_fault,
+        )  # fmt: skip
+
+    # -- frames out ------------------------------------------------------------------------------------------------
+
+    def knows(self, peer: NodeId) -> bool:
+        """Whether ``peer`` is this node, linked to it, or a member it heard of, whatever its state."""
+        return self.delivery.out.is_near(peer) or self.stack.swim.table.get(peer) is not None
+
+    def _dial(self, peer: NodeId) -> bool:
+        """Whether a link to ``peer`` is dialled now."""
+        if not self.stack.overlay.may_dial(peer):
+            return False
+        self.feed(do.Wanted(peer))
+        return True
+
+    def _report(self, peer: NodeId, message: LinkMessage) -> bool:
+        """What members tell each other about their disks: small, so it goes as control where there is a link."""
+        return self.delivery.out.try_send(peer, message)
+
+    def _is_asked(self, peer: NodeId | None, slot: do.Slot) -> bool:
+        ask = self.stack.logs.asked.get(slot)
+        return ask is not None and peer in (None, ask.peer)
+
+    def _on_writable(self, peer: NodeId, lane: Lane) -> None:
+        if lane is Lane.CONTROL:
+            self._lives(peer)  # on a slow link probes wait behind what its machine is still taking
+            return
+        if lane is Lane.SYNC:
+            self.serving.go(peer)
+        self.delivery.writable(peer, lane)

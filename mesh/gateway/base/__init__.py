@@ -1,0 +1,3 @@
+"""What the gateways share: their access to the mesh, and the conversion of values and functions."""
+
+__all__: list[str] = []

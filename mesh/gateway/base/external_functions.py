@@ -1,0 +1,58 @@
+"""Functions outside of the mesh as functions of an agent, described by their JSON schema."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
+
+from mesh.agents.agent import Agent, Function
+from mesh.agents.call import Call
+from mesh.agents.parameters import Parameters
+from mesh.agents.records import DESCRIPTION_CHARS_MAX, WORD_CHARS_MAX, Capability
+
+TIMEOUT_S = 300.0
+
+
+class Described(Parameters):
+    """Parameters that are given as JSON schemas. The external program checks the arguments."""
+
+    __slots__ = ()
+
+    def __init__(self, schema: dict[str, Any], result: dict[str, Any]) -> None:
+        self.schema, self.result = schema, result
+
+    def read(self, arguments: Any, call: Call) -> dict[str, Any]:
+        if arguments is None:
+            arguments = {}
+        if not isinstance(arguments, Mapping):
+            arguments = {next(iter(self.schema.get("properties", {})), "text"): arguments}
+        return {"arguments": dict(arguments), "call": call}
+
+
+def add_function(
+    agent: Agent, name: str, run: Callable[[dict[str, Any], Call], Awaitable[Any]], *, description: str = "",
+    schema: dict[str, Any] | None = None, result: dict[str, Any] | None = None, tags: tuple[str, ...] = (),
+    idempotent: bool = False,
+) -> str:  # fmt: skip
+    """Add ``run`` to ``agent`` as the capability ``name``. Returns the name under which it is offered."""
+    word = as_word(name)
+    parameters = Described(schema or {}, result or {})
+
+    async def call(arguments: dict[str, Any], call: Call) -> Any:
+        return await run(arguments, call)
+
+    offer = Capability(
+        word, tags=tuple(each[:WORD_CHARS_MAX] for each in tags if each)[:64], idempotent=idempotent,
+        description=description[:DESCRIPTION_CHARS_MAX], arguments=parameters.schema, result=parameters.result,
+    )  # fmt: skip
+    agent.functions[word] = Function(word, call, parameters, TIMEOUT_S, None, offer)
+    return word
+
+
+def as_word(name: str) -> str:
+    """Convert ``name`` to a valid name of an agent or capability. A long one is cut, and ends in part of its hash."""
+    word = "".join(each if each.isprintable() and each != "/" else "." for each in name) or "agent"
+    if len(word) <= WORD_CHARS_MAX:
+        return word
+    return f"{word[: WORD_CHARS_MAX - 7]}-{hashlib.sha256(name.encode()).hexdigest()[:6]}"

@@ -1,0 +1,43 @@
+"""The control requests about blobs."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from pathlib import Path
+from typing import Annotated, Any
+
+from msgspec import Meta
+
+from mesh.core.control_request import ControlRequest, ControlStream, Name
+from mesh.core.node import CoreNode
+from mesh.keepers.extension import KeepersExtension
+
+
+class BlobPut(ControlRequest, frozen=True, tag="blob-put"):
+    """Store a file that the node can read; answered with its reference."""
+
+    path: Annotated[str, Meta(min_length=1, max_length=4096)]
+    copies: Annotated[int, Meta(ge=1, le=16)] = 2
+    keep: Annotated[float, Meta(gt=0)] | None = None
+
+    async def answer(self, node: CoreNode) -> Any:
+        ref = await KeepersExtension.of(node).archives.blobs.put(Path(self.path), self.copies, keep=self.keep)
+        return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
+
+
+class BlobGet(ControlStream, frozen=True, tag="blob-get"):
+    """The content of a blob: a stream of bytes."""
+
+    ref: Name
+
+    def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        return KeepersExtension.of(node).archives.blobs.read(self.ref)
+
+
+class BlobDelete(ControlRequest, frozen=True, tag="blob-delete"):
+    """Remove a blob from all members; answered with whether there was one."""
+
+    ref: Name
+
+    async def answer(self, node: CoreNode) -> Any:
+        return await KeepersExtension.of(node).archives.blobs.delete(self.ref)

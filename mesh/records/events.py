@@ -1,0 +1,37 @@
+"""The events of the records of tasks."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import ClassVar
+
+from mesh.protocol.facts import Fact
+from mesh.transport.identity import NodeId
+
+__all__ = ["MajorityOverridden", "TaskDuplicated"]
+
+
+@dataclass(frozen=True, slots=True)
+class TaskDuplicated(Fact):
+    """Two tasks have the id ``task``.
+
+    If the same ``key`` was submitted on both sides of a network partition, both tasks run. If a task in the older
+    storage format 2 was migrated on both sides, one copy is dropped.
+    """
+
+    name: ClassVar[str] = "task.duplicated"
+    level: ClassVar[str] = "warning"
+    task: str
+
+
+@dataclass(frozen=True, slots=True)
+class MajorityOverridden(Fact):
+    """``task`` continues without the keepers ``retired``, although they were needed for a majority.
+
+    Anything that only they had recorded is lost, so a ``once`` step may run again.
+    """
+
+    name: ClassVar[str] = "task.majority_overridden"
+    level: ClassVar[str] = "warning"
+    task: str
+    retired: tuple[NodeId, ...]

@@ -1,0 +1,184 @@
+"""The control requests about tasks."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import Annotated, Any, Literal, TypeAlias
+
+from msgspec import Meta
+
+from mesh.core.control_request import ControlRequest, ControlStream, Name, Priority
+from mesh.core.node import CoreNode
+from mesh.tasks.errors import UnknownTask
+from mesh.tasks.extension import TasksExtension
+from mesh.tasks.handle import TaskHandle
+from mesh.tasks.status import TaskEvent
+
+TaskId: TypeAlias = Annotated[str, Meta(min_length=1, max_length=256)]
+
+ID_CHARS = 20  # of a whole id; a unique prefix is enough
+REASON_S = 2.0  # a watcher receives the reason why a task waits after this long without an event
+
+
+class TaskSubmit(ControlRequest, frozen=True, tag="task-submit"):
+    """Submit a task; answered once it is on disk."""
+
+    name: Name
+    arguments: Any = None
+    key: Annotated[str, Meta(max_length=256)] | None = None
+    namespace: Name = "default"
+    priority: Priority = "normal"
+    ttl: Annotated[float, Meta(gt=0, le=10**9)] | None = None
+    version: Name | None = None
+
+    async def answer(self, node: CoreNode) -> Any:
+        task = await TasksExtension.of(node).engine.submit(
+            self.name, self.arguments, key=self.key, namespace=self.namespace, priority=self.priority, ttl=self.ttl,
+            version=self.version,
+        )  # fmt: skip
+        return {**task_fields(node, task), "copies": task.copies}
+
+
+class TaskList(ControlRequest, frozen=True, tag="task-list"):
+    """All tasks, and the members that did not answer."""
+
+    async def answer(self, node: CoreNode) -> Any:
+        tasks = await TasksExtension.of(node).engine.list()
+        rows = [{**each.as_dict(), "node": _name(node, each.node)} for each in tasks]
+        return {"tasks": rows, "silent": [each.name for each in tasks.silent]}
+
+
+class TaskShow(ControlRequest, frozen=True, tag="task-show"):
+    """All that is known of one task."""
+
+    id: TaskId
+
+    async def answer(self, node: CoreNode) -> Any:
+        return task_fields(node, await _found(node, self.id))
+
+
+class TaskCommand(ControlRequest, frozen=True, tag="task-wish"):
+    """Pause, resume, cancel or retry a task."""
+
+    id: TaskId
+    want: Literal["pause", "resume", "cancel", "retry"]
+    by: Annotated[str, Meta(max_length=256)] = ""
+
+    async def answer(self, node: CoreNode) -> Any:
+        task = await _found(node, self.id)
+        await getattr(task, self.want)(self.by)
+        return task_fields(node, task)
+
+
+class TaskAnswer(ControlRequest, frozen=True, tag="task-answer"):
+    """Answer a question of a task."""
+
+    id: TaskId
+    value: Any
+    question: str | None = None
+    by: Annotated[str, Meta(max_length=256)] = ""
+
+    async def answer(self, node: CoreNode) -> Any:
+        task = await _found(node, self.id)
+        question = task.question if self.question is None else self.question
+        await task.answer(self.value, self.by, question=question)
+        return {**task_fields(node, task), "answered": question}
+
+
+class TaskResolve(ControlRequest, frozen=True, tag="task-resolve"):
+    """Settle a ``once`` of a failed task: it continues with ``result``, or runs the step again."""
+
+    id: TaskId
+    step: str
+    result: Any = None
+    run_again: bool = False
+    by: Annotated[str, Meta(max_length=256)] = ""
+
+    async def answer(self, node: CoreNode) -> Any:
+        task = await _found(node, self.id)
+        await task.resolve(self.step, self.result, run_again=self.run_again, by=self.by)
+        return task_fields(node, task)
+
+
+class TaskWatch(ControlStream, frozen=True, tag="task-watch"):
+    """The events of a task after number ``after``, until it ends: a stream.
+
+    With ``reasons``, items ``{"reason": TEXT}`` between them explain why it waits.
+    """
+
+    id: TaskId
+    after: Annotated[int, Meta(ge=0)] = 0
+    reasons: bool = False
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        task = await _found(node, self.id)
+        async with aclosing(task.events(self.after)) as events:
+            while True:
+                coming, last_reason = asyncio.ensure_future(anext(events, None)), ""
+                try:
+                    while self.reasons and not (await asyncio.wait([coming], timeout=REASON_S))[0]:
+                        if task.reason not in ("", last_reason):
+                            yield {"reason": (last_reason := task.reason)}
+                    event = await coming
+                finally:
+                    coming.cancel()
+                    await asyncio.gather(coming, return_exceptions=True)
+                if event is None:
+                    return
+                yield _event_fields(node, task, event)
+
+
+def _event_fields(node: CoreNode, task: TaskHandle, event: TaskEvent) -> dict[str, Any]:
+    """An event as ``task watch --json`` prints it."""
+    return {
+        "id": task.id,
+        "seq": event.seq,
+        "state": event.state,
+        "progress": event.progress,
+        "text": event.text,
+        "question": event.question,
+        "epoch": event.epoch,
+        "node": _name(node, event.node),
+        "value": event.value,
+        "provisional": task.known.is_provisional and event.seq >= task.known.seq,
+    }
+
+
+async def _found(node: CoreNode, id: str) -> TaskHandle:
+    """Return the task with this id or prefix. Raises ``UnknownTask``."""
+    if len(id) < ID_CHARS:
+        ids = [each.id for each in await TasksExtension.of(node).engine.list() if each.id.startswith(id)]
+        if len(ids) != 1:
+            raise UnknownTask(id) if not ids else ValueError(f"the ids of {len(ids)} tasks begin with {id!r}")
+        id = ids[0]
+    task = TasksExtension.of(node).engine.task(id)
+    await task.refresh()
+    return task
+
+
+def task_fields(node: CoreNode, task: TaskHandle) -> dict[str, Any]:
+    """A task as ``task show --json`` prints it."""
+    status = task.known
+    steps, can_resolve = list(status.steps), status.state == "failed" and not status.is_final
+    return {
+        "id": task.id, "name": status.task.name, "namespace": status.task.namespace, "state": task.state,
+        "progress": status.progress, "text": status.text, "question": task.question,
+        "data": status.question and status.question.data, "reason": task.reason, "result": status.result,
+        "error": status.error, "attempts": [{"error": each.error, "at_ms": each.at_ms} for each in status.attempts],
+        "steps": steps, "arguments": status.task.arguments, "version": status.version,
+        "by": status.task.by, "submitted_ms": status.task.at_ms, "began_ms": status.began_ms,
+        "ended_ms": status.ended_ms, "events": status.seq, "epoch": status.epoch[0],
+        "node": _name(node, status.epoch[1]), "provisional": status.is_provisional,
+        "questions": [
+            {"name": each.name, "text": each.text or each.name, "data": each.data, "schema": each.returns}
+            for each in status.open_questions
+        ],
+        "unresolved": sorted(status.begun.difference(steps)) if can_resolve else [],
+    }  # fmt: skip
+
+
+def _name(node: CoreNode, id: str) -> str:
+    """Return the name of the node with this id, or the start of the id."""
+    return next((each.name for each in node.members() if str(each.id) == id), id[:8])

@@ -1,0 +1,106 @@
+"""The example extension of ``docs/contributing.md``, in the simulator and behind a command."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+from types import ModuleType
+
+import pytest
+from click.testing import CliRunner
+
+from gossamer import Agent, Closed, Node
+from gossamer.sim import World
+from mesh.cli import message_commands
+from mesh.control.connection import Client
+from mesh.control.server import ControlServer
+from sim.scenarios.split import everybody_sees_everybody
+
+PAGE = Path(__file__).resolve().parent.parent / "docs" / "contributing.md"
+BLOCKS = dict(re.findall(r"```python\n# (.*?)\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL))
+
+
+@pytest.fixture
+def greeting_node(monkeypatch: pytest.MonkeyPatch) -> type[Node]:
+    for name in ("extension", "control"):
+        module = ModuleType(f"mesh.greetings.{name}")
+        monkeypatch.setitem(sys.modules, module.__name__, module)
+        exec(compile(BLOCKS[f"mesh/greetings/{name}.py"], name, "exec", dont_inherit=True), vars(module))
+    members: dict[str, object] = {}
+    exec(BLOCKS["in Node"], {**vars(sys.modules["mesh.greetings.extension"]), "Node": Node}, members)
+    return type("GreetingNode", (Node,), members)
+
+
+def test_it_serves_stores_and_reports_over_a_restart(greeting_node) -> None:
+    with World(seed=1) as world:
+        one, other = world.spawn(2, program=lambda name, **options: greeting_node(name, secret="s", **options))
+        world.run_until(everybody_sees_everybody)
+        assert world.run_in(one, one.node.greet("hi")) == {"n1": 1, "n2": 1}
+        stopped = other.node
+        other.stop()
+        with pytest.raises(Closed, match=r"node\.greet\(\)"):
+            world.run(stopped.greet("hi"))
+        other.restart()
+        world.run_until(everybody_sees_everybody)
+        events = []
+        other.node.observe(events.append)
+        assert world.run_in(one, one.node.greet("again")) == {"n1": 2, "n2": 2}
+        assert "greeting.received text=again" in [each.line() for each in events]
+
+
+async def test_its_command_reaches_it_and_its_metric_is_shown(greeting_node, tmp_path: Path) -> None:
+    cli = dict(vars(message_commands))
+    exec(BLOCKS["mesh/cli/message_commands.py"], cli)
+
+    def status() -> dict:
+        with Client(tmp_path) as client:
+            return client.ask("status")
+
+    async with greeting_node("ann", listen="127.0.0.1:0", discovery=False, data=tmp_path) as node:
+        server = ControlServer(node, tmp_path, leave=lambda: None, errors=(), version="0")
+        await server.start()
+        try:
+            done = await asyncio.to_thread(CliRunner().invoke, cli["greet"], ["hi", "--json", "--data", str(tmp_path)])
+            assert json.loads(done.output) == {"ann": 1}
+            assert (await asyncio.to_thread(status))["metrics"]["greetings_sent_total"] == 1
+        finally:
+            await server.stop()
+
+
+def test_hooks_and_lists_show_only_what_the_program_does(greeting_node) -> None:
+    with World(seed=1) as world:
+        nodes = world.spawn(3, program=lambda name, **options: greeting_node(name, secret="s", **options))
+        world.run_until(everybody_sees_everybody)
+        seen, agent, node = set(), Agent("worker"), nodes[0].node
+
+        @contextmanager
+        def hook(call):
+            seen.add(call.name)
+            yield
+
+        @agent.task("job", cron="* * * * *")
+        async def job() -> None: ...
+
+        @agent.capability("echo")
+        async def echo() -> None: ...
+
+        async def use_everything() -> None:
+            await (await node.submit("job"))
+            await node.call("echo")
+            await node.greet("hi")
+            await node.blobs.put(b"x" * 100_000)
+            node.namespace().quota("api").grant(1)
+            node.counter("visits").increment()
+
+        for each in nodes:
+            each.node.instrument(hook)
+        nodes[1].node.add(agent)
+        world.run_for(1.0)
+        world.run_in(nodes[0], use_everything())
+        world.run_for(70.0)
+        assert seen == {"default/worker/echo"}
+        assert [each.node.spaces() for each in nodes] == [["main"]] * 3
