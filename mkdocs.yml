@@ -73,7 +73,10 @@ nav:
       - The simulator: simulator.md
   - How-to:
       - Agents: agents.md
+      - Crews: crews.md
       - Tasks: tasks.md
+      - Values of tasks: task-values.md
+      - Schedules: schedules.md
       - Messages: messages.md
       - Blobs: blobs.md
       - Private records: store.md

@@ -23,6 +23,8 @@ from crdt.types.objects import Map
 from crdt.types.register import Multi
 from crdt.types.register import Register
 from crdt.types.text import Text
+from datetime import datetime
+from datetime import timedelta
 from mesh.agents.agent import Agent
 from mesh.agents.conversation import Conversation
 from mesh.agents.pools import Pool
@@ -277,7 +279,15 @@ class BlockingNode:
         about: Any = None,
     ) -> BlockingTaskHandle: ...
     def task(self, id: str) -> BlockingTaskHandle: ...
-    def tasks(self) -> TaskList: ...
+    def tasks(
+        self,
+        *,
+        state: State | None = None,
+        name: str | None = None,
+        namespace: str | None = None,
+        since: float | timedelta | datetime | None = None,
+        limit: int | None = None,
+    ) -> TaskList: ...
     @property
     def blobs(self) -> BlockingBlobs: ...
     def import_a2a(

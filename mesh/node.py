@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, overload
 
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from mesh.tasks.entries import Priority
     from mesh.tasks.handle import TaskHandle
     from mesh.tasks.listing import TaskList
+    from mesh.tasks.status import State
 
 A = TypeVar("A", bound="AnyAgent")
 
@@ -229,9 +231,18 @@ class Node(CoreNode):
         """Return a handle for the task ``id``, wherever it was submitted or runs."""
         return self._use(TasksExtension, "node.task()").engine.task(id)
 
-    async def tasks(self) -> TaskList:
-        """Return all tasks of the mesh, the newest first. ``silent`` of the result lists members that did not reply."""
-        return await self._use(TasksExtension, "node.tasks()").engine.list()
+    async def tasks(
+        self, *, state: State | None = None, name: str | None = None, namespace: str | None = None,
+        since: float | timedelta | datetime | None = None, limit: int | None = None,
+    ) -> TaskList:  # fmt: skip
+        """Return the tasks of the mesh that match the given filters, the newest first.
+
+        ``since``: only those that were submitted after this time, or within so many seconds. ``limit``: at most so
+        many. The result says whether it is complete.
+        """
+        return await self._use(TasksExtension, "node.tasks()").engine.list(
+            state=state, name=name, namespace=namespace, since=since, limit=limit
+        )
 
     @property
     def blobs(self) -> Blobs:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import builtins
 from collections.abc import Callable
 from dataclasses import asdict, dataclass
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 from mesh.core.membership import Member
@@ -50,11 +51,14 @@ class TaskList(builtins.list[TaskSummary]):
     """
 
     silent: tuple[Member, ...] = ()
+    has_more: bool = False
 
 
 async def list_tasks(
-    store: TaskStore, members: Callable[[], list[Member]], state_of: Callable[[State, str, bool], State]
-) -> TaskList:
+    store: TaskStore, members: Callable[[], list[Member]], state_of: Callable[[State, str, bool], State],
+    *, state: State | None = None, name: str | None = None, namespace: str | None = None,
+    since: float | timedelta | datetime | None = None, limit: int | None = None,
+) -> TaskList:  # fmt: skip
     """All tasks, the newest first. ``state_of`` adds what this node knows of an owner."""
     heads, silent = await store.list()
     found = [summary(id, head, state_of(head.state, head.owner, bool(head.left))) for id, head in heads]
