@@ -7,10 +7,12 @@ from abc import abstractmethod
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from dataclasses import dataclass, fields
+from datetime import timedelta
 from typing import Any
 
 from gossamer.moved import warn_renamed
 from mesh.base.callbacks import Callbacks
+from mesh.base.durations import to_seconds
 from mesh.base.errors import MembersMissing, UnknownMember
 from mesh.base.reader import Reader, Readers
 from mesh.core.runtime import Runtime
@@ -114,10 +116,11 @@ class Membership:
             for each in self._running("node.members()").stack.members()
         ]
 
-    async def wait_for_members(self, count: int, timeout: float | None = None) -> list[Member]:
+    async def wait_for_members(self, count: int, timeout: float | timedelta | None = None) -> list[Member]:
         """Wait until ``count`` members are alive, including this node, and return all members. Raises
         ``MembersMissing``, a ``TimeoutError`` that names the members that are alive."""
         self._running("node.wait_for_members()")
+        timeout = to_seconds(timeout)
         try:
             async with asyncio.timeout(timeout):
                 while True:

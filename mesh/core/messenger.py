@@ -8,10 +8,12 @@ from abc import abstractmethod
 from collections import Counter as Tally
 from collections.abc import AsyncGenerator, AsyncIterable, Callable, Coroutine, Sequence
 from contextvars import copy_context
+from datetime import timedelta
 from functools import partial
 from math import inf, isnan
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
+from mesh.base.durations import to_seconds
 from mesh.base.errors import AmbiguousName, UnknownMember
 from mesh.core.runtime import Runtime
 from mesh.messaging.calls.hooks import Hook
@@ -66,9 +68,11 @@ class Messenger:
     def on_message(self, handler: MessageHandlerT) -> MessageHandlerT: ...
 
     @overload
-    def on_message(self, *, timeout: float | None = None) -> Callable[[MessageHandlerT], MessageHandlerT]: ...
+    def on_message(
+        self, *, timeout: float | timedelta | None = None
+    ) -> Callable[[MessageHandlerT], MessageHandlerT]: ...
 
-    def on_message(self, handler: Any = None, *, timeout: float | None = None) -> Any:
+    def on_message(self, handler: Any = None, *, timeout: float | timedelta | None = None) -> Any:
         """Decorator: ``handler(message)`` receives what other nodes ``send`` to this node, or broadcast.
 
         Annotate ``message: Message[Order]`` to check bodies against ``Order``: a dataclass, a ``TypedDict``, ``int`` …
@@ -81,12 +85,14 @@ class Messenger:
         """
 
         def register(handler: MessageHandlerT) -> MessageHandlerT:
-            self._registry.listen(Handler(handler, timeout))
+            self._registry.listen(Handler(handler, to_seconds(timeout)))
             return handler
 
         return register if handler is None else register(handler)
 
-    def on(self, name: str, *, timeout: float | None = None) -> Callable[[RequestHandlerT], RequestHandlerT]:
+    def on(
+        self, name: str, *, timeout: float | timedelta | None = None
+    ) -> Callable[[RequestHandlerT], RequestHandlerT]:
         """Decorator: the handler answers requests named ``name`` with its return value (a MessagePack value). An async
         generator answers ``stream`` with the values that it yields.
 
@@ -98,7 +104,7 @@ class Messenger:
         check_name(name)
 
         def register(handler: RequestHandlerT) -> RequestHandlerT:
-            self._registry.answer(name, Handler(handler, timeout))
+            self._registry.answer(name, Handler(handler, to_seconds(timeout)))
             return handler
 
         return register
@@ -123,8 +129,8 @@ class Messenger:
         return self._registry.hooks.add(hook)
 
     async def send(
-        self, to: NodeId | str, body: Any, *, durable: bool = False, ack: bool = False, ttl: float | None = None,
-        priority: Priority = "normal", key: str = "", cause: Cause = None,
+        self, to: NodeId | str, body: Any, *, durable: bool = False, ack: bool = False,
+        ttl: float | timedelta | None = None, priority: Priority = "normal", key: str = "", cause: Cause = None,
     ) -> str:  # fmt: skip
         """Send ``body`` to one node, where it is handled at most once. This waits only until the message is queued.
 
@@ -152,7 +158,7 @@ class Messenger:
         """
         runtime = self._running("node.send()")
         _check_priority(priority)
-        _check_seconds("ttl", ttl)
+        ttl = _checked_seconds("ttl", ttl)
         if durable and priority != "normal":
             raise ValueError(
                 "durable messages are delivered in order, "
@@ -230,7 +236,7 @@ class Messenger:
         body: Any = None,
         *,
         returns: type[Answer] | None = None,
-        timeout: float | None = 10.0,
+        timeout: float | timedelta | None = 10.0,
         priority: Priority = "normal",
         key: str = "",
         cause: Cause = None,
@@ -251,7 +257,7 @@ class Messenger:
         """
         runtime = self._running("node.request()")
         _check_priority(priority)
-        _check_seconds("timeout", timeout)
+        timeout = _checked_seconds("timeout", timeout)
         check_name(name)
         peer, context = self._resolve(runtime, to), runtime.delivery.causes.of(cause, key)
         with self._registry.hooks.calling("request", name, peer, context) as about:
@@ -351,6 +357,9 @@ def _check_priority(priority: Priority) -> None:
         raise ValueError(f"priority must be one of {PRIORITIES}, not {priority!r}")
 
 
-def _check_seconds(what: str, given: float | None) -> None:
-    if given is not None and (not isinstance(given, int | float) or isnan(given)):
-        raise ValueError(f"{what} must be a number of seconds or None, not {given!r:.80}")
+def _checked_seconds(what: str, given: float | timedelta | None) -> float | None:
+    if given is None or (isinstance(given, int | float) and not isnan(given)):
+        return given
+    if not isinstance(given, timedelta):
+        raise ValueError(f"{what} must be a number of seconds or None, or a timedelta, not {given!r:.80}")
+    return to_seconds(given)

@@ -6,10 +6,12 @@ import os
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator
 from contextlib import aclosing
 from dataclasses import dataclass
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import TypeAlias
 
+from mesh.base.durations import to_seconds
 from mesh.core.node import CoreNode
 from mesh.keepers.archive import Archive
 from mesh.keepers.base import COPIES, UNOWNED
@@ -62,19 +64,19 @@ class Blobs:
 
     # -- putting -----------------------------------------------------------------------------------------------------
 
-    async def put(self, data: Data, copies: int = 2, *, keep: float | None = None) -> BlobRef:
+    async def put(self, data: Data, copies: int = 2, *, keep: float | timedelta | None = None) -> BlobRef:
         """Store ``data`` on ``copies`` members, and return its reference when it is on their disks.
 
         ``data`` is bytes, the path of a file, or an async iterator of bytes. Data that is already stored is not sent
-        again. If too few members have free space, fewer copies are made. ``keep`` is the number of seconds after which
-        the blob may be removed; None keeps it until it is deleted.
+        again. If too few members have free space, fewer copies are made. ``keep`` is the time after which the blob may
+        be removed, in seconds or as a ``timedelta``; None keeps it until it is deleted.
 
         A node that has just started waits for the mesh first. Raises ``BlobsFull``, ``KeepersUnreachable``, and
         ``OSError`` for a file that cannot be read.
         """
         if not isinstance(copies, int) or not 0 < copies <= COPIES_MAX:
             raise ValueError(f"copies is a number from 1 to {COPIES_MAX}, not {copies!r}")
-        if keep is not None and not keep > 0:
+        if (keep := to_seconds(keep)) is not None and not keep > 0:
             raise ValueError(f"keep is a number of seconds above 0, or None, not {keep!r}")
         keep_ms = FOREVER_MS if keep is None else round(min(keep * 1000, FOREVER_MS))
         if isinstance(data, AsyncIterable):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from datetime import timedelta
 from types import TracebackType
 from typing import Any
 
@@ -10,6 +11,7 @@ from crdt import Conflict, Document, Objects
 from crdt.core.path import Step
 from crdt.core.value import check_key
 from gossamer.moved import Renamed
+from mesh.base.durations import to_seconds
 from mesh.base.errors import TransactionSpansAwait
 from mesh.state.members.quorum import Level
 from mesh.state.replica.rejected_writes import LostWrite, forget, writes
@@ -153,7 +155,7 @@ class Space(Objects):
         self._replica.writer.check_home()
         await self._replica.writer.flush()
 
-    async def confirm(self, level: Level = "quorum", timeout: float | None = 5.0) -> None:
+    async def confirm(self, level: Level = "quorum", timeout: float | timedelta | None = 5.0) -> None:
         """Wait until this node's writes are on the disks of other members.
 
         ``level`` is "one" (one other member), "quorum" (more than half of the members, including this node) or "all".
@@ -162,7 +164,7 @@ class Space(Objects):
         still being sent.
         """
         self._replica.writer.check_home()
-        await self._confirm(self._replica, level, timeout)
+        await self._confirm(self._replica, level, to_seconds(timeout))
 
     def rejected_writes(self) -> list[LostWrite]:
         """Return the writes of this node that reached its disk but could not be merged, oldest first.
