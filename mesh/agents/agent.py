@@ -7,12 +7,13 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import timedelta, tzinfo
 from typing import Any, TypeVar
 
 from mesh.agents.parameters import Parameters
 from mesh.agents.records import Capability, check_word
 from mesh.agents.task_function import RETRIES, TaskFunction, declare
+from mesh.base.durations import to_seconds
 from mesh.core.node import CoreNode
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -59,6 +60,8 @@ class Agent:
     - ``callers``: the names of the agents whose nodes may call it. Nodes without any agent may always call it. None
       allows all nodes.
 
+    Every duration of its decorators is a number of seconds or a ``timedelta``.
+
     Internal: ``functions``, ``tasks``, ``loops``, ``starts``, ``warmups``, ``checks``.
     """
 
@@ -88,12 +91,12 @@ class Agent:
         except LookupError:
             raise RuntimeError("agent.node is known inside the agent's own functions, while they run") from None
 
-    def on(self, name: str, *, timeout: float = TIMEOUT_S) -> Callable[[F], F]:
+    def on(self, name: str, *, timeout: float | timedelta = TIMEOUT_S) -> Callable[[F], F]:
         """Decorator: register a function that is called by agent name: ``node.call("ping", agent="translator")``."""
         return self._register(name, timeout, None, None)
 
     def capability(
-        self, name: str, *, version: str = "1", tags: Sequence[str] = (), timeout: float = TIMEOUT_S,
+        self, name: str, *, version: str = "1", tags: Sequence[str] = (), timeout: float | timedelta = TIMEOUT_S,
         idempotent: bool = False, max_concurrency: int | None = None,
     ) -> Callable[[F], F]:  # fmt: skip
         """Decorator: offer a function under ``name``, so that any node can call it: ``node.call("translate", …)``.
@@ -110,8 +113,9 @@ class Agent:
         return self._register(name, timeout, _limit(max_concurrency), offer)
 
     def task(
-        self, name: str, *, version: str | int | None = None, timeout: float | None = None,
-        stalled: float | None = None, cron: str | None = None, retries: int = RETRIES,
+        self, name: str, *, version: str | int | None = None, timeout: float | timedelta | None = None,
+        stalled: float | timedelta | None = None, cron: str | None = None, timezone: str | tzinfo = "UTC",
+        arguments: Any = None, retries: int = RETRIES,
         max_concurrency: int | None = None, exclusive: bool = False, keep: float | timedelta | None = None,
     ) -> Callable[[F], F]:  # fmt: skip
         """Decorator: register a durable task, which continues on another node if its node fails.
@@ -123,12 +127,14 @@ class Agent:
           until its tasks have ended.
         - ``timeout``: the time limit of one attempt, in seconds. Time spent waiting does not count.
         - ``stalled``: the longest time without progress, in seconds. Time spent waiting does not count.
-        - ``cron``: submit the task on this schedule, in UTC: "0 2 * * *".
+        - ``cron``: submit the task on this schedule: "0 2 * * *". One that could never run raises ``ValueError``.
+        - ``timezone``: the time zone of ``cron``: "Europe/Berlin".
+        - ``arguments``: the arguments of each scheduled run, as for ``submit``.
         - ``retries``: the number of attempts after the first one.
         - ``max_concurrency``: the limit of concurrent runs of this task on one node.
         - ``exclusive``: during a network partition, only the side with a majority of the task's keepers runs it.
           ``ctx.epoch`` is then a fencing token.
-        - ``keep``: how long an ended task is kept, in seconds. The default is an hour, or 7 days if it failed.
+        - ``keep``: how long an ended task and its key are kept. The default is 7 days.
         """
         if callable(name):
             raise TypeError(f'a task has a name: write @agent.task("NAME") above {name!r}')
@@ -144,6 +150,8 @@ class Agent:
                 retries=retries,
                 limit=limit,
                 cron=cron,
+                timezone=timezone,
+                arguments=arguments,
                 exclusive=exclusive,
                 keep=keep,
             )
@@ -156,16 +164,16 @@ class Agent:
 
         return register
 
-    def every(self, seconds: float) -> Callable[[F], F]:
+    def every(self, seconds: float | timedelta) -> Callable[[F], F]:
         """Decorator: run a function repeatedly, with a pause of ``seconds`` after each run.
 
         An exception is logged, and the function runs again after an increasing delay.
         """
-        if not seconds > 0:
+        if not (every_s := to_seconds(seconds)) > 0:
             raise ValueError(f"every() takes a number of seconds above 0, not {seconds!r}")
 
         def register(work: F) -> F:
-            self.loops.append(Loop(seconds, work))
+            self.loops.append(Loop(every_s, work))
             return work
 
         return register
@@ -188,9 +196,11 @@ class Agent:
         self.checks.append(check)
         return check
 
-    def _register(self, name: str, timeout: float, limit: int | None, offer: Capability | None) -> Callable[[F], F]:
+    def _register(
+        self, name: str, timeout: float | timedelta, limit: int | None, offer: Capability | None
+    ) -> Callable[[F], F]:
         check_word("function", name)
-        if not timeout > 0:
+        if not (timeout_s := to_seconds(timeout)) > 0:
             raise ValueError(f"a timeout is a number of seconds above 0, not {timeout!r}")
 
         def register(function: F) -> F:
@@ -200,7 +210,7 @@ class Agent:
                 raise TypeError(f"{function!r} is a generator; one that streams is async: write `async def`")
             parameters = Parameters(function)
             listed = offer and offer.described(function, parameters)
-            self.functions[name] = Function(name, function, parameters, timeout, limit, listed)
+            self.functions[name] = Function(name, function, parameters, timeout_s, limit, listed)
             return function
 
         return register

@@ -1,8 +1,13 @@
-"""Cron expressions: minute, hour, day of the month, month, day of the week; in UTC."""
+"""Cron expressions: minute, hour, day of the month, month, day of the week, in a time zone.
+
+Source: crontab(5) and cron(8) of Vixie cron and cronie.
+"""
 
 from __future__ import annotations
 
-from datetime import UTC, date, datetime, timedelta
+from bisect import bisect_left
+from datetime import UTC, date, datetime, timedelta, tzinfo
+from zlib import crc32
 
 ALIASES = {
     "@hourly": "0 * * * *", "@daily": "0 0 * * *", "@midnight": "0 0 * * *", "@weekly": "0 0 * * 0",
@@ -11,39 +16,46 @@ ALIASES = {
 MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 DAYS = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
 FIELDS = (("minute", 0, 59), ("hour", 0, 23), ("day", 1, 31), ("month", 1, 12), ("weekday", 0, 7))
-SEARCH_DAYS = 8 * 366 + 1  # 29 February comes again after eight years at most
+SEARCH_DAYS = 40 * 366  # 29 February falls on the same weekday again after 40 years at most
+RECENT_MS = 1_767_225_600_000  # 2026: a schedule has to match under today's rules for daylight saving time
+DAY_MINUTES = 24 * 60
 
 
 class Cron:
     """A schedule: ``Cron("0 2 * * mon-fri").next(ms)``. Raises ``ValueError`` if it is invalid or never matches.
 
-    Where both days are given, either is enough, as in crontab(5).
+    If neither the day nor the weekday begins with ``*``, either one is enough. If the minute or the hour begins with
+    ``*``, the schedule follows real time when the clocks of ``zone`` change. Otherwise its times are fixed: a skipped
+    one is due at the end of the gap, and a repeated one only the first time.
+
+    ``seed`` decides what ``~`` picks, so that all nodes pick the same.
     """
 
-    def __init__(self, text: str) -> None:
-        self.text = text
-        parts = ALIASES.get(text.strip().lower(), text).lower().split()
-        if len(parts) != len(FIELDS):
-            raise ValueError(f'{text!r} has to have five fields, as in "0 2 * * *": minute, hour, day, month, weekday')
-        minutes, hours, self._days, self._months, weekdays = (
-            _field(part, *field) for part, field in zip(parts, FIELDS, strict=True)
-        )
-        self._times = [(hour, minute) for hour in sorted(hours) for minute in sorted(minutes)]
+    def __init__(self, text: str, zone: tzinfo = UTC, seed: str = "") -> None:
+        self.text, self.zone = text, zone
+        parts = _split(text)
+        try:
+            minutes, hours, self._days, self._months, weekdays = (
+                _field(part, *field, crc32(f"{seed}/{field[0]}".encode()))
+                for part, field in zip(parts, FIELDS, strict=True)
+            )
+        except ValueError as wrong:
+            raise ValueError(f"the schedule {text!r} is not valid: {wrong}") from None
+        self._minutes = sorted(60 * hour + minute for hour in hours for minute in minutes)  # since midnight
         self._weekdays = {day % 7 for day in weekdays}
         self._is_either = not parts[2].startswith("*") and not parts[4].startswith("*")
-        self.next(0)
+        self._is_fixed = not parts[0].startswith("*") and not parts[1].startswith("*")
+        self.next(RECENT_MS)
 
     def next(self, after_ms: int) -> int:
         """Return the first scheduled time after ``after_ms``, as wall time in ms."""
-        after = datetime.fromtimestamp(after_ms / 1000, UTC)
-        for number in range(SEARCH_DAYS):
-            day = after.date() + timedelta(days=number)
-            if self._is_on(day):
-                for hour, minute in self._times:
-                    at = datetime(day.year, day.month, day.day, hour, minute, tzinfo=UTC)
-                    if at > after:
-                        return round(at.timestamp() * 1000)
-        raise ValueError(f"{self.text!r} never comes")
+        after = after_ms // 1000
+        today = datetime.fromtimestamp(after, self.zone).date()
+        for number in range(-1, SEARCH_DAYS):  # clocks that are set back across midnight interleave two days
+            day = today + timedelta(days=number)
+            if (found := self._first_on(day, after)) is not None:
+                return 1000 * min(found, self._first_on(day + timedelta(days=1), after) or found)
+        raise ValueError(f"the schedule {self.text!r} never runs: there is no such date or time in {self.zone}")
 
     def latest(self, after_ms: int, now_ms: int) -> int | None:
         """The last time after ``after_ms`` that is not later than ``now_ms``; None if there is none."""
@@ -55,6 +67,33 @@ class Cron:
             found, at = at, self.next(at)
         return found
 
+    def _first_on(self, day: date, after: int) -> int | None:
+        """The first time of a local day that is later than ``after``. Both are seconds since 1970."""
+        if not self._is_on(day):
+            return None
+        (begin, other_begin), ends = self._readings(day, 0), self._readings(day, DAY_MINUTES)
+        if begin == other_begin and ends == (begin + 60 * DAY_MINUTES,) * 2:  # the clocks do not change
+            at = bisect_left(self._minutes, (after - begin) // 60 + 1)
+            return begin + 60 * self._minutes[at] if at < len(self._minutes) else None
+        return min((at for minute in self._minutes for at in self._times(day, minute) if at > after), default=None)
+
+    def _readings(self, day: date, minute: int) -> tuple[int, int]:
+        """A local time by the offset before a change of the clocks, and by the offset after it (PEP 495)."""
+        local = datetime(day.year, day.month, day.day, tzinfo=self.zone) + timedelta(minutes=minute)
+        return round(local.timestamp()), round(local.replace(fold=1).timestamp())
+
+    def _times(self, day: date, minute: int) -> tuple[int, ...]:
+        """When a local time of the schedule is due."""
+        old, new = self._readings(day, minute)
+        if old <= new:
+            return (old,) if self._is_fixed else (old, new)
+        if not self._is_fixed:
+            return ()
+        offset, gap = datetime.fromtimestamp(old, self.zone).utcoffset(), range(new, old + 1)
+        return (
+            gap[bisect_left(gap, True, key=lambda at: datetime.fromtimestamp(at, self.zone).utcoffset() == offset)],
+        )
+
     def _is_on(self, day: date) -> bool:
         if day.month not in self._months:
             return False
@@ -62,28 +101,52 @@ class Cron:
         return is_day or is_weekday if self._is_either else is_day and is_weekday
 
 
-def _field(text: str, name: str, least: int, most: int) -> set[int]:
+def _split(text: str) -> list[str]:
+    if not isinstance(text, str):
+        raise TypeError(f'cron is a text such as "0 2 * * *", not {text!r:.80}')
+    word = text.strip().lower()
+    if word == "@reboot":
+        raise ValueError("a mesh has no reboot: use @agent.on_start to run a function when a node starts")
+    if word.startswith(("cron_tz=", "tz=")):
+        raise ValueError(f'{text!r} names a time zone: give that as in timezone="Europe/Berlin"')
+    if word.startswith("@") and word not in ALIASES:
+        raise ValueError(f"{text!r} is not one of {', '.join(ALIASES)}")
+    parts = ALIASES.get(word, word).split()
+    if len(parts) != len(FIELDS):
+        raise ValueError(f'{text!r} has to have five fields, as in "0 2 * * *": minute, hour, day, month, weekday')
+    return ["*" if part == "?" else part for part in parts]
+
+
+def _field(text: str, name: str, least: int, most: int, pick: int) -> set[int]:
+    """The values of one field. ``pick`` stands for a random number."""
     found: set[int] = set()
+    period = 7 if name == "weekday" else most - least + 1  # Sunday is 0 and 7
     for part in text.split(","):
         span, _, step = part.partition("/")
-        first, _, last = span.partition("-")
+        if step and not (step.isdecimal() and int(step)):
+            raise ValueError(f"the step of {part!r} has to be a number above 0")
+        first, sign, last = span.partition("~" if "~" in span else "-")
         if span == "*":
             low, high = least, most
+        elif sign == "~":
+            low = _number(first, name, least, most) if first else least
+            high = _number(last, name, least, most) if last else least + period - 1
         else:
-            low = _number(first, name)
-            high = _number(last, name) if last else most if step else low
-        if not least <= low <= high <= most or (step and not (step.isdecimal() and int(step))):
-            raise ValueError(f"{part!r} is no {name}: they go from {least} to {most}")
-        found.update(range(low, high + 1, int(step or 1)))
+            low = _number(first, name, least, most)
+            high = _number(last, name, least, most) if last else most if step else low
+        values = [least + (each - least) % period for each in range(low, high + 1 + period * (high < low))]
+        every = int(step) if step else len(values) if sign == "~" else 1
+        found.update(values[pick % min(every, len(values)) if sign == "~" else 0 :: every])
     return found
 
 
-def _number(text: str, name: str) -> int:
+def _number(text: str, name: str, least: int, most: int) -> int:
     names = {"month": MONTHS, "weekday": DAYS}.get(name, ())
     if text[:3] in names and text.isalpha():
-        return names.index(text[:3]) + (name == "month")
-    if not text.isdecimal():
-        raise ValueError(f"{text!r} is no {name}")
+        return names.index(text[:3]) + least
+    if not text.isdecimal() or not least <= int(text) <= most:
+        words = f", or {names[0]} to {names[-1]}" if names else ""
+        raise ValueError(f"the {name} is a number from {least} to {most}{words}, not {text!r}")
     return int(text)
 
 

@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 import inspect
-import logging
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import timedelta, tzinfo
 from typing import TYPE_CHECKING, Any
+
+import msgspec
 
 from mesh.agents.parameters import Parameters
 from mesh.agents.records import Capability
+from mesh.agents.values.differences import differences
+from mesh.agents.values.plain import plain
+from mesh.base.durations import to_seconds
 
 if TYPE_CHECKING:
     from mesh.agents.cron import Cron
 
 RETRIES = 2  # attempts after the first one, by default
 KEEP_MAX_S = 1e11  # 3,000 years; longer times are capped
-
-log = logging.getLogger("gossamer.tasks")
 
 
 class BaseTaskContext:
@@ -28,7 +30,8 @@ class BaseTaskContext:
 
 @dataclass(frozen=True, slots=True)
 class TaskFunction:
-    """A function that runs as a task. ``limit`` caps concurrent runs on one node; ``offer`` is its directory entry."""
+    """A function that runs as a task. ``limit`` caps concurrent runs on one node; ``offer`` is its directory entry.
+    ``arguments`` are those of its scheduled runs, as plain values."""
 
     name: str
     call: Callable[..., Any]
@@ -41,6 +44,7 @@ class TaskFunction:
     limit: int | None = None
     cron: Cron | None = None
     exclusive: bool = False
+    arguments: Any = None
 
 
 def declare(
@@ -48,28 +52,28 @@ def declare(
     function: Callable[..., Any],
     *,
     version: str | int | None,
-    timeout: float | None,
-    stalled: float | None,
+    timeout: float | timedelta | None,
+    stalled: float | timedelta | None,
     retries: int,
     limit: int | None,
     cron: str | None,
+    timezone: str | tzinfo,
+    arguments: Any,
     exclusive: bool,
     keep: float | timedelta | None,
 ) -> TaskFunction:
     """Declare ``function`` as a task. Raises ``ValueError`` or ``TypeError`` if it or its settings are invalid."""
-    from mesh.agents.cron import Cron
-
-    keep_s = keep.total_seconds() if isinstance(keep, timedelta) else keep
+    timeout, stalled, keep_s = to_seconds(timeout), to_seconds(stalled), to_seconds(keep)
     for what, seconds in (("timeout", timeout), ("stalled", stalled), ("keep", keep_s)):
         if seconds is not None and not (isinstance(seconds, int | float) and seconds > 0):
-            raise ValueError(f"{what} is a number of seconds above 0, or None, not {seconds!r}")
+            raise ValueError(f"{what} is a number of seconds above 0, a timedelta or None, not {seconds!r}")
     if not isinstance(retries, int) or retries < 0:
         raise ValueError(f"retries is a number of attempts from 0, not {retries!r}")
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"{function!r} is a generator: a task returns its result, and sends parts of it by `ctx.emit`")
     parameters, text = Parameters(function, BaseTaskContext), None if version is None else str(version) or None
-    if cron is not None and (required := parameters.schema.get("required")):
-        log.warning("a schedule passes no arguments, so each run of %r is rejected: give %s a default", name, required)
+    if cron is None and (arguments is not None or timezone != "UTC"):
+        raise ValueError(f"timezone= and arguments= belong to a schedule: give the task {name!r} cron= too")
     keep_ms = 0 if keep_s is None else max(1, round(min(keep_s, KEEP_MAX_S) * 1000))
     return TaskFunction(
         name=name,
@@ -81,9 +85,32 @@ def declare(
         stalled=stalled,
         retries=retries,
         limit=limit,
-        cron=None if cron is None else Cron(cron),
+        cron=None if cron is None else _schedule(name, cron, timezone),
         exclusive=bool(exclusive),
+        arguments=None if cron is None else _scheduled_arguments(name, parameters, arguments),
     )
+
+
+def _schedule(name: str, cron: str, timezone: str | tzinfo) -> Cron:
+    from mesh.agents.cron import Cron
+    from mesh.agents.time_zones import zone_of
+
+    return Cron(cron, zone_of(timezone), name)
+
+
+def _scheduled_arguments(name: str, parameters: Parameters, arguments: Any) -> Any:
+    """A copy of ``arguments`` as a run receives them. Raises ``ValueError`` if the function would not take them all."""
+    try:
+        stored = msgspec.msgpack.decode(msgspec.msgpack.encode(plain(arguments)))
+        for each in differences(stored, parameters.build(stored)):
+            if each.dropped:
+                raise ValueError(f"`{each.cls.__name__}` has no field `{each.dropped[0]}`")
+    except (ValueError, TypeError, OverflowError, RecursionError) as wrong:
+        remedy = "correct arguments="
+        if arguments is None:
+            remedy = "pass arguments={…}, give the parameter a default, or annotate it as TaskContext"
+        raise ValueError(f"the scheduled task {name!r} could never run: {wrong}; {remedy}") from None
+    return stored
 
 
 def choose(functions: Sequence[TaskFunction], version: str | None, *, has_started: bool) -> TaskFunction | None:

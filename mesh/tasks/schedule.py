@@ -41,6 +41,8 @@ class Schedule:
         assert function.cron is not None
         self._node, self._clock, self._cron, self._tasks = node, clock, function.cron, tasks
         self._namespace, self._name = namespace, function.name
+        self._arguments = function.arguments
+        self._version = None if function.arguments is None else function.version  # they may not fit another one
         self._last_key, self._run_key = f"{namespace}/{function.name}", f"{namespace}/{function.name}/run"
         self._own: dict[str, int] = {}  # what this node could not store, while writing to its disk fails
 
@@ -83,10 +85,11 @@ class Schedule:
         self._set(self._last_key, max(due, self._get(self._last_key) or due))
 
     async def _submit(self, at_ms: int) -> None:
-        with suppress(KeyTaken):  # a person has submitted this run already
+        with suppress(KeyTaken):  # a person, or a node with other arguments, has submitted this run already
             await self._tasks.submit(
-                self._name, None, key=when(at_ms), namespace=self._namespace, at_ms=at_ms, by="schedule"
-            )
+                self._name, self._arguments, key=when(at_ms), namespace=self._namespace, version=self._version,
+                at_ms=at_ms, by="schedule",
+            )  # fmt: skip
 
     async def _is_active(self, at_ms: int) -> bool:
         """A run that no present member knows of counts as ended: a schedule waits for no member that is down."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
 
 import pytest
 
@@ -134,3 +135,20 @@ def test_a_node_that_was_frozen_repeats_no_run(world: World, frozen_at: float, s
     a.pause(80.0)
     world.run_for(150.0)
     assert clock.minutes == [2]
+
+
+def test_a_run_has_the_time_of_its_zone_and_the_arguments_of_its_definition(world: World) -> None:
+    ran = []
+
+    def define(agent: Agent) -> None:
+        arguments = {"folders": [Path("in")]}
+
+        @agent.task("tidy", cron="46 * * * *", timezone="Asia/Kathmandu", arguments=arguments)  # at +05:45
+        async def tidy(folders: list[Path]) -> None:
+            ran.append((int(world.now // 60), folders))
+
+        arguments["folders"].clear()
+
+    start(world, 2, define)
+    run_to(world, 70.0)
+    assert ran == [(1, [Path("in")])]
