@@ -37,7 +37,7 @@ class Parameters:
     that cannot be called by name.
     """
 
-    __slots__ = ("_call", "_fields", "_names", "_single", "_wrapper", "result", "schema")
+    __slots__ = ("_call", "_fields", "_is_custom", "_names", "_single", "_wrapper", "result", "schema")
 
     def __init__(self, function: Callable[..., Any], given: type = Call) -> None:
         hints = _hints(function)
@@ -60,6 +60,9 @@ class Parameters:
             if self._single
             else msgspec.defstruct("Arguments", fields, kw_only=True, forbid_unknown_fields=True)
         )
+        only = self._fields.root.parts[0] if len(fields) == 1 and not self._single else None
+        options = [] if only is None else only.parts if only.kind == "union" else [only]
+        self._is_custom = any(each.kind == "custom" for each in options)  # its plain form may be a dict
         returned = hints.get("return", Any)
         if get_origin(returned) in _STREAMS:
             returned = (*get_args(returned), Any)[0]
@@ -93,7 +96,8 @@ class Parameters:
         """
         if arguments is None:
             arguments = {}
-        if not isinstance(arguments, Mapping) and not self._single and len(self._names) == 1:
+        is_named = isinstance(arguments, Mapping) and not (self._is_custom and arguments.keys() - self._names)
+        if not is_named and not self._single and len(self._names) == 1:
             arguments = {self._names[0]: arguments}
         elif self._wrapper is not None and isinstance(arguments, Mapping) and arguments.keys() == {self._wrapper}:
             arguments = arguments[self._wrapper]

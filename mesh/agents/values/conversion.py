@@ -48,6 +48,8 @@ def build(form: Form, value: Any, memo: _Memo, step: str = "") -> Any:
                 return _build_structure(form, value, memo)
             case "model" | "text":
                 return build_custom(form.cls, value)
+            case "custom":
+                return _decode(form, build(form.parts[0], value, memo))
             case "leaf":
                 return msgspec.convert(value, form.constrained(form.cls))
             case "choice":
@@ -68,6 +70,23 @@ def build(form: Form, value: Any, memo: _Memo, step: str = "") -> Any:
         raise Mismatch(wrong.text, step + wrong.path) from None
     except (ValueError, TypeError, msgspec.ValidationError) as wrong:
         raise Mismatch(str(wrong), step) from None
+
+
+def _decode(form: Form, stored: Any) -> Any:
+    try:
+        built = form.custom.decode(stored)
+    except Exception as wrong:  # noqa: BLE001 - a function of the application raises anything
+        raise Mismatch(f"Invalid `{form.cls.__name__}` ({type(wrong).__name__}: {wrong!s:.200})") from None
+    if not isinstance(built, form.cls):
+        raise Mismatch(f"Expected `{form.cls.__name__}`, but its decode function returned `{type(built).__name__}`")
+    return built
+
+
+def _differs(one: Any, other: Any) -> bool:
+    """``!=``, also for arrays, whose comparison is an array or raises."""
+    with suppress(ValueError):
+        return (one != other) is not False
+    return True
 
 
 def _build_union(form: Form, value: Any, memo: _Memo) -> Any:
@@ -91,7 +110,7 @@ def _best(candidates: list[tuple[Form, Any]], value: Any) -> Any:
         found = list(differences(value, built))
         dropped, filled = sum(len(each.dropped) for each in found), sum(each.filled for each in found)
         is_unchecked = option.kind in ("any", "unknown")
-        return dropped, is_unchecked, built != value, type(built) is not type(value), filled
+        return dropped, is_unchecked, _differs(built, value), type(built) is not type(value), filled
 
     if len(candidates) > 1:
         distances = [distance(*each) for each in candidates]
@@ -101,7 +120,7 @@ def _best(candidates: list[tuple[Form, Any]], value: Any) -> Any:
             candidates = [each for each in candidates if plain(each[1]) == value] or candidates
     (first, built), *others = candidates
     for other, each in others:
-        if each != built:
+        if _differs(each, built):
             names = " and ".join(sorted(f"`{type_name(each.annotation)}`" for each in (first, other)))
             return Mismatch(f"The value fits both {names}; add a `Literal` field that differs between them")
     return built

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from types import NoneType
 from typing import Any, get_args
 
 from mesh.agents.values.conversion import build
-from mesh.agents.values.fields import cached
+from mesh.agents.values.fields import TYPES_CACHED
 from mesh.agents.values.forms import COLLECTIONS, MAPPINGS, forms_of
 from mesh.agents.values.plain import SCALARS
 from mesh.agents.values.schema import SchemaWriter
@@ -53,7 +54,12 @@ def converter_of(wanted: Any) -> Converter:
     return _cached_converter(wanted)
 
 
-_cached_converter = cached(Converter)
+_cached_converter = lru_cache(TYPES_CACHED)(Converter)
+
+
+def forget_converters() -> None:
+    """Empty the cache, since a class has got another stored form."""
+    _cached_converter.cache_clear()
 
 
 def schema_of(wanted: Any) -> dict[str, Any]:

@@ -25,6 +25,7 @@ from typing import (
 
 import msgspec
 
+from mesh.agents.values.custom import CustomType, custom_type
 from mesh.agents.values.fields import (
     has_fields,
     is_model,
@@ -63,7 +64,10 @@ class Form:
     ``metas``: its constraints. The kind "any" is unchecked on purpose, "unknown" because it cannot be checked.
     """
 
-    kind: Literal["any", "unknown", "leaf", "choice", "text", "model", "list", "tuple", "dict", "union", "structure"]
+    kind: Literal[
+        "any", "unknown", "leaf", "choice", "text", "model", "custom", "list", "tuple", "dict", "union", "structure"
+    ]
+    custom: CustomType  # of the kind "custom", whose only part is the form of what is stored
 
     def __init__(self, annotation: Any) -> None:
         self.annotation = annotation
@@ -178,6 +182,9 @@ class _Parser:
             form.kind, form.cls, form.is_foreign = "union", None, True
             options = GenericAlias(list, arguments), GenericAlias(dict, (*arguments, Any)), *{str} & {*arguments}
             form.parts = [self._form(each) for each in options]
+        elif (custom := custom_type(cls, arguments)) is not None:
+            form.kind, form.custom, form.is_foreign = "custom", custom, True
+            form.parts = [self._form(custom.stored)]
         elif issubclass(cls, Enum):
             form.kind, form.choices = "choice", tuple(cls)
         elif cls is msgspec.Struct or (cls.__name__, cls.__module__) == ("BaseModel", "pydantic.main"):

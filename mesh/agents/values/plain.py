@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from mesh.agents.values.custom import custom_type
 from mesh.agents.values.fields import is_text
 
 SCALARS = frozenset({NoneType, bool, int, float, str, bytes})
@@ -22,18 +23,18 @@ def plain(value: Any) -> Any:
 def _simpler(value: Any) -> Any:
     """msgspec asks for types that it does not know."""
     cls = type(value)
+    if (custom := custom_type(cls)) is not None:
+        return custom.encode(value)
     if hasattr(value, "get_secret_value"):
         raise TypeError(f"a `{cls.__name__}` would be sent in clear text: use `get_secret_value()` to allow that")
     if hasattr(value, "model_dump") and not isinstance(value, type):
         return value.model_dump()
     if is_text(cls):
         return str(value)
-    if cls.__module__ == "numpy" and hasattr(value, "dtype"):
-        if cls.__name__ == "ndarray":
-            raise TypeError("a numpy array is not supported: convert it with `tolist()`")
-        if value.dtype.kind in "biufSU" and type(item := value.item()) in SCALARS:
-            return item
-    raise TypeError(f"the type `{cls.__name__}` is not supported: return plain values, dataclasses or models")
+    raise TypeError(
+        f"the type `{cls.__name__}` is not supported: return plain values, dataclasses or models, "
+        "or add it with `gossamer.register_type`"
+    )
 
 
 def is_same(one: Any, other: Any) -> bool:

@@ -65,12 +65,16 @@ class SchemaWriter:
         return {"$ref": _DEFS + self._names[form]}
 
     def _body(self, form: Form) -> dict[str, Any]:
+        if form.kind == "custom" and form.custom.schema is not None:
+            return self._hoisted(form.custom.schema)
         parts = [self._describe(each) for each in form.parts]
         match form.kind:
             case "unknown":
-                raise TypeError(f"{form.annotation!r} has no JSON schema")
+                raise TypeError(f"{form.annotation!r} has no JSON schema; add it with `gossamer.register_type`")
             case "any":
                 return {}
+            case "custom":
+                return parts[0]
             case "model" | "text":
                 return self._custom(form.cls)
             case "leaf":

@@ -417,16 +417,6 @@ def test_type_aliases_may_be_generic_and_recursive() -> None:
     assert not fits(check_answer, answer_schema(wanted), [[["x"]]])
 
 
-def test_numpy_scalars_become_numbers_and_arrays_are_refused() -> None:
-    numpy = pytest.importorskip("numpy")
-    assert decode(encode([numpy.float64(1.5), numpy.int64(2), numpy.bool_(True)])) == [1.5, 2, True]
-    assert decode(encode(Box(numpy.float32(1.5)), Box[float]), Box[float]) == Box(1.5)
-    assert decode(encode(numpy.int64(2), numpy.int64), numpy.int64) == 2
-    assert not fits(encode, numpy.datetime64(1, "ns"))
-    with pytest.raises(ValueUnfit, match="tolist"):
-        encode({"vector": numpy.zeros(3)})
-
-
 # -- result types ----------------------------------------------------------------------------------------------------
 
 
