@@ -70,6 +70,12 @@ class StateConfig:
     watch_events_max: int = 1024
     # Bytes of blobs that this node stores for the mesh. The default is an estimate: a tenth of a small disk.
     blob_bytes_max: int = 4 << 30
+    # Bytes of finished tasks on this node's disk; without `data=` at most 64 MiB. Beyond that, the oldest are removed
+    # before their `keep` is over, and `TasksEvicted` reports it. The default holds about 750,000 small tasks.
+    finished_tasks_bytes_max: int = 1 << 30
+    # Failed tasks on this node that can be retried; each takes about 2 KB of memory. Beyond that, the oldest can only
+    # be read.
+    failed_tasks_max: int = 10_000
     # Seconds until the first retry after writing to disk failed. The wait doubles with each failure.
     retry_min_s: float = 0.5
     # The longest wait between such retries, in seconds.
@@ -80,3 +86,5 @@ class StateConfig:
             raise ValueError(f"need 1 <= seal_items <= 4096 and seal_after_ms <= seal_after_behind_ms, got {self}")
         if min(self.backlog_bytes_max, self.pending_frames_bytes_max, self.commit_bytes_max) < 1 << 21:
             raise ValueError(f"need a backlog of at least two frames of 1 MiB, got {self}")
+        if not (self.finished_tasks_bytes_max >= 1 and self.failed_tasks_max >= 1):
+            raise ValueError(f"need finished_tasks_bytes_max >= 1 and failed_tasks_max >= 1, got {self}")

@@ -8,7 +8,7 @@ from typing import ClassVar
 from mesh.protocol.facts import Fact
 from mesh.transport.identity import NodeId
 
-__all__ = ["MajorityOverridden", "TaskDuplicated"]
+__all__ = ["MajorityOverridden", "TaskDuplicated", "TasksEvicted"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,3 +35,18 @@ class MajorityOverridden(Fact):
     level: ClassVar[str] = "warning"
     task: str
     retired: tuple[NodeId, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class TasksEvicted(Fact):
+    """Finished tasks took more than ``bytes_max`` on this node, so it has removed the ``count`` oldest ones early.
+
+    The last of them had ended ``age_s`` seconds before: that is how long tasks are kept here now. Once all keepers have
+    removed a task, its ``key`` starts a new one. This is reported at most once a minute.
+    """
+
+    name: ClassVar[str] = "tasks.evicted"
+    level: ClassVar[str] = "warning"
+    count: int
+    age_s: int
+    bytes_max: int

@@ -35,6 +35,7 @@ from mesh.records.wire import (
     Find,
     Header,
     Kind,
+    Lacks,
     Line,
     Note,
     Offer,
@@ -65,7 +66,7 @@ class Keeper:
         self, context: Context, store: Store, members: Members, watches: Watches, has_old: Callable[[], bool]
     ) -> None:
         self._context, self._members, self._watches, self._has_old = context, members, watches, has_old
-        self.store = RecordStore(store, context.rng("records").getrandbits(40), self._on_written, self._on_fault)
+        self.store = RecordStore(store, self._on_written, self._on_fault)
         self.on_change: Callable[[str], object] = lambda key: None  # a copy changed on disk, or was removed
         self.on_verified: Callable[[str], object] = lambda key: None  # or it was compared, and may still be unverified
         self.on_behind: Callable[[str, Sequence[bytes], bool], object] = lambda key, members, is_new: None
@@ -128,6 +129,10 @@ class Keeper:
                 return Answer(Code.DONE, ms=self._context.now_ms())
             case Stays():
                 return REFUSED if self._members.is_stopping(self._members.me) else DONE
+            case Lacks():
+                if self._members.is_stopping(self._members.me):
+                    return REFUSED
+                return Answer(Code.DONE, lacking=await self.store.index.lacking(question.names))
             case Find():
                 return await self._find(question.id)
             case _ if self.fault is not None:

@@ -108,6 +108,7 @@ def extended(header: Header, lines: Sequence[Line], head: bytes) -> Header:
         term=term,
         promised=max(header.promised, term[0]),
         head=head or header.head,
+        size=header.size + sum([len(each.body) for each in lines]),
     )
 
 

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
-import builtins
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
-from contextlib import aclosing, suppress
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from msgspec.structs import replace
 
 from mesh.base.callbacks import Callbacks
-from mesh.base.errors import Closed, MeshError, StorageFault, ValueRefused
+from mesh.base.errors import Closed, StorageFault, ValueRefused
 from mesh.core.extension import JOIN_S, Context
 from mesh.core.node import CoreNode
 from mesh.keepers.batcher import Batcher, encode_reply
@@ -20,8 +18,9 @@ from mesh.messaging.content.received import Request
 from mesh.records.client import Answers, Client
 from mesh.records.clock import SharedClock
 from mesh.records.errors import NoQuorum, NotWritten
-from mesh.records.extension import ASK, LIST, STORE
+from mesh.records.extension import ASK, STORE
 from mesh.records.keeper import Keeper
+from mesh.records.listing import Listing
 from mesh.records.log import LACKING, NONCE_BITS, birth_of, copies_in, extended, is_majority, pages, rank
 from mesh.records.members import Members
 from mesh.records.reader import Reader
@@ -43,12 +42,9 @@ from mesh.records.wire import (
     Line,
     Note,
     Question,
-    Row,
     Withdraw,
     decode_answers,
-    decode_headers,
     decode_questions,
-    encode,
 )
 from mesh.records.writer import Writer
 from mesh.transport.identity import NodeId
@@ -56,8 +52,6 @@ from mesh.transport.identity import NodeId
 CREATE_S = 15.0  # how long a creation is tried without progress
 AGAIN_S, AGAIN_MAX_S = 0.01, 0.5
 HEIRS_AGAIN_S = 10.0
-LIST_BYTES = 64 << 10  # of headers in one message
-LIST_SILENT_S = 5.0  # a member that sends nothing of its list for this long counts as silent
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +70,7 @@ class Records:
     """The records of the mesh, from one node. ``has_old`` says whether this node stores records of format 2."""
 
     def __init__(self, node: CoreNode, context: Context, has_old: Callable[[], bool]) -> None:
-        self._node, self._context, self._rng = node, context, context.rng("records")
+        self._context, self._rng = context, context.rng("records")
         self.members = Members(context)
         batcher = Batcher(node, ASK, context.spawn, self._ask, decode_answers)
         self._client = Client(batcher, self.members)
@@ -88,7 +82,7 @@ class Records:
         self.twins = Twins(context, self._client)
         self.on_change = Callbacks[Callable[[str], object]]()  # the copy under a key changed, was verified or removed
         self.keeper.on_change, self.keeper.on_verified = self._on_change, self.on_change
-        context.serve(LIST, self._on_list)
+        self.listing = Listing(context, self._client, self.keeper)
         self._tasks = [
             context.spawn(self.keeper.store.buffer.run(), "disk of records"),
             context.spawn(self.repair.run(), "records"),
@@ -112,7 +106,7 @@ class Records:
         """Answer another node. Raises ``Closed``."""
         return encode_reply(await self._ask(decode_questions(request.body), request.sender))
 
-    async def _ask(self, questions: builtins.list[Question], asker: NodeId) -> builtins.list[Answer]:
+    async def _ask(self, questions: list[Question], asker: NodeId) -> list[Answer]:
         try:
             return await self.keeper.ask(questions, asker)
         except StorageFault:
@@ -161,7 +155,7 @@ class Records:
             heirs or members.last_disks() or members.ended_keepers(id) or _damaged(members.place(id), answers),
         )
 
-    def _absent_heirs(self, answers: Answers) -> builtins.list[bytes]:
+    def _absent_heirs(self, answers: Answers) -> list[bytes]:
         """If all that answered have stopped before others, and handed their records over: those of the others that have
         not returned."""
         members = self.members
@@ -183,56 +177,6 @@ class Records:
                     store.set_heirs([])
                 else:
                     await members.changed(HEIRS_AGAIN_S)
-
-    async def list(self) -> tuple[builtins.list[Header], builtins.list[NodeId], bool]:
-        """The headers of all records, the members that did not answer, and whether any stores records of format 2."""
-        await self._context.wait_for_mesh()
-        found: dict[str, Header] = {}
-        answers: Answers = {}
-
-        async def ask(member: bytes) -> bool:
-            try:
-                async with asyncio.timeout(LIST_SILENT_S) as limit:
-                    answers.update(await self._client.poll((member,), Find("-")))  # it opens its records for that
-                    async with aclosing(self._node.stream(NodeId(member), LIST)) as lists:
-                        async for raw in lists:
-                            for each in decode_headers(raw):
-                                if each.key not in found or rank(each) > rank(found[each.key]):
-                                    found[each.key] = each
-                            limit.reschedule(asyncio.get_running_loop().time() + LIST_SILENT_S)
-            except (MeshError, TimeoutError):
-                return False
-            return True
-
-        present = self.members.present()
-        answered = await asyncio.gather(*map(ask, present))
-        silent = [member for member, has_answered in zip(present, answered, strict=True) if not has_answered]
-        headers, has_old = (
-            [each for each in found.values() if each.head],
-            any(each.has_old for each in answers.values()),
-        )
-        return headers, [*map(NodeId, dict.fromkeys([*silent, *self.members.away()]))], has_old
-
-    async def _on_list(self, _: Request[None]) -> AsyncIterator[bytes]:
-        page, size = builtins.list[Header](), 0
-        async for row in self._rows():
-            page.append(replace(row.header, notes={}))
-            size += len(row.header.head) + 256
-            if size > LIST_BYTES:
-                yield encode(page)
-                page, size = [], 0
-        yield encode(page)
-
-    async def _rows(self) -> AsyncIterator[Row]:
-        store = self.keeper.store
-        await self.keeper.loaded.wait()
-        for row in [*store.open.values()]:
-            if row.header.key not in self.keeper.doubted:
-                yield row
-        with suppress(StorageFault):
-            await store.buffer.written()
-        async for row in store.sealed_rows():
-            yield row
 
     # -- creating ----------------------------------------------------------------------------------------------------
 
@@ -276,7 +220,7 @@ class Records:
         self, header: Header, bodies: Sequence[tuple[Kind, bytes]], head: bytes, *, is_unique: bool
     ) -> tuple[Header, int] | None:
         *others, last = pages([Line(CREATED, kind, body) for kind, body in bodies])
-        done: builtins.list[bytes] = []
+        done: list[bytes] = []
         for lines in (*others, last):
             shown = head if lines is last else b""
             question: Create | Append = Append(header.key, header.seq, CREATED, lines, shown)
@@ -291,13 +235,13 @@ class Records:
             header = extended(header, lines, shown)
         return header, len(done)
 
-    async def _send(self, header: Header, question: Create | Append) -> builtins.list[bytes]:
+    async def _send(self, header: Header, question: Create | Append) -> list[bytes]:
         """The keepers that have taken one page; none if another record has the id. Raises ``NoQuorum``, and
         ``NotWritten`` if no majority can have taken it."""
         config, deadline, pause = header.config, self._context.clock() + CREATE_S, AGAIN_S
         unsure = set[bytes]()  # keepers that may have stored it
 
-        def done_in(answers: Answers) -> builtins.list[bytes]:
+        def done_in(answers: Answers) -> list[bytes]:
             codes = (Code.DONE, Code.FENCED)  # a writer that fences this page has read it
             return [member for member, each in answers.items() if each.code in codes]
 

@@ -19,6 +19,7 @@ from mesh.records.keeper import Keeper
 from mesh.records.log import extended, next_ballot
 from mesh.records.members import REPLACE_S
 from mesh.records.reconciler import Reconciler
+from mesh.records.retention import Retention
 from mesh.records.sealed import SealedRecords
 from mesh.records.watches import Watches
 from mesh.records.wire import HEIRS_MAX, Config, Header, Kind, Line, Row, encode
@@ -47,6 +48,7 @@ class Repair:
         self._members, self._store = client.members, keeper.store
         self._reconciler = Reconciler(context, client, keeper)
         self._sealed = SealedRecords(context, client, keeper)
+        self._retention = Retention(context, keeper)
         self._queue: dict[str, tuple[bytes, ...] | None] = {}  # with whom to compare; None: only change its keepers
         self._running: set[str] = set()
         self._workers = 0
@@ -93,6 +95,7 @@ class Repair:
         for key in self._store.open:
             self.compare(key)
         sealed = self._context.spawn(self._sealed.run(), "sealed records")
+        retention = self._context.spawn(self._retention.run(), "retention of records")
         ticks = 0
         try:
             while True:
@@ -111,6 +114,7 @@ class Repair:
                     self._look_at_keepers()
         finally:
             sealed.cancel()
+            retention.cancel()
 
     async def _tick(self, *, wake: bool) -> None:
         now = self._context.clock()

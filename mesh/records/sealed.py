@@ -1,4 +1,4 @@
-"""The upkeep of sealed records: forgets them after their time, and copies them to new keepers.
+"""Copies sealed records to new keepers, the newest first.
 
 A sealed record cannot change, so any copy is as good as a majority, and any holder may name new keepers.
 """
@@ -6,7 +6,6 @@ A sealed record cannot change, so any copy is as good as a majority, and any hol
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -14,13 +13,13 @@ from msgspec.structs import replace
 from mesh.base.errors import MeshError, StorageFault
 from mesh.core.extension import Context
 from mesh.records.client import Client
+from mesh.records.index import END, FIRST, PAGE, Entry, key_of
 from mesh.records.keeper import Keeper
-from mesh.records.wire import Code, Config, Offer, Row, Stays
+from mesh.records.wire import Code, Config, Lacks, Offer, Row, Stays
 
-SEALED_MAX = 100_000  # on one node; past it those go first whose time is over first
 LOOK_EVERY_S = 2.0
 SECOND_S = 10.0  # keepers other than the coordinator begin this long after members changed: it may lack the record
-AT_ONCE = 200
+REST_MAX_S = 60.0  # between passes that copy nothing, unless members change
 FETCH_S = (0.01, 0.05, 0.2, 1.0)  # pauses while a new keeper fetches a large record
 
 
@@ -29,33 +28,39 @@ class SealedRecords:
 
     def __init__(self, context: Context, client: Client, keeper: Keeper) -> None:
         self._context, self._client, self._keeper = context, client, keeper
-        self._members, self._store = client.members, keeper.store
+        self._members, self._store, self._index = client.members, keeper.store, keeper.store.index
         self._stirred = context.clock()
-        self._counting = asyncio.Lock()
+        self._rest_s = self._rests_until = 0.0
+        self._position, self._copied = FIRST, 0  # of the current pass through the index
         self._stays: dict[bytes, bool] = {}  # during a hand-over: what the other keepers have answered
+        self._passed = set[tuple[bytes, ...]]()  # keepers whose records are all handed over, except ``_added``
+        self._added: list[tuple[str, Entry]] = []
 
     def on_members(self) -> None:
         """Members have changed."""
-        self._stirred = self._context.clock()
+        self._stirred, self._rest_s, self._rests_until = self._context.clock(), 0.0, 0.0
 
     async def run(self) -> None:
-        """Go on for as long as the node runs."""
-        rests_until = 0.0
+        """Continue for as long as the node runs."""
         while True:
-            await self._count()
             await asyncio.sleep(LOOK_EVERY_S)
-            if self._keeper.fault is not None or not self._store.sealed:
-                continue
-            with suppress(MeshError, StorageFault):
-                await self._store.forget(self._context.now_ms(), SEALED_MAX)
-                if (began := self._context.clock()) >= rests_until and not self._members.is_stopping(self._members.me):
-                    await self._sweep(self._lacks_copies, began + LOOK_EVERY_S)
-                    rests_until = 2 * self._context.clock() - began  # at most half of the time
+            is_able = self._keeper.fault is None and not self._members.is_stopping(self._members.me)
+            if is_able and self._context.clock() >= self._rests_until:
+                with suppress(MeshError, StorageFault):
+                    await self._sweep(self._context.clock() + LOOK_EVERY_S)  # so at most half of the time
 
-    async def _count(self) -> None:
-        async with self._counting:
-            while not self._store.is_counted:
-                await self._store.count()
+    async def _sweep(self, deadline: float) -> None:
+        """Continue the pass through the index, while records lack copies."""
+        while wanted := {*filter(self._lacks_copies, self._index.by_keepers)}:
+            entries, self._position = self._index.page(self._position)
+            self._copied += await self._copy_all([name for name, each in entries if each.keepers in wanted])
+            if self._position == END:
+                self._rest_s = 0.0 if self._copied else min(2 * self._rest_s + LOOK_EVERY_S, REST_MAX_S)
+                self._rests_until = self._context.clock() + self._rest_s
+                break
+            if self._context.clock() > deadline or self._members.is_stopping(self._members.me):
+                return
+        self._position, self._copied = FIRST, 0
 
     def _lacks_copies(self, keepers: tuple[bytes, ...]) -> bool:
         members = self._members
@@ -67,36 +72,64 @@ class SealedRecords:
         """Copy the records that may be on no member that stays; how many of them are left."""
         if not self._members.heirs:
             return 0
-        await self._count()
-        unasked = sorted({each for keepers in self._store.sealed for each in keepers} - self._stays.keys())
+        index, done = self._index, 0
+        index.on_added = self._on_added
+        with suppress(StorageFault):
+            while not index.is_counted and self._context.clock() < deadline:
+                index.count()
+                await asyncio.sleep(0)
+        unasked = sorted({each for keepers in index.by_keepers for each in keepers} - self._stays.keys())
         answers = await self._client.poll(unasked, Stays())
         self._stays |= {each: each in answers and answers[each].code is Code.DONE for each in unasked}
+        wanted = {*filter(self._may_be_last, index.by_keepers)} - self._passed
+        total, position = sum(index.by_keepers[each] for each in wanted), FIRST if wanted else END
+        self._passed |= wanted  # now, so that ``_added`` gets what is sealed during the pass
+        has_failed = False
         with suppress(StorageFault):
-            await self._store.buffer.written()
-            await self._sweep(self._may_be_last, deadline)
-        return sum(count for keepers, count in self._store.sealed.items() if self._may_be_last(keepers))
+            while position != END and self._context.clock() < deadline:
+                entries, position = index.page(position)
+                entries = [each for each in entries if each[1].keepers in wanted]
+                done += (safe := await self._make_safe(entries))
+                has_failed |= safe < len(entries)
+        if has_failed or position != END:
+            self._passed -= wanted
+            return max(1, total - done)
+        added, self._added = self._added[:PAGE], self._added[PAGE:]
+        added = sorted(dict(each for each in added if self._may_be_last(each[1].keepers)).items())
+        if (left := len(added) - await self._make_safe(added)) > 0:
+            self._passed -= {entry.keepers for _, entry in added}
+        return left + len(self._added)
+
+    def _on_added(self, name: str, entry: Entry) -> None:
+        if entry.keepers in self._passed:
+            self._added.append((name, entry))
+
+    async def _make_safe(self, entries: list[tuple[str, Entry]]) -> int:
+        """Copy those that no staying keeper has; how many are on a member that stays then. Usually its other keepers
+        have a record, and one question for a whole page finds that out."""
+        lacking = [name for name, _ in entries]
+        for member in sorted({member for _, each in entries for member in each.keepers}):
+            if lacking and member in self._members.usable and self._stays.get(member):
+                answer = await self._client.ask(member, Lacks(lacking[: 4 * PAGE]))
+                if answer is not None and answer.code is Code.DONE:
+                    positions = {*answer.lacking}
+                    lacking = [name for at, name in enumerate(lacking) if at in positions or at >= 4 * PAGE]
+        return len(entries) - len(lacking) + await self._copy_all(lacking)
 
     def _may_be_last(self, keepers: tuple[bytes, ...]) -> bool:
         """A majority of its keepers has a record, so it is safe while half of them stay."""
         usable = self._members.usable
         return 2 * len([each for each in keepers if each in usable and self._stays.get(each)]) < len(keepers)
 
-    async def _sweep(self, is_wanted: Callable[[tuple[bytes, ...]], bool], deadline: float) -> None:
-        wanted, rows = {*filter(is_wanted, self._store.sealed)}, list[Row]()
-        if not wanted:
-            return
-        async for row in self._store.sealed_rows():
-            if row.header.config.keepers in wanted:
-                rows.append(row)
-            if len(rows) >= AT_ONCE:
-                await asyncio.gather(*map(self._copy, rows))
-                rows = []
-                if self._context.clock() > deadline:
-                    return
-        await asyncio.gather(*map(self._copy, rows))
+    async def _copy_all(self, names: list[str]) -> int:
+        """How many of them were copied, or are no longer here."""
+        await asyncio.sleep(0)
+        return sum(await asyncio.gather(*(self._copy(key_of(each)) for each in names)))
 
-    async def _copy(self, row: Row) -> None:
+    async def _copy(self, key: str) -> bool:
         """Offer a record to the keepers that it should have, and name them when all that are present have it."""
+        if (row := await self._store.row(key)) is None or not row.header.is_sealed:
+            return row is None and key not in self._store.unreadable
         header, members = row.header, self._members
         target = members.target(header.id, header.config.keepers)
         config = replace(header.config, keepers=target, joining=())
@@ -108,9 +141,10 @@ class SealedRecords:
             if not others:
                 with suppress(StorageFault):
                     async with self._keeper.turn():
-                        if (mine := await self._store.row(header.key)) is not None:
+                        if (mine := await self._store.row(key)) is not None and mine.header.config != config:
                             self._store.put(mine, replace(mine.header, config=config))
-                return
+                return any(each != members.me and members.is_able(each) for each in target)
             if not any(each.code is Code.BEHIND for each in answers.values()):
-                return
+                break
             await asyncio.sleep(pause)
+        return False

@@ -2,7 +2,7 @@
 
 o/KEY, c/KEY   an open, a sealed record: its header, and its lines while they are few and small
 e/KEY/SEQ      a line of a larger one
-x/SECOND/…     the keys of sealed records that may be forgotten then
+t/…, u/…       the index of the sealed records: see ``index``
 removed        what ``was_removed`` knows
 heirs          see ``set_heirs``
 """
@@ -10,7 +10,6 @@ heirs          see ``set_heirs``
 from __future__ import annotations
 
 import struct
-from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -18,15 +17,14 @@ from typing import Any
 from zlib import crc32
 
 from mesh.base.errors import StorageFault
-from mesh.keepers.id_filter import IdFilter
 from mesh.keepers.write_buffer import REMOVED, WriteBuffer
+from mesh.records.index import SealedIndex, entry_of, key_of
 from mesh.records.log import birth_of
 from mesh.records.wire import Header, Line, Row, decode_line, decode_row, encode
 from mesh.state.store import Store
 
 SMALL_LINES, SMALL_BYTES = 8, 1024  # up to both a record is one value on disk, which each change writes anew
 RECENT_MAX = 1000  # sealed records that stay in memory after they were used
-LIST_MAX = 400  # keys in one value below ``x/``: 64 KiB at most
 PROBE_BYTES = 200 << 10  # a disk works again if it takes as much as one message
 BUCKETS = 1024
 _births = struct.Struct(f">{BUCKETS}Q")
@@ -34,16 +32,15 @@ _births = struct.Struct(f">{BUCKETS}Q")
 
 class RecordStore:
     """``on_written`` is called with the keys that changed, once that is on disk. ``on_fault`` is called when a commit
-    failed; the store then is as on disk again. ``life`` is another number at each start."""
+    failed; the store then is as on disk again."""
 
     def __init__(
         self,
         store: Store,
-        life: int,
         on_written: Callable[[list[str]], object],
         on_fault: Callable[[StorageFault], object],
     ) -> None:
-        self._store, self._life, self._on_written, self._on_fault = store, life, on_written, on_fault
+        self._store, self._on_written, self._on_fault = store, on_written, on_fault
         self.buffer = WriteBuffer(store, self._on_commit, self._on_lost)
         self.open: dict[str, Row] = {}
         self._open_ids: dict[str, tuple[str, ...]] = {}
@@ -51,12 +48,10 @@ class RecordStore:
         self.heirs: list[bytes] = []
         self._recent: dict[str, Row] = {}
         self._changed: dict[str, None] = {}  # since the last commit began
-        self._ends: defaultdict[int, list[str]] = defaultdict(list)  # sealed since then, by the second when they may go
-        self._commits = 0
+        self._sealing: dict[str, tuple[str, ...]] = {}  # by id: the keys that were sealed since then
+        self._sealing_now: dict[str, tuple[str, ...]] = {}  # and those in the commit under way
         self._removed, self._has_removed = [0] * BUCKETS, False
-        self.sealed = Counter[tuple[bytes, ...]]()  # sealed records, by their keepers
-        self._sealed_ids = IdFilter()
-        self._counted: str | None = ""  # the last key that ``count`` has seen; None: all
+        self.index = SealedIndex(store, self.buffer)
 
     async def load(self) -> None:
         """Read the open records. Damaged ones are left out, and come back from other keepers."""
@@ -73,44 +68,24 @@ class RecordStore:
     @property
     def was_used(self) -> bool:
         """Whether it holds a record, or has held one."""
-        return bool(self.open or self.sealed or any(self._removed))
-
-    @property
-    def is_counted(self) -> bool:
-        """Whether ``sealed`` is complete."""
-        return self._counted is None
-
-    async def count(self) -> None:
-        """Count the sealed records on disk. Records may be sealed meanwhile, but not changed or forgotten."""
-        ids = self._sealed_ids
-        async for row in self.sealed_rows():
-            if ids is not self._sealed_ids:
-                return  # a commit failed, so it starts again
-            self._counted = row.header.key
-            self.sealed[row.header.config.keepers] += 1
-            ids.add(row.header.id)
-        for row in self._unwritten_seals():
-            self._counted = max(self._counted or "", row.header.key)
-            self.sealed[row.header.config.keepers] += 1
-            ids.add(row.header.id)
-        self._counted = None
-
-    def _unwritten_seals(self) -> list[Row]:
-        found = [decode_row(raw) for key, raw in self.buffer.unwritten() if key.startswith("c/") and raw]
-        return [each for each in found if each.header.key > (self._counted or "")]
+        return bool(self.open or self.index.by_keepers or any(self._removed))
 
     # -- reading -----------------------------------------------------------------------------------------------------
 
     async def row(self, key: str) -> Row | None:
         """The copy under ``key``, if there is one that can be read."""
         row = self.open.get(key) or self._recent.get(key)
-        if row is None and self._may_be_sealed(key.partition("/")[0]):
-            try:
-                if (raw := await self.buffer.get(f"c/{key}")) is not None:
-                    row = self._remember(decode_row(raw))
-            except StorageFault:
-                self.unreadable.add(key)
+        if row is None and self.index.may_have(key.partition("/")[0]) and (row := await self._read_sealed(key)):
+            self._remember(row)
         return row
+
+    async def _read_sealed(self, key: str) -> Row | None:
+        try:
+            raw = await self.buffer.get(f"c/{key}")
+        except StorageFault:
+            self.unreadable.add(key)
+            return None
+        return None if raw is None else decode_row(raw)
 
     def in_memory(self, key: str) -> Row | None:
         """As ``row``, for one that is open or was used a moment ago."""
@@ -119,9 +94,11 @@ class RecordStore:
     async def find(self, id: str) -> list[Header]:
         """All copies under an id. Raises ``StorageFault``."""
         found = {key: self.open[key].header for key in self._open_ids.get(id, ())}
-        if self._may_be_sealed(id):
-            await self.buffer.written()
-            found |= {row.header.key: row.header async for row in self.sealed_rows(f"{id}/")}
+        if self.index.may_have(id):
+            on_disk = [row.header.key async for row in self.sealed_rows(f"{id}/")]
+            for key in (*on_disk, *self._sealing.get(id, ()), *self._sealing_now.get(id, ())):
+                if (row := await self.row(key)) is not None:
+                    found[key] = row.header
         return [*found.values()]
 
     def twins(self, key: str) -> list[str]:
@@ -157,9 +134,6 @@ class RecordStore:
         """
         return birth_of(key) <= self._removed[_bucket(key)]
 
-    def _may_be_sealed(self, id: str) -> bool:
-        return self._counted is not None or id in self._sealed_ids
-
     # -- changing ----------------------------------------------------------------------------------------------------
 
     def put(self, before: Row | None, header: Header, lines: Sequence[Line] = ()) -> Row:
@@ -176,7 +150,6 @@ class RecordStore:
         row = Row(header, small)
         self.unreadable.discard(key)
         if header.is_sealed:
-            self.buffer.set(f"c/{key}", encode(row))
             self._seal(before, row)
         else:
             self.buffer.set(f"o/{key}", encode(row))
@@ -210,23 +183,15 @@ class RecordStore:
                 self._open_ids[id] = others
 
     def _seal(self, before: Row | None, row: Row) -> None:
+        """The index is written before the record and removed after it, so a crash leaves no record that it lacks."""
         header = row.header
-        self._remember(row)
         if before is not None and before.header.is_sealed:
-            self._uncount(before.header)
-        else:
-            self._close(header)
-            self._ends[header.until_ms // 1000].append(header.key)
-        if self._counted is None or header.key <= self._counted:
-            self.sealed[header.config.keepers] += 1
-            self._sealed_ids.add(header.id)
-
-    def _uncount(self, header: Header) -> None:
-        if self._counted is None or header.key <= self._counted:
-            self._sealed_ids.remove(header.id)
-            self.sealed[header.config.keepers] -= 1
-            if self.sealed[header.config.keepers] <= 0:
-                del self.sealed[header.config.keepers]
+            self.index.remove(*entry_of(before.header), before.header.until_ms)
+        self.index.add(*entry_of(header))
+        self.buffer.set(f"c/{header.key}", encode(row))
+        self._remember(row)
+        self._close(header)
+        self._sealing[header.id] = (*self._sealing.get(header.id, ()), header.key)
 
     def _remember(self, row: Row) -> Row:
         self._recent[row.header.key] = row
@@ -236,13 +201,20 @@ class RecordStore:
 
     def remove(self, row: Row) -> None:
         """Forget a copy."""
-        header, key = row.header, row.header.key
+        self._remove(row)
+        if row.header.is_sealed:
+            self.index.remove(*entry_of(row.header), row.header.until_ms)
+
+    def _note_removal(self, key: str) -> None:
         self._removed[_bucket(key)] = max(self._removed[_bucket(key)], birth_of(key))
         self._has_removed = True
+
+    def _remove(self, row: Row) -> None:
+        header, key = row.header, row.header.key
+        self._note_removal(key)
         if header.is_sealed:
             self.buffer.set(f"c/{key}", REMOVED)
             self._recent.pop(key, None)
-            self._uncount(header)
         self._close(header)
         if not row.lines:
             self._remove_lines(key, 0, header.seq)
@@ -257,17 +229,21 @@ class RecordStore:
             self.buffer.set("heirs", members or REMOVED)
             self.buffer.flush()
 
-    async def forget(self, now_ms: int, sealed_max: int) -> None:
-        """Remove sealed records whose time is over, and the next ones while there are more than ``sealed_max``. Raises
-        ``StorageFault``."""
-        async for name, keys in self._store.scan("x/"):
-            if int(name.split("/")[1]) * 1000 + 999 > now_ms and self.sealed.total() <= sealed_max:
-                return
-            for key in keys:
-                if (row := await self.row(key)) is not None and row.header.is_sealed:
-                    self.remove(row)
-            self.buffer.set(name, REMOVED)
-            await self.buffer.written()
+    async def forget(self, name: str, until_ms: int) -> None:
+        """Remove the sealed record that the index has under ``name``, also if the disk has damaged a part of it."""
+        key = key_of(name)
+        row, entry = await self._read_sealed(key), await self.index.get(name)
+        if row is not None:
+            self._remove(row)
+        elif key in self.unreadable and key not in self.open:
+            self.unreadable.discard(key)
+            self._note_removal(key)
+            self.buffer.set(f"c/{key}", REMOVED)
+            with suppress(StorageFault):
+                async for line, _ in self._store.scan(f"e/{key}/"):
+                    self.buffer.set(line, REMOVED)
+        self.index.remove(name, entry, until_ms)
+        self.buffer.flush()
 
     # -- writing -----------------------------------------------------------------------------------------------------
 
@@ -277,11 +253,7 @@ class RecordStore:
         await self._store.delete("probe")
 
     def _on_commit(self) -> Callable[[dict[str, Any]], object]:
-        for second, keys in self._ends.items():
-            for at in range(0, len(keys), LIST_MAX):
-                self._commits += 1
-                self.buffer.set(f"x/{second:016d}/{self._life:x}-{self._commits}", keys[at : at + LIST_MAX])
-        self._ends.clear()
+        self._sealing_now, self._sealing = self._sealing, {}
         if self._has_removed:
             self._has_removed = False
             self.buffer.set("removed", _births.pack(*self._removed), first=True)
@@ -289,14 +261,15 @@ class RecordStore:
         return partial(self._written, changed)
 
     def _written(self, changed: list[str], _: dict[str, Any]) -> None:
+        self._sealing_now = {}
         self._on_written(changed)
 
     async def _on_lost(self, fault: StorageFault) -> None:
         """A commit failed: forget what it held, and what followed from it."""
         self._on_fault(fault)
         self._changed, self._recent = {}, {}
-        self._ends.clear()
-        self.sealed, self._sealed_ids, self._counted = Counter(), IdFilter(), ""
+        self._sealing, self._sealing_now = {}, {}
+        self.index.reset()
         await self.load()
 
 

@@ -1,6 +1,6 @@
 """The messages to the keepers of a record and their answers, and the format of a record on disk.
 
-Bodies and heads are opaque bytes: a keeper stores them, and only a reader decodes them.
+Bodies and heads are opaque bytes: a keeper stores them, and a reader decodes them. ``labels`` has the one exception.
 """
 
 from __future__ import annotations
@@ -71,6 +71,7 @@ class Header(Struct, array_like=True, frozen=True, gc=False):
     lines that are known to be final. ``head``: a summary by the last writer; empty while the record is being created.
     ``former``: the keepers before the last change, should that be undone. ``until_ms``: above 0 when the record is
     *sealed*, so no line counts after these; this keeper forgets it at that time of its own clock.
+    ``size``: the bytes of the bodies of its lines, also of those that were replaced.
     """
 
     key: Key
@@ -83,6 +84,7 @@ class Header(Struct, array_like=True, frozen=True, gc=False):
     until_ms: Number = 0
     former: Config | None = None
     notes: dict[str, bytes] = {}
+    size: Number = 0
 
     @property
     def id(self) -> str:
@@ -206,8 +208,14 @@ class Stays(Struct, array_like=True, frozen=True, tag=13, gc=False):
     """From a keeper that is stopping: ``DONE`` unless you are too. Of two that stop at once, at least one learns it."""
 
 
+class Lacks(Struct, array_like=True, frozen=True, tag=14, gc=False):
+    """From a keeper that is stopping: which of these sealed records do you lack? ``names``: sorted, as in ``index``."""
+
+    names: Annotated[list[Annotated[str, Meta(pattern=r"^t/", max_length=160)]], Meta(min_length=1, max_length=1024)]
+
+
 Question: TypeAlias = (
-    Create | Withdraw | Claim | Append | Commit | Read | Find | Fetch | Offer | Note | Changed | Time | Stays
+    Create | Withdraw | Claim | Append | Commit | Read | Find | Fetch | Offer | Note | Changed | Time | Stays | Lacks
 )
 
 
@@ -229,7 +237,7 @@ class Code(IntEnum):
 class Answer(Struct, array_like=True, frozen=True, gc=False):
     """``term``: of the line before ``lines``. ``ms``: how long a sealed record is still kept; for ``Time`` the time.
     For ``Find``: the headers, whether this node stores records of format 2, and its ``RecordStore.heirs``;
-    None if it has none and has never kept a record."""
+    None if it has none and has never kept a record. For ``Lacks``: the positions of the names."""
 
     code: Code
     header: Header | None = None
@@ -239,6 +247,7 @@ class Answer(Struct, array_like=True, frozen=True, gc=False):
     found: list[Header] = []
     has_old: bool = False
     heirs: Members | None = None
+    lacking: list[Number] = []
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -34,6 +35,8 @@ class Store:
 
     The methods raise ``StorageFault`` if the disk fails or a requested record is damaged, and ``Closed`` if the node is
     not running.
+
+    Internal: ``page``.
     """
 
     def __init__(self, name: str, services: Services, check: Callable[[], object]) -> None:
@@ -98,6 +101,13 @@ class Store:
         yet. Damaged records are skipped; at its end the scan then raises a ``StorageFault`` that names them.
         """
         return Scan(self.name, self._prefix, prefix, self._storage, self._check)
+
+    def page(self, first: str, end: str, count: int) -> list[tuple[str, Any]]:
+        """Up to ``count`` keys from ``first`` on and below ``end``, with their values, in one read. Damaged records are
+        left out."""
+        self._check()
+        found = self._storage.scan(records.STORE, self._prefix + first.encode(), self._prefix + end.encode())
+        return [(key[len(self._prefix) :].decode(), _decode(raw)) for key, raw in islice(found, count)]
 
     def _key(self, key: str) -> bytes:
         raw = key.encode() if isinstance(key, str) else b""

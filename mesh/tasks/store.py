@@ -16,12 +16,14 @@ from mesh.core.node import CoreNode
 from mesh.keepers.base import Records as Format2Records
 from mesh.keepers.errors import KeepersUnreachable, RecordFenced, UnknownRecord
 from mesh.keepers.extension import KeepersExtension
+from mesh.records.labels import Query
 from mesh.records.log import birth_of
 from mesh.records.members import VERSION
 from mesh.records.records import CREATE_S, Records
 from mesh.records.wire import CREATED, Header
 from mesh.tasks import format_2
 from mesh.tasks.entries import Command, Ended, Migrated, Submitted, encode
+from mesh.tasks.failed_tasks import FailedTasks
 from mesh.tasks.format_2 import Format2Journal, Format2Source
 from mesh.tasks.journal import Source, Write, prepare
 from mesh.tasks.record_journal import Bodies, RecordJournal, RecordSource, add_lines
@@ -48,6 +50,7 @@ class TaskStore:
         self.records, self.old = records, old
         self._rng = context.rng("journals")
         records.keeper.on_twin = lambda id: context.spawn(self.drop_second_migration(id), "twin of a task")
+        context.spawn(FailedTasks(context, records, self.journal).run(), "failed tasks")
 
     # -- formats -----------------------------------------------------------------------------------------------------
 
@@ -159,17 +162,19 @@ class TaskStore:
                 return Format2Source(self._node, self.old(), record)
         return None
 
-    async def list(self) -> tuple[builtins.list[tuple[str, Head]], builtins.list[NodeId]]:
-        """The id and the summary of each task, and the members that did not answer."""
-        headers, silent, has_old = await self.records.list()
-        found = [(each.id, decode_head(each.head)) for each in headers]
-        if has_old or self.older_members():
+    async def list(self, query: Query) -> tuple[builtins.list[tuple[str, Head]], builtins.list[NodeId], bool]:
+        """The id and the summary of the newest tasks for ``query``, the members that did not answer, and whether its
+        limit may have cut the list. Some may not match it: the caller filters them."""
+        listed = await self.records.listing.ask_all(query)
+        found, silent = [(each.id, decode_head(each.head)) for each in listed.headers], listed.silent
+        is_cut = 0 < query.limit <= len(found)
+        if listed.has_old or self.older_members():
             records, others = await self.old().list(format_2.KIND)
-            ids = {id for id, _ in found}
+            ids, oldest_ms = {id for id, _ in found}, found[-1][1].at_ms if is_cut else 0
             heads = [(each.id, format_2.head_of(each)) for each in records if each.id not in ids]
-            found += [(id, head) for id, head in heads if head is not None]
+            found += [(id, head) for id, head in heads if head is not None and head.at_ms >= oldest_ms]
             silent += [each.id for each in others if each.id in self.older_members() or each.state != "alive"]
-        return found, silent
+        return found, silent, is_cut
 
     # -- creating ----------------------------------------------------------------------------------------------------
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from mesh import Agent, CallInfo, Node, NodeId, TaskContext
+from mesh import Agent, CallInfo, Node, NodeConfig, NodeId, StateConfig, TaskContext
 from sim import World
 from tests import inside
 
@@ -76,8 +76,8 @@ async def test_finished_tasks_leave_no_memory_and_no_task_behind(tmp_path: Path,
 
 def test_disks_have_no_more_than_finished_tasks_may_take_while_a_member_is_away(world: World, monkeypatch) -> None:
     kept_max, rounds, of_each = 60, 15, 20
-    monkeypatch.setattr("mesh.records.sealed.SEALED_MAX", kept_max)
-    nodes = world.spawn(3)
+    monkeypatch.setattr("mesh.records.retention.YOUNG_MS", 0)
+    nodes = world.spawn(3, config=NodeConfig(state=StateConfig(finished_tasks_bytes_max=1000 * kept_max)))
     for each in nodes:
         each.node.add(echoes())
     world.run_for(1.0)
@@ -97,8 +97,8 @@ def test_disks_have_no_more_than_finished_tasks_may_take_while_a_member_is_away(
     for each in nodes[:2]:
         found = world.run(keys(each.node))
         assert 0 < sum(key.startswith("c/") for key in found) <= kept_max
-        assert len(found) < 2 * kept_max
-        each.skew(3700.0)  # an hour later
+        assert len(found) <= 3 * kept_max + 1
+        each.skew(8 * 86_400.0)
     world.run_for(5.0)
     assert [world.run(keys(each.node)) for each in nodes[:2]] == [["removed"], ["removed"]]
 

@@ -1,0 +1,161 @@
+"""Lists records. Each member filters its own copies, and sends only the newest ones that match."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+from math import inf
+
+from msgspec.structs import replace
+
+from mesh.base.errors import MeshError, StorageFault
+from mesh.core.extension import Context
+from mesh.messaging.content.received import Request
+from mesh.records.client import Answers, Client
+from mesh.records.extension import LIST
+from mesh.records.index import END, FIRST, PAGE, ended_ms_of, key_of
+from mesh.records.keeper import Keeper
+from mesh.records.labels import Query, decode_query, label_of
+from mesh.records.log import copies_in, rank
+from mesh.records.wire import Find, Header, decode_headers, encode
+from mesh.transport.identity import NodeId
+
+LIST_BYTES = 64 << 10  # of headers in one message
+SILENT_S = 5.0  # a member that sends nothing of its list for this long counts as silent
+HEARTBEAT_S = 1.0  # so one that is still searching sends an empty page
+AT_ONCE = 200  # copies that are compared with other keepers
+
+
+@dataclass(frozen=True, slots=True)
+class Listed:
+    """``headers``: the best copy of each record, newest first. Its state may be another one than the query names, if
+    only an outdated copy has matched. ``has_old``: one of the members stores records of format 2."""
+
+    headers: list[Header]
+    silent: list[NodeId]
+    has_old: bool
+
+
+class Listing:
+    """Asks all members for their records, and answers such requests."""
+
+    def __init__(self, context: Context, client: Client, keeper: Keeper) -> None:
+        self._context, self._client, self._keeper = context, client, keeper
+        self._members, self._store = client.members, keeper.store
+        context.serve(LIST, self._on_list)
+
+    # -- asking ------------------------------------------------------------------------------------------------------
+
+    async def ask_all(self, query: Query) -> Listed:
+        """The newest of all members' lists, up to the limit. Each of them is among the newest on its keepers too."""
+        await self._context.wait_for_mesh()
+        found: dict[str, Header] = {}
+        answers: Answers = {}
+        reports: dict[str, int] = {}  # of open copies
+
+        async def ask(member: bytes) -> bool:
+            try:
+                async with asyncio.timeout(SILENT_S) as limit:
+                    answers.update(await self._client.poll((member,), Find("-")))  # it opens its records for that
+                    async with aclosing(self._context.node.stream(NodeId(member), LIST, encode(query))) as pages:
+                        async for raw in pages:
+                            for each in decode_headers(raw):
+                                if each.key not in found or rank(each) > rank(found[each.key]):
+                                    found[each.key] = each
+                                if not each.is_sealed and member in each.config.members:
+                                    reports[each.key] = reports.get(each.key, 0) + 1
+                            limit.reschedule(asyncio.get_running_loop().time() + SILENT_S)
+            except (MeshError, TimeoutError):
+                return False
+            return True
+
+        present = self._members.present()
+        answered = await asyncio.gather(*map(ask, present))
+        heard = {member for member, has_answered in zip(present, answered, strict=True) if has_answered}
+        headers = sorted(found.values(), key=lambda each: (-label_of(each.head).at_ms, each.key))[: query.limit or None]
+        if query.states:  # a keeper that has left a record out may have a better copy, in another state
+            doubted = [
+                at
+                for at, each in enumerate(headers)
+                if not each.is_sealed and reports.get(each.key, 0) < len(heard.intersection(each.config.members))
+            ]
+            for first in range(0, len(doubted), AT_ONCE):
+                some = doubted[first : first + AT_ONCE]
+                for at, best in zip(some, await asyncio.gather(*(self._best(headers[at]) for at in some)), strict=True):
+                    headers[at] = best
+        silent = dict.fromkeys([*(each for each in present if each not in heard), *self._members.away()])
+        return Listed(headers, [*map(NodeId, silent)], any(each.has_old for each in answers.values()))
+
+    async def _best(self, header: Header) -> Header:
+        copies = copies_in(await self._client.survey(header.key, header.config.members))
+        return max([header, *copies.values()], key=rank)
+
+    # -- answering ---------------------------------------------------------------------------------------------------
+
+    async def _on_list(self, request: Request[bytes]) -> AsyncIterator[bytes]:
+        await self._keeper.loaded.wait()
+        page: list[Header] = []
+        size, sent_at = 0, self._context.clock()
+        async with aclosing(self._keys(decode_query(request.body))) as batches:
+            async for keys in batches:
+                for key in keys:
+                    if (row := await self._store.row(key)) is not None:
+                        page.append(replace(row.header, notes={}))
+                        size += len(row.header.head) + 256
+                    if size > LIST_BYTES:
+                        yield encode(page)
+                        page, size, sent_at = [], 0, self._context.clock()
+                if self._context.clock() - sent_at > HEARTBEAT_S:
+                    yield encode(page)
+                    page, size, sent_at = [], 0, self._context.clock()
+                await asyncio.sleep(0)
+        yield encode(page)
+
+    async def _keys(self, query: Query) -> AsyncGenerator[list[str], None]:
+        """The keys of the records to send, in batches that may be empty."""
+        best: list[tuple[int, str]] = []
+        needed_ms = -inf  # a record that was submitted earlier is beyond the limit
+        async with aclosing(self._matches(query)) as pages:
+            async for matches, rest_ms in pages:
+                if not query.limit:
+                    yield [key for _, key in matches]
+                    continue
+                best += matches
+                if len(best) > query.limit + query.limit // 4 or (len(best) >= query.limit and needed_ms == -inf):
+                    best = sorted({*best})[: query.limit]
+                    needed_ms = -best[-1][0] if len(best) == query.limit else -inf
+                if rest_ms < needed_ms:
+                    break
+                yield []
+        best = sorted({*best})[: query.limit]
+        for first in range(0, len(best), PAGE):
+            yield [key for _, key in best[first : first + PAGE]]
+
+    async def _matches(self, query: Query) -> AsyncGenerator[tuple[list[tuple[int, str]], float], None]:
+        """Pages of matching records, each as its negated time of submission and its key. With each page comes a time
+        after which none of the remaining records was submitted."""
+        keys = [key for key in self._store.open if key.startswith(query.prefix) and key not in self._keeper.doubted]
+        if query.prefix and query.with_sealed:
+            with suppress(StorageFault):
+                await self._store.buffer.written()
+            async for row in self._store.sealed_rows(query.prefix):
+                yield _matching(query, [row.header]), inf
+        for first in range(0, len(keys), PAGE):
+            rows = [await self._store.row(key) for key in keys[first : first + PAGE]]
+            yield _matching(query, [row.header for row in rows if row is not None]), inf
+        after = FIRST if query.with_sealed and not query.prefix else END
+        while after != END and (after == FIRST or query.since_ms is None or ended_ms_of(after) >= query.since_ms):
+            entries, after = self._store.index.page(after)
+            matches = [
+                (-each.at_ms, key_of(name))
+                for name, each in entries
+                if query.matches(key_of(name), each.name, each.namespace, each.state, each.at_ms)
+            ]
+            yield matches, -inf if after == END else ended_ms_of(after)
+
+
+def _matching(query: Query, headers: list[Header]) -> list[tuple[int, str]]:
+    labels = [(each.key, label_of(each.head)) for each in headers if each.head]
+    return [(-it.at_ms, key) for key, it in labels if query.matches(key, it.name, it.namespace, it.state, it.at_ms)]

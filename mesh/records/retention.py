@@ -1,0 +1,89 @@
+"""Forgets sealed records: each after its time, and the oldest ones early while they take too much disk."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from math import inf
+
+from mesh.base.errors import StorageFault
+from mesh.core.extension import Context
+from mesh.records.events import TasksEvicted
+from mesh.records.index import ended_ms_of
+from mesh.records.keeper import Keeper
+
+LOOK_EVERY_S = 2.0
+TURN = 64  # records that are evicted in one turn of the event loop
+YOUNG_MS = 60_000  # a task that ended within this time is not evicted, so that a waiting caller gets its result
+REPORT_EVERY_S = 60.0
+DISKLESS_BYTES_MAX = 64 << 20  # the limit on a node that keeps its records in memory
+
+log = logging.getLogger("gossamer.records")
+
+
+def bytes_max_of(context: Context) -> int:
+    """How much the sealed records of this node may take."""
+    limit = context.config.state.finished_tasks_bytes_max
+    return limit if context.peers[context.id].has_disk else min(limit, DISKLESS_BYTES_MAX)
+
+
+class Retention:
+    """Works in pages, and waits for the disk after each."""
+
+    def __init__(self, context: Context, keeper: Keeper) -> None:
+        self._context, self._keeper, self._store, self._index = context, keeper, keeper.store, keeper.store.index
+        self._unreported, self._age_s, self._reported_at = 0, 0, -inf
+        metrics = context.metrics
+        self._evicted = metrics.counter("tasks_evicted_total", "Finished tasks that this node has removed early.")
+        metrics.gauge("tasks_finished_bytes", "Disk that finished tasks take on this node.", lambda: self._index.size)
+
+    async def run(self) -> None:
+        """Continue for as long as the node runs."""
+        while True:
+            with suppress(StorageFault):
+                while not self._index.is_counted:
+                    self._index.count()
+                    await asyncio.sleep(0)
+                if self._keeper.fault is None:
+                    await self._expire()
+                    await self._evict()
+            self._report()
+            await asyncio.sleep(LOOK_EVERY_S)
+
+    async def _expire(self) -> None:
+        now_ms = self._context.now_ms()
+        while expired := self._index.expired(now_ms):
+            for name, until_ms in expired:
+                await self._store.forget(name, until_ms)
+            await self._store.buffer.written()
+
+    async def _evict(self) -> None:
+        limit = bytes_max_of(self._context)
+        while self._index.size > limit:
+            await self._store.buffer.written()
+            if not (oldest := self._index.oldest()):
+                return
+            for count, (name, entry) in enumerate(oldest, 1):
+                age_ms = self._context.now_ms() - ended_ms_of(name)
+                if self._index.size <= limit or abs(age_ms) < YOUNG_MS:
+                    return
+                await self._store.forget(name, entry.until_ms)
+                self._unreported, self._age_s = self._unreported + 1, max(0, age_ms // 1000)
+                self._evicted.add()
+                if not count % TURN:
+                    await asyncio.sleep(0)
+            self._report()
+
+    def _report(self) -> None:
+        if not self._unreported or self._context.clock() - self._reported_at < REPORT_EVERY_S:
+            return
+        limit = bytes_max_of(self._context)
+        if self._reported_at == -inf:
+            log.warning(
+                "finished tasks take more than %d bytes on this node, so the oldest are removed early, and their keys "
+                "can run again. Raise StateConfig.finished_tasks_bytes_max (without `data=` it is at most %d), or give "
+                "frequent tasks a shorter `keep=`", limit, DISKLESS_BYTES_MAX,
+            )  # fmt: skip
+        self._context.emit(TasksEvicted(self._unreported, self._age_s, limit))
+        self._unreported, self._reported_at = 0, self._context.clock()
