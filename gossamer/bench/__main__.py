@@ -22,7 +22,7 @@ BENCHES = {
     "join": "a newcomer that has 20,000 operations to fetch",
     "messages": "a million messages, latency, questions; Zenoh, ZeroMQ, NATS",
     "agents": "a call by capability, beside node.request and Ray",
-    "tasks": "short tasks through three processes, beside Ray; one is cut off",
+    "tasks": "tasks through three processes, beside Ray, DBOS and Temporal",
     "task_release": "short and three-step tasks, beside the release 457a18f",
     "gateways": "processor time of an A2A call, beside a2a-sdk's own server",
     "takeover": "a new agent is found; a kill with calls under way",
@@ -37,7 +37,7 @@ BENCHES = {
 
 REFERENCES = {  # module: distribution
     "uvloop": "uvloop", "zenoh": "eclipse-zenoh", "zmq": "pyzmq", "nats": "nats-py", "pycrdt": "pycrdt", "loro": "loro",
-    "ray": "ray",
+    "ray": "ray", "dbos": "dbos", "temporalio": "temporalio",
 }  # fmt: skip
 
 

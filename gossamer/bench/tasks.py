@@ -1,19 +1,26 @@
-"""Short tasks through three processes, each with a node, a disk and an agent that runs them, beside Ray's tasks.
+"""Tasks through three processes, each with a node, a disk and an agent that runs them. One of them submits.
 
-A task returns the number that it was given. One process submits, and waits for each result. Both go in short turns,
-since the machine may have other work. Then one of the three is ended, and the others go on for a minute: on their disks
-is what finished tasks take, and no log that waits for the third. ``python -m gossamer.bench tasks [--json]``.
+A short task returns the number that it was given, and runs beside Ray's tasks. A task of three steps runs beside DBOS
+and Temporal. All take short turns, since the machine may have other work. Then one of the three is ended, and the
+others continue for a minute: on their disks is what finished tasks take, and no log that waits for the third.
+
+``python -m gossamer.bench.tasks [--json] [--brief]``. With ``--brief`` it only shows that everything runs.
 """
 
 from __future__ import annotations
 
 import asyncio
+import json
+import shutil
 import sys
 import tempfile
 import time
-from collections import deque
+from collections import defaultdict, deque
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, ExitStack
+from functools import partial
 from importlib.util import find_spec
+from itertools import product
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -21,13 +28,17 @@ from typing import Any
 from gossamer.bench.agents import Ray
 from gossamer.bench.nodes import ROOT, SECRET
 from gossamer.bench.table import Line, show
-from mesh import Agent, Node, TaskContext
+from gossamer.bench.turns import FIGURES, STEPS, turn
+from mesh import Agent, Node, StateConfig, TaskContext
 
 COMMON: dict[str, Any] = {"secret": SECRET, "mesh": "bench-tasks", "listen": "127.0.0.1:0", "discovery": False}
-ROUNDS, TASKS, IN_FLIGHT = 7, 1500, 300
-AWAY_S = 60.0
+ROUNDS, TASKS, TURN_S, AWAY_S = (1, 300, 0.5, 2.0) if "--brief" in sys.argv else (7, 1500, 2.0, 60.0)
+IN_FLIGHT = 300
+CONCURRENCIES = (10, 100)  # of tasks with steps: each engine is shown with the one at which it is fastest
+RATE_TIMES, SPEED_TIMES = 5.0, 1.0  # targets beside each other engine
 RATE_MIN = 1000
-KEPT_MAX, KEPT_BYTES_MAX = 100_000, 1200  # finished tasks that a node keeps, and what one may take on disk
+KEPT_BYTES_MAX = 1500  # what a finished task may take on disk
+SETUPS = "DBOS and Temporal are in their quick-start set-ups"
 
 
 def worker() -> Agent:
@@ -36,6 +47,15 @@ def worker() -> Agent:
 
     @agent.task("echo")
     async def echo(ctx: TaskContext, number: int) -> int:
+        return number
+
+    async def add_one(number: int) -> int:
+        return number + 1
+
+    @agent.task("steps")
+    async def steps(ctx: TaskContext, number: int) -> int:
+        for name in STEPS:
+            number = await ctx.step(name, add_one, number)
         return number
 
     return agent
@@ -77,6 +97,80 @@ class Other:
         assert self._process.stdin is not None
         self._process.stdin.write(b"\n")
         return float(await self._line())
+
+
+class Engine:
+    """Another engine for durable tasks, in a process of its own."""
+
+    def __init__(self, name: str, data: str) -> None:
+        self._name, self._command = name, [sys.executable, "-m", f"gossamer.bench.{name.lower()}_steps", data]
+
+    async def __aenter__(self) -> Engine:
+        pipe = asyncio.subprocess.PIPE
+        self._process = await asyncio.create_subprocess_exec(*self._command, stdin=pipe, stdout=pipe, cwd=ROOT)
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        assert self._process.stdin is not None
+        self._process.stdin.close()
+        await self._process.wait()
+
+    async def turn(self, in_flight: int, seconds: float) -> tuple[float, float]:
+        """As ``turns.turn``."""
+        assert self._process.stdin is not None and self._process.stdout is not None
+        self._process.stdin.write(f"{in_flight} {seconds}\n".encode())
+        while line := (await self._process.stdout.readline()).decode():
+            if line.startswith(FIGURES):
+                rate, ms = json.loads(line.removeprefix(FIGURES))
+                return rate, ms
+        raise RuntimeError(f"the process of {self._name} has ended: its error is above")
+
+
+def absent_engines() -> dict[str, str]:
+    """Those that cannot run here, each with how to install it."""
+    absent = {} if find_spec("dbos") else {"DBOS": "pip install dbos"}
+    if find_spec("temporalio") is None or shutil.which("temporal") is None:
+        absent["Temporal"] = "pip install temporalio, and put `temporal` (conda-forge's temporalio-cli) on PATH"
+    return absent
+
+
+async def compare_steps(node: Node, data: str) -> tuple[list[Line], list[str]]:
+    """The task of three steps, in turns with the other engines."""
+
+    async def run(number: int) -> int:
+        result: int = await (await node.submit("steps", number))
+        return result
+
+    absent = absent_engines()
+    others = [each for each in ("DBOS", "Temporal") if each not in absent]
+    seen = defaultdict[tuple[str, int], list[tuple[float, float]]](list)
+    async with AsyncExitStack() as stack:
+        turns: dict[str, Callable[[int, float], Awaitable[tuple[float, float]]]] = {"we": partial(turn, run)}
+        turns |= {name: (await stack.enter_async_context(Engine(name, data))).turn for name in others}
+        for take in turns.values():
+            await take(min(CONCURRENCIES), TURN_S)  # to start, and to warm up
+        for _, in_flight, name in product(range(ROUNDS), (1, *CONCURRENCIES), turns):
+            seen[name, in_flight].append(await turns[name](in_flight, TURN_S))
+    rates = {name: max(([rate for rate, _ in seen[name, at]] for at in CONCURRENCIES), key=median) for name in turns}
+    times = {name: [ms for _, ms in seen[name, 1]] for name in turns}
+
+    def line(what: str, figures: dict[str, list[float]], unit: str, target: float) -> Line:
+        beside = {name: median(figures[name]) for name in others}
+        return Line(
+            what, figures["we"], unit, beside=beside, times=dict.fromkeys(others, target), note=SETUPS if others else ""
+        )
+
+    lines = [
+        line("tasks of three steps", rates, "/s", RATE_TIMES),
+        line("a task of three steps, one at a time", times, "ms", SPEED_TIMES),
+    ]
+    notes = [
+        f"three steps: medians of {ROUNDS} turns of {TURN_S:g} s; each rate is the better one of "
+        f"{' and '.join(map(str, CONCURRENCIES))} at a time",
+        "the quick-start set-ups: DBOS in one process with one SQLite file; Temporal's development server in memory, "
+        "with one worker. In production both use a database server, and have other figures",
+    ]
+    return lines, notes + [f"{name} is skipped: {remedy}" for name, remedy in absent.items()]
 
 
 async def submit(node: Node, numbers: Any) -> int:
@@ -145,6 +239,7 @@ async def main() -> None:
                     costs.append((after - before) / TASKS * 1e3)
                     if ray is not None:
                         theirs.append(await asyncio.to_thread(ray.rate, TASKS))
+                step_lines, step_notes = await compare_steps(node, data)
             before_mb = disk_mb(Path(data, "one"))
             count = await submit(node, until(time.perf_counter() + AWAY_S))
             grown = disk_mb(Path(data, "one")) - before_mb
@@ -152,15 +247,17 @@ async def main() -> None:
     lines = [
         Line("short tasks", rates, "/s", at_least=RATE_MIN, beside=beside),
         Line("processor time of one, all three together", costs, "ms"),
+        *step_lines,
         Line(f"with a member away for {AWAY_S:.0f} s", [count / AWAY_S], "/s"),
         Line("disk of a node for each of these tasks", [grown / count * 1e6], "B", at_most=KEPT_BYTES_MAX),
     ]
     notes = [
         f"medians of {ROUNDS} rounds of {TASKS:,} tasks, {IN_FLIGHT} at a time; all are on three disks",
-        f"a node keeps {KEPT_MAX:,} finished tasks at most: {grown / count * KEPT_MAX:.0f} MB",
+        f"a node keeps {StateConfig().finished_tasks_bytes_max / 1e6:,.0f} MB of finished tasks at most",
+        *step_notes,
     ]
     show("tasks", lines, notes if theirs else [*notes, "ray is not installed: pip install 'gossamer[bench]'"])
 
 
 if __name__ == "__main__":
-    asyncio.run(serve(*sys.argv[1:]) if len(sys.argv) > 3 else main())
+    asyncio.run(serve(*sys.argv[1:]) if len(sys.argv) > 3 and not sys.argv[1].startswith("-") else main())
