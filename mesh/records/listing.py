@@ -23,7 +23,7 @@ from mesh.records.wire import Find, Header, decode_headers, encode
 from mesh.transport.identity import NodeId
 
 LIST_BYTES = 64 << 10  # of headers in one message
-SILENT_S = 5.0  # a member that sends nothing of its list for this long counts as silent
+LIST_SILENT_S = 5.0  # a member that sends nothing of its list for this long counts as silent
 HEARTBEAT_S = 1.0  # so one that is still searching sends an empty page
 AT_ONCE = 200  # copies that are compared with other keepers
 
@@ -57,7 +57,7 @@ class Listing:
 
         async def ask(member: bytes) -> bool:
             try:
-                async with asyncio.timeout(SILENT_S) as limit:
+                async with asyncio.timeout(LIST_SILENT_S) as limit:
                     answers.update(await self._client.poll((member,), Find("-")))  # it opens its records for that
                     async with aclosing(self._context.node.stream(NodeId(member), LIST, encode(query))) as pages:
                         async for raw in pages:
@@ -66,7 +66,7 @@ class Listing:
                                     found[each.key] = each
                                 if not each.is_sealed and member in each.config.members:
                                     reports[each.key] = reports.get(each.key, 0) + 1
-                            limit.reschedule(asyncio.get_running_loop().time() + SILENT_S)
+                            limit.reschedule(asyncio.get_running_loop().time() + LIST_SILENT_S)
             except (MeshError, TimeoutError):
                 return False
             return True
