@@ -159,6 +159,7 @@ __all__ = [
     "TaskOver",
     "TaskStatus",
     "TaskSummary",
+    "TasksEvicted",
     "TasksFull",
     "Text",
     "TooFewCopies",
@@ -183,6 +184,7 @@ __all__ = [
     "Watch",
     "WritesLost",
     "WritesRefused",
+    "register_type",
 ]
 
 if TYPE_CHECKING:
@@ -206,6 +208,7 @@ if TYPE_CHECKING:
     from mesh.agents.pools import Pool
     from mesh.agents.quota import Quota
     from mesh.agents.records import AgentRecord, Capability
+    from mesh.agents.values.registration import register_type
     from mesh.base.errors import (
         AmbiguousName,
         AnotherLoop,
@@ -308,7 +311,7 @@ if TYPE_CHECKING:
     from mesh.protocol.suspicion import SuspicionConfig
     from mesh.protocol.swim import SwimConfig
     from mesh.records.errors import NoQuorum
-    from mesh.records.events import MajorityOverridden, TaskDuplicated
+    from mesh.records.events import MajorityOverridden, TaskDuplicated, TasksEvicted
     from mesh.state.replica.rejected_writes import LostWrite
     from mesh.state.replica.watch import Watch
     from mesh.state.space import Space, Transaction
@@ -394,6 +397,7 @@ else:
         "Transaction": "mesh.state.space.Transaction",
         "Turn": "mesh.gateway.backends.base.Turn",
         "Watch": "mesh.state.replica.watch.Watch",
+        "register_type": "mesh.agents.values.registration.register_type",
     }
     _NAMES = globals().pop("__all__")  # ``import *`` asks ``__getattr__``, which adds the old names of events
 
@@ -402,7 +406,7 @@ else:
 
         if name == "__version__":
             return import_module("importlib.metadata").version("gossamer")
-        if name[:1].isupper() or name == "__all__":
+        if name[:1].isupper() or name in ("__all__", "register_type"):
             import mesh
 
             if not hasattr(mesh, "_HOMES"):

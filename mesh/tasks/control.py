@@ -149,7 +149,7 @@ def _event_fields(node: CoreNode, task: TaskHandle, event: TaskEvent) -> dict[st
 async def _found(node: CoreNode, id: str) -> TaskHandle:
     """Return the task with this id or prefix. Raises ``UnknownTask``."""
     if len(id) < ID_CHARS:
-        ids = [each.id for each in await TasksExtension.of(node).engine.list() if each.id.startswith(id)]
+        ids = [each.id for each in await TasksExtension.of(node).engine.list(prefix=id)]
         if len(ids) != 1:
             raise UnknownTask(id) if not ids else ValueError(f"the ids of {len(ids)} tasks begin with {id!r}")
         id = ids[0]

@@ -53,7 +53,7 @@ State: TypeAlias = Literal[
 ENDED: frozenset[State] = frozenset({"completed", "failed", "canceled", "rejected"})
 WAITING: frozenset[State] = frozenset({"scheduled", "paused", "waiting_input", "waiting_auth", "retrying"})
 
-KEEP_MS, FAILED_KEEP_MS = 3_600_000, 7 * 86_400_000  # how long a task stays after its end, unless it has ``keep=``
+KEEP_MS = FAILED_KEEP_MS = 7 * 86_400_000  # how long a task stays after its end, unless it has ``keep=``
 HEAD_CHARS_MAX = 1000  # of a progress text or a question in lists
 TIMER, NAMED = "\0", "name/"  # prefixes: of a timer among the operations, and of a timer that the function has named
 
@@ -301,7 +301,7 @@ class Status:
         """How long its record stays once no entry can follow; 0 until then."""
         if not self.is_final:
             return 0
-        return 1 if self.state == "failed" else self.keep_ms or KEEP_MS  # a failed one has had its time
+        return self.keep_ms or KEEP_MS
 
     def head(self) -> Head:
         """The summary."""
@@ -390,7 +390,8 @@ class Status:
         elif self.end is None:
             self._apply(entry)
         elif not self.is_final and isinstance(entry, Ended):
-            self.is_final = True
+            self.is_final = True  # a failed task has had a part of its time, or all
+            self.keep_ms = max(1, (self.ended_ms or 0) + (self.keep_ms or KEEP_MS) - entry.at_ms)
         elif not self.is_final and isinstance(entry, Started):  # format 2 keeps the request for a retry elsewhere
             self._retry()
             self._apply(entry)

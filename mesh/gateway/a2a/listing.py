@@ -36,9 +36,7 @@ async def listed(node: CoreNode, tasks: Tasks, info: RequestInfo, params: Any) -
     if params.page_token and cursor is None:
         raise InvalidParamsError("this page token is none that a gateway gave")
     try:
-        known = [
-            each.id for each in await TasksExtension.of(node).engine.list() if each.namespace == info.caller.namespace
-        ]
+        found_tasks = await TasksExtension.of(node).engine.list(namespace=info.caller.namespace, limit=LISTED_MAX)
     except MeshError as failed:
         raise InternalError(str(failed)) from failed
     slots = asyncio.Semaphore(AT_ONCE)
@@ -53,7 +51,7 @@ async def listed(node: CoreNode, tasks: Tasks, info: RequestInfo, params: Any) -
             except TaskNotFoundError:
                 return None
 
-    found = [each for each in await asyncio.gather(*map(read, known[:LISTED_MAX])) if each is not None]
+    found = [each for each in await asyncio.gather(*(read(it.id) for it in found_tasks)) if each is not None]
     since = params.status_timestamp_after.ToNanoseconds() if params.HasField("status_timestamp_after") else None
     found = [
         each
