@@ -37,6 +37,7 @@ __all__ = [
     "Capability",
     "ChainTooLong",
     "ChangeTooLarge",
+    "ChildTask",
     "ClockAhead",
     "Closed",
     "Conversation",
@@ -142,6 +143,7 @@ __all__ = [
     "StateConfig",
     "StateDamaged",
     "StateLost",
+    "StepOptions",
     "StorageFailed",
     "StorageFault",
     "StorageInUse",
@@ -161,6 +163,7 @@ __all__ = [
     "TaskSummary",
     "TasksFull",
     "Text",
+    "TimelineEntry",
     "TooFewCopies",
     "TooManySpaces",
     "TookTooLong",
@@ -173,6 +176,7 @@ __all__ = [
     "Turn",
     "TypeClash",
     "Uncertain",
+    "UnexpectedResult",
     "UnfitValue",
     "UnknownBlob",
     "UnknownDataFormat",
@@ -200,7 +204,7 @@ if TYPE_CHECKING:
     from mesh.agents.call import Call
     from mesh.agents.caller import Answers
     from mesh.agents.conversation import Conversation
-    from mesh.agents.errors import NoProvider, ProvidersBusy, QuotaExceeded
+    from mesh.agents.errors import NoProvider, ProvidersBusy, QuotaExceeded, UnexpectedResult
     from mesh.agents.events import QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
     from mesh.agents.namespace import Namespace
     from mesh.agents.pools import Pool
@@ -334,8 +338,10 @@ if TYPE_CHECKING:
     )
     from mesh.tasks.handle import TaskHandle
     from mesh.tasks.listing import TaskList, TaskSummary
+    from mesh.tasks.status import ChildTask, TaskEvent
     from mesh.tasks.status import Status as TaskStatus
-    from mesh.tasks.status import TaskEvent
+    from mesh.tasks.step_options import StepOptions
+    from mesh.tasks.timeline import TimelineEntry
     from mesh.transport.base import Env
     from mesh.transport.config import DialerConfig
     from mesh.transport.errors import Misuse
@@ -355,6 +361,7 @@ else:
         "BlockingNode": "mesh.blocking_types.BlockingNode",
         "Bounded": "crdt.Bounded",
         "Capability": "mesh.agents.records.Capability",
+        "ChildTask": "mesh.tasks.status.ChildTask",
         "CoreNode": "mesh.core.node.CoreNode",
         "Counter": "crdt.Counter",
         "Cursor": "crdt.Cursor",
@@ -385,11 +392,13 @@ else:
         "Reply": "mesh.gateway.backends.base.Reply",
         "Scan": "mesh.state.store.Scan",
         "Set": "crdt.Set",
+        "StepOptions": "mesh.tasks.step_options.StepOptions",
         "SuspicionConfig": "mesh.protocol.suspicion.SuspicionConfig",
         "SwimConfig": "mesh.protocol.swim.SwimConfig",
         "TaskList": "mesh.tasks.listing.TaskList",
         "TaskStatus": "mesh.tasks.status.Status",
         "Text": "crdt.Text",
+        "TimelineEntry": "mesh.tasks.timeline.TimelineEntry",
         "Traced": "mesh.messaging.content.trace.Arrived",
         "Transaction": "mesh.state.space.Transaction",
         "Turn": "mesh.gateway.backends.base.Turn",

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from mesh.tasks.status import State
 
 A = TypeVar("A", bound="AnyAgent")
+T = TypeVar("T")
 
 
 class Node(CoreNode):
@@ -111,19 +112,36 @@ class Node(CoreNode):
         self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
         stream: Literal[False] = False, version: str | None = None, tags: Sequence[str] = (),
         namespace: str = "default", agent: str | None = None, conversation: Conversation | None = None, key: str = "",
+        returns: None = None,
+    ) -> Awaitable[Any]: ...  # fmt: skip
+
+    @overload
+    def call(
+        self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
+        stream: Literal[False] = False, version: str | None = None, tags: Sequence[str] = (),
+        namespace: str = "default", agent: str | None = None, conversation: Conversation | None = None, key: str = "",
+        returns: type[T],
+    ) -> Awaitable[T]: ...  # fmt: skip
+
+    @overload
+    def call(
+        self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
+        stream: Literal[False] = False, version: str | None = None, tags: Sequence[str] = (),
+        namespace: str = "default", agent: str | None = None, conversation: Conversation | None = None, key: str = "",
+        returns: Any,
     ) -> Awaitable[Any]: ...  # fmt: skip
 
     @overload
     def call(
         self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
         stream: Literal[True], version: str | None = None, tags: Sequence[str] = (), namespace: str = "default",
-        agent: str | None = None, conversation: Conversation | None = None, key: str = "",
+        agent: str | None = None, conversation: Conversation | None = None, key: str = "", returns: Any = None,
     ) -> Answers: ...  # fmt: skip
 
     def call(
         self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
         stream: bool = False, version: str | None = None, tags: Sequence[str] = (), namespace: str = "default",
-        agent: str | None = None, conversation: Conversation | None = None, key: str = "",
+        agent: str | None = None, conversation: Conversation | None = None, key: str = "", returns: Any = None,
     ) -> Any:  # fmt: skip
         """Call an agent that offers ``capability``, on any node. Await the result.
 
@@ -140,13 +158,14 @@ class Node(CoreNode):
           with ``@agent.on``.
         - ``conversation``: make this call a turn of that ``Conversation``.
         - ``key``: an idempotency key, as in ``request``.
+        - ``returns``: the type of the result, or of each item of a stream. The default is plain values.
 
         Raises ``NoProvider``, ``ProvidersBusy``, ``BodyInvalid`` (which names the field), ``HandlerFailed``,
-        ``RequestTimeout`` and ``AnswerLost``.
+        ``RequestTimeout``, ``AnswerLost`` and ``UnexpectedResult``.
         """
         return self._use(AgentsExtension, "node.call()").call(
             capability, arguments, timeout=timeout, retries=retries, stream=stream, version=version, tags=tags,
-            namespace=namespace, agent=agent, conversation=conversation, key=key,
+            namespace=namespace, agent=agent, conversation=conversation, key=key, returns=returns,
         )  # fmt: skip
 
     @overload
@@ -206,30 +225,77 @@ class Node(CoreNode):
 
     # -- tasks and blobs ----------------------------------------------------------------------------------------------
 
+    @overload
     async def submit(
-        self, name: str, arguments: Any = None, *, key: str | None = None, namespace: str = "default",
-        priority: Priority = "normal", ttl: float | None = None, version: str | int | None = None, about: Any = None,
-    ) -> TaskHandle:  # fmt: skip
+        self, name: Callable[..., Awaitable[T]], arguments: Any = None, *, key: str | None = None,
+        namespace: str = "default", priority: Priority = "normal", ttl: float | timedelta | None = None,
+        version: str | int | None = None, about: Any = None, delay: float | timedelta | None = None,
+        at: datetime | None = None, agent: str | None = None, returns: None = None,
+    ) -> TaskHandle[T]: ...  # fmt: skip
+
+    @overload
+    async def submit(
+        self, name: Callable[..., T], arguments: Any = None, *, key: str | None = None,
+        namespace: str = "default", priority: Priority = "normal", ttl: float | timedelta | None = None,
+        version: str | int | None = None, about: Any = None, delay: float | timedelta | None = None,
+        at: datetime | None = None, agent: str | None = None, returns: None = None,
+    ) -> TaskHandle[T]: ...  # fmt: skip
+
+    @overload
+    async def submit(
+        self, name: str | Callable[..., Any], arguments: Any = None, *, key: str | None = None,
+        namespace: str = "default", priority: Priority = "normal", ttl: float | timedelta | None = None,
+        version: str | int | None = None, about: Any = None, delay: float | timedelta | None = None,
+        at: datetime | None = None, agent: str | None = None, returns: type[T],
+    ) -> TaskHandle[T]: ...  # fmt: skip
+
+    @overload
+    async def submit(
+        self, name: str | Callable[..., Any], arguments: Any = None, *, key: str | None = None,
+        namespace: str = "default", priority: Priority = "normal", ttl: float | timedelta | None = None,
+        version: str | int | None = None, about: Any = None, delay: float | timedelta | None = None,
+        at: datetime | None = None, agent: str | None = None, returns: Any = None,
+    ) -> TaskHandle[Any]: ...  # fmt: skip
+
+    async def submit(
+        self, name: str | Callable[..., Any], arguments: Any = None, *, key: str | None = None,
+        namespace: str = "default", priority: Priority = "normal", ttl: float | timedelta | None = None,
+        version: str | int | None = None, about: Any = None, delay: float | timedelta | None = None,
+        at: datetime | None = None, agent: str | None = None, returns: Any = None,
+    ) -> TaskHandle[Any]:  # fmt: skip
         """Submit the task ``name``, and return its handle.
 
         When this returns, a majority of the task's keepers has it on disk; ``task.copies`` counts them. A node that has
         just started first waits for the mesh.
 
+        - ``name``: a name, or a function with ``@agent.task``. A function also gives its namespace, its version and the
+          type of the result, and its arguments are checked at once.
         - ``arguments``: a dict by parameter name.
         - ``key``: an idempotency key. Submitting again with the same key, on any node, returns the same task.
-        - ``ttl``: the task fails unless an agent starts it within this many seconds.
+        - ``ttl``: the task fails unless an agent starts it within this many seconds after it may start.
         - ``version``: run it only on agents with this version.
         - ``about``: a small value that is stored with the task.
+        - ``delay``, ``at``: it starts after so many seconds, or at this time, which needs a time zone.
+        - ``agent``: run it only on agents of this name.
+        - ``returns``: the type of the result. The default is plain values.
 
         Raises ``KeyTaken``, ``TasksFull``, ``UnfitValue`` and ``KeepersUnreachable``.
         """
         return await self._use(TasksExtension, "node.submit()").engine.submit(
-            name, arguments, key=key, namespace=namespace, priority=priority, ttl=ttl, version=version, about=about
-        )
+            name, arguments, key=key, namespace=namespace, priority=priority, ttl=ttl, version=version, about=about,
+            delay=delay, at=at, agent=agent, returns=returns,
+        )  # fmt: skip
 
-    def task(self, id: str) -> TaskHandle:
-        """Return a handle for the task ``id``, wherever it was submitted or runs."""
-        return self._use(TasksExtension, "node.task()").engine.task(id)
+    @overload
+    def task(self, id: str, *, returns: type[T]) -> TaskHandle[T]: ...
+
+    @overload
+    def task(self, id: str, *, returns: Any = None) -> TaskHandle[Any]: ...
+
+    def task(self, id: str, *, returns: Any = None) -> TaskHandle[Any]:
+        """Return a handle for the task ``id``, wherever it was submitted or runs. This sends nothing, so its state is
+        "unknown" until ``await task.refresh()``. ``returns`` is the type of the result."""
+        return self._use(TasksExtension, "node.task()").engine.task(id, returns)
 
     async def tasks(
         self, *, state: State | None = None, name: str | None = None, namespace: str | None = None,

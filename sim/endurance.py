@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from operator import eq
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias, TypeVar
 
 from mesh.core.config import NodeConfig
 from mesh.protocol.prober import ProberConfig
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from mesh import Agent, TaskContext, TaskHandle
     from mesh.agents.task_function import TaskFunction
 
+T = TypeVar("T")
 Fault: TypeAlias = Literal["kill", "cut", "freeze"]
 
 FAULTS: dict[Fault, str] = {"kill": "killed", "cut": "cut off", "freeze": "frozen"}
@@ -47,14 +48,15 @@ class Survived:
 def survives(
     task: Callable[..., Any], arguments: Any = None, *, answers: Mapping[str, Any] | None = None, nodes: int = 3,
     seed: int = 0, within: float = 86_400.0, same: Callable[[Any, Any], object] = eq,
-    faults: Sequence[Fault] = ("kill", "cut", "freeze"),
+    faults: Sequence[Fault] = ("kill", "cut", "freeze"), agents: Sequence[Agent] = (),
 ) -> Survived:  # fmt: skip
     """Check that ``task``, a function with ``@agent.task``, returns the same result when its node fails.
 
     The task runs once without faults. Then it runs again for each of ``faults``, during and after each call of its
     context. All runs use virtual time.
 
-    - ``answers``: the answer to each question of the task.
+    - ``answers``: the answer to each question of the task, and of its children.
+    - ``agents``: further agents that its nodes run, for children and calls that its own agent does not offer.
     - ``within``: the time limit of one run, in virtual seconds.
     - ``same``: compares two results. It is not used if a fault has made a ``once`` uncertain.
 
@@ -67,7 +69,9 @@ def survives(
         raise TypeError(f"{task!r} is no task: give a function that has the decorator @agent.task")
     if unknown := [each for each in faults if each not in FAULTS]:
         raise ValueError(f"faults is a list of {', '.join(map(repr, FAULTS))}; {unknown[0]!r} is none of them")
-    trial = _Trial(agent, made, arguments, answers or {}, nodes, seed, within)
+    trial = _Trial(
+        agent, made, arguments, answers or {}, nodes, seed, within, tuple(each for each in agents if each is not agent)
+    )
     wanted = trial.run()
     if wanted.state == "rejected":
         raise Violated(f"{made.name!r} does not take these arguments: {wanted.result}")
@@ -121,6 +125,8 @@ class _Observer:
         async def call(**named: Any) -> Any:
             for each in named.values():
                 if isinstance(each, TaskContext):
+                    if each.parent is not None:  # the function has submitted itself as a child
+                        return await made.call(**named)
                     self._wrap(each, (each.epoch, str(agent.node.id)))
             self._reach("at its start")
             return await made.call(**named)
@@ -148,17 +154,28 @@ class _Observer:
                     for each in self.replayed.values():
                         each.clear()
                 elif kind != "sleep":
-                    name = (kind == "ask" and named.get("name")) or (arguments[0] if arguments else named["question"])
+                    name = kind in ("ask", "submit") and named.get("name")
+                    name = name or (arguments[0] if arguments else named["question"])
+                    name = name.task[1].name if hasattr(name, "task") else name
                     what = f"{kind}({name!r})"
                     called.add(name)
                     if STEP.get() is None:  # what a finished step has called is not called again
                         replayed.append(name)
-                return await self._await(method(*arguments, **named), what)
+                value = await self._await(method(*arguments, **named), what)
+                if kind == "submit":
+                    result, waiting = value.result, f"the wait for {what}"
+                    value.result = lambda *given, **options: self._await(result(*given, **options), waiting)
+                return value
 
             return call
 
-        for kind in ("step", "once", "ask", "sleep", "checkpoint"):
-            setattr(context, kind, wrapped(kind, getattr(context, kind)))
+        def wrap(thing: T, *kinds: str) -> T:
+            for kind in kinds:
+                setattr(thing, kind, wrapped(kind, getattr(thing, kind)))
+            return thing
+
+        options = wrap(context, "step", "once", "ask", "sleep", "checkpoint", "submit").options
+        setattr(context, "options", lambda **named: wrap(options(**named), "step", "once"))  # noqa: B010
 
     async def _await(self, work: Coroutine[Any, Any, Any], what: str) -> Any:
         from mesh import Uncertain
@@ -192,6 +209,7 @@ class _Trial:
     nodes: int
     seed: int
     within: float
+    others: tuple[Agent, ...]
 
     def run(self, fault: Fault | None = None, point: int = -1) -> _Outcome:
         """One run, in which the owner has ``fault`` at the point of that number."""
@@ -213,14 +231,14 @@ class _Trial:
         with observer.watching(self.agent, self.made), World(self.seed, order="fifo") as world:
             asker, *workers = world.spawn(self.nodes + 1, config=_patient())
             for each in workers:
-                each.node.add(self.agent)
+                self._add_agents(each)
             world.run_for(SETTLE_S)
             injecting = world.start(inject())
             submit = asker.node.submit(
                 self.made.name, self.arguments, namespace=self.agent.namespace, version=self.made.version
             )
             task = world.run(submit)
-            following = world.start(self._follow(task, is_disturbed=fault is not None))
+            following = world.start(self._follow(asker, task, observer, is_disturbed=fault is not None))
             world.run(self._until_done(task, following), within=self.within + UNANSWERED_S)
             try:
                 result = world.run(task.result())
@@ -258,20 +276,38 @@ class _Trial:
             await asyncio.sleep(RESTART_S)
             node.restart()
             await asyncio.sleep(RESTART_S)
-            node.node.add(self.agent)
+            self._add_agents(node)
 
-    async def _follow(self, task: TaskHandle, *, is_disturbed: bool) -> None:
-        """Answer its questions, and return when its end is final."""
+    def _add_agents(self, node: SimNode) -> None:
+        for each in (self.agent, *self.others):
+            node.node.add(each)
+
+    async def _follow(self, asker: SimNode, task: TaskHandle, observer: _Observer, *, is_disturbed: bool) -> None:
+        """Answer its questions and those of its children, and return when its end is final."""
         from mesh import AlreadyAnswered, KeepersUnreachable, NotAsked
 
         ignored = (AlreadyAnswered, NotAsked) if is_disturbed else (AlreadyAnswered,)
-        while True:
-            with suppress(KeepersUnreachable):  # it has too few keepers until the fault is over
-                async for event in task.events():
-                    asked = event.text if event.text in self.answers else event.question or ""
-                    if event.question is not None and asked in self.answers:
-                        with suppress(*ignored):
-                            await task.answer(self.answers[asked], question=event.text)
-                if (status := await task.refresh()).is_over and not status.is_provisional:
-                    return
-            await asyncio.sleep(SETTLE_S)
+        children: dict[str, asyncio.Task[None]] = {}
+        try:
+            while True:
+                with suppress(KeepersUnreachable):  # it has too few keepers until the fault is over
+                    async for event in task.events():
+                        asked = event.text if event.text in self.answers else event.question or ""
+                        if event.question is not None and asked in self.answers:
+                            with suppress(*ignored):
+                                await task.answer(self.answers[asked], question=event.text)
+                        observer.is_uncertain |= task.known.parent is not None and ": Uncertain: " in event.text
+                        for id in (each.id for each in task.known.children if each.id not in children):
+                            children[id] = asyncio.ensure_future(self._follow_child(asker, id, observer))
+                    if (status := await task.refresh()).is_over and not status.is_provisional:
+                        return
+                await asyncio.sleep(SETTLE_S)
+        finally:
+            for each in children.values():
+                each.cancel()
+
+    async def _follow_child(self, asker: SimNode, id: str, observer: _Observer) -> None:
+        from mesh import UnknownTask
+
+        with suppress(UnknownTask):  # it may be removed before its parent has ended
+            await self._follow(asker, asker.node.task(id), observer, is_disturbed=True)

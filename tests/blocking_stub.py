@@ -45,7 +45,7 @@ def run(self, work: Callable[[Node], _T]) -> _T: ...
 """
 IMPORTS = {
     **dict.fromkeys(("Awaitable", "Callable", "Iterator"), "collections.abc"),
-    **dict.fromkeys(("Any", "Protocol", "Self", "TypeVar", "overload"), "typing"),
+    **dict.fromkeys(("Any", "Generic", "Protocol", "Self", "TypeVar", "overload"), "typing"),
     "AbstractContextManager": "contextlib",
     "Node": "mesh.node",
 }
@@ -123,6 +123,8 @@ class Imports:
 
     def add(self, thing: Any, module: str, name: str) -> str:
         alias = name
+        if isinstance(thing, typing.TypeVar):  # one under ``if TYPE_CHECKING`` is created at each look
+            thing = sys.intern(f"{module}.{name}")
         while self._things.setdefault(alias, thing) is not thing:
             alias += "_"
         self._aliases.setdefault(alias, (module, name))
@@ -195,6 +197,8 @@ class Signatures:
                 return self.result(arguments[-1])
             if generic in ASYNC:
                 return f"{ASYNC[generic]}[{self.result(arguments[0])}]"
+            if self._is_proxied(node.value):
+                return f"{self.result(node.value)}[{self.unchanged(node.slice)}]"
             if generic is list:
                 return f"{self.unchanged(node.value)}[{self.result(arguments[0])}]"
         for part in ast.walk(node):
@@ -293,7 +297,14 @@ def stub() -> str:
     for cls in loop_bound_classes():
         if cls.__name__ not in listed("gossamer") or getattr(gossamer, cls.__name__) is not cls:
             raise TypeError(f"export {cls} from gossamer under its own name")
-        lines += [f"class Blocking{cls.__name__}:", *(f"    {each}".rstrip() for each in class_body(imports, cls))]
+        signatures = Signatures(imports, cls, cls.__module__)
+        own = cls.__parameters__ if typing.Generic in cls.__bases__ else ()
+        variables = [signatures.unchanged(expression(each.__name__)) for each in own]
+        bases = f"(Generic[{', '.join(variables)}])" if variables else ""
+        lines += [
+            f"class Blocking{cls.__name__}{bases}:",
+            *(f"    {each}".rstrip() for each in class_body(imports, cls)),
+        ]
     public = f"__all__ = {sorted(f'Blocking{each.__name__}' for each in loop_bound_classes())}"
     return "\n".join([HEADER, *imports.lines(), public, PRELUDE, *lines, ""])
 

@@ -17,6 +17,7 @@ from mesh.agents.directory import Directory, Offer
 from mesh.agents.errors import NoProvider, ProvidersBusy
 from mesh.agents.provider_choice import LIMIT_USUAL, SECOND, Provider, Scheduler
 from mesh.agents.records import Entry, may_call
+from mesh.agents.results import as_type
 from mesh.agents.values.plain import plain
 from mesh.agents.wire import FULL, INVALID, Answer, Ask, as_body, handler_name
 from mesh.base.errors import (
@@ -81,8 +82,9 @@ class Caller:
         self.scheduler = Scheduler[Key]()
 
     async def call(
-        self, selector: Selector, arguments: Any, *, timeout: float | None, retries: int | None, key: str = ""
-    ) -> Any:
+        self, selector: Selector, arguments: Any, *, timeout: float | None, retries: int | None, key: str = "",
+        returns: Any = None,
+    ) -> Any:  # fmt: skip
         """Return the answer of one provider.
 
         Raises ``NoProvider``, ``ProvidersBusy``, ``BodyInvalid``, and the errors of ``request``.
@@ -124,11 +126,11 @@ class Caller:
                     tries.full.add(_key(offer))
                     tries.refusals.append(str(answer.value))
                     continue
-                return self._value(offer, selector, answer)
+                return as_type(self._value(offer, selector, answer), returns, f"the call of {selector.capability!r}")
 
-    def stream(self, selector: Selector, arguments: Any) -> Answers:
+    def stream(self, selector: Selector, arguments: Any, returns: Any = None) -> Answers:
         """Return the items that one provider yields."""
-        return Answers(self, selector, arguments)
+        return Answers(self, selector, arguments, returns)
 
     def explain(self, selector: Selector) -> list[dict[str, Any]]:
         """List each provider with the parts of its score, the best one first."""
@@ -285,7 +287,8 @@ class Answers:
     no item. Awaiting this object returns the object itself.
     """
 
-    def __init__(self, caller: Caller, selector: Selector, arguments: Any) -> None:
+    def __init__(self, caller: Caller, selector: Selector, arguments: Any, returns: Any = None) -> None:
+        self._returns = returns
         self._caller, self._selector, self._arguments = caller, selector, arguments
         self._tries = _Attempts()
         self._items: AsyncGenerator[Any, None] | None = None  # of the current provider
@@ -300,6 +303,9 @@ class Answers:
         return self
 
     async def __anext__(self) -> Any:
+        return as_type(await self._next(), self._returns, f"the call of {self._selector.capability!r}")
+
+    async def _next(self) -> Any:
         if self._is_over:
             raise StopAsyncIteration
         try:

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from mesh.base.errors import MeshError
 from mesh.transport.identity import NodeId
 
-__all__ = ["NoProvider", "ProvidersBusy", "QuotaExceeded"]
+__all__ = ["NoProvider", "ProvidersBusy", "QuotaExceeded", "UnexpectedResult"]
 
 
 class NoProvider(MeshError):
@@ -29,6 +29,20 @@ class ProvidersBusy(MeshError):
             f"no agent accepts a call of {capability!r} now: {'; '.join(reasons)}. No handler ran; retrying is safe"
         )
         self.capability, self.reasons = capability, tuple(reasons)
+
+
+class UnexpectedResult(MeshError, TypeError):
+    """A call or a task has completed, but its result does not have the type that was asked for.
+
+    ``value`` is the result as plain values.
+    """
+
+    def __init__(self, source: str, wanted: str, why: str, value: object) -> None:
+        super().__init__(
+            f"{source} has completed, but its result does not fit `{wanted}`: {why:.1000}. "
+            "Change `returns=` or the function's annotation; `value` of this error has the result"
+        )
+        self.value = value
 
 
 class QuotaExceeded(MeshError):

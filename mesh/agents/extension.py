@@ -74,14 +74,14 @@ class AgentsExtension(Extension):
 
     def call(
         self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
-        stream: bool = False, key: str = "", **selected: Any,
+        stream: bool = False, key: str = "", returns: Any = None, **selected: Any,
     ) -> Any:  # fmt: skip
         """``selected``: the fields of a ``Selector``."""
         caller, selector = self.host.caller, _selector(capability, **selected)
         self._calls.add()
         if stream:
-            return caller.stream(selector, arguments)
-        return caller.call(selector, arguments, timeout=timeout, retries=retries, key=key)
+            return caller.stream(selector, arguments, returns)
+        return caller.call(selector, arguments, timeout=timeout, retries=retries, key=key, returns=returns)
 
     def call_each(
         self, capability: str, items: Iterable[Any], *, namespace: str, **options: Any

@@ -15,6 +15,7 @@ import logging
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from datetime import timedelta
 
 from crdt.types.counter import whole
 from mesh.agents.errors import QuotaExceeded
@@ -24,6 +25,7 @@ from mesh.agents.quota_ledger import UNITS_MAX, Ledger
 from mesh.agents.quota_reclaim import Reclaimer
 from mesh.agents.quota_service import LEDGERS, SHARE, SPACE, keys_in, node_of, period_of
 from mesh.agents.usage import Usage
+from mesh.agents.waiting import without_slot
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
@@ -33,6 +35,7 @@ from mesh.transport.identity import NodeId
 
 ASK_S = 1.0  # how long one holder may take to answer, and the rights to arrive
 HOLDERS_ASKED = 3
+AGAIN_S, AGAIN_MAX_S = 0.05, 2.0  # a caller that waits for units looks again after this long, doubled each time
 FOREVER_NS = 1 << 62
 
 log = logging.getLogger("gossamer.agents")
@@ -75,12 +78,13 @@ class Quota:
         """Raise the limit by ``units``. This node holds them at first, and other nodes request what they need."""
         self.ledger.grant(units)
 
-    async def take(self, units: int = 1) -> None:
+    async def take(self, units: int = 1, *, wait: float | timedelta = 0.0) -> None:
         """Use ``units``, and request them from other nodes if this node has too few.
 
-        Raises ``QuotaExceeded``, which lists the nodes that hold the rest. No unit is used in that case.
+        If there are too few, wait for them for at most ``wait`` seconds; a task holds no slot meanwhile. Then raises
+        ``QuotaExceeded``, which lists the nodes that hold the rest. No unit is used in that case.
         """
-        await self._need(units)
+        await self._wait_for(units, wait)
         if self.per is None:
             self.ledger.take(units)
             await self._quotas.space.flush()  # else a power cut would give them back
@@ -97,13 +101,13 @@ class Quota:
             log.warning(text, self.key, units, returned)
 
     @asynccontextmanager
-    async def hold(self, units: int = 1) -> AsyncIterator[None]:
+    async def hold(self, units: int = 1, *, wait: float | timedelta = 0.0) -> AsyncIterator[None]:
         """Use ``units`` for the duration of a block: ``async with quota.hold():``.
 
         This can limit the number of concurrent calls, for example. If this node fails, the units become free when it
-        restarts or is retired. Raises ``QuotaExceeded``.
+        restarts or is retired. ``wait`` is as in ``take``. Raises ``QuotaExceeded``.
         """
-        await self._need(units)
+        await self._wait_for(units, wait)
         self._usage.held += units
         try:
             yield
@@ -114,6 +118,21 @@ class Quota:
         return int(self._context.clock() * SECOND)
 
     # -- getting rights ----------------------------------------------------------------------------------------------
+
+    async def _wait_for(self, units: int, wait: float | timedelta) -> None:
+        """``_need``, repeated for ``wait`` seconds. Callers that wait are served in no particular order."""
+        seconds = wait.total_seconds() if isinstance(wait, timedelta) else wait
+        if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not seconds >= 0:
+            raise ValueError(f"wait is a number of seconds from 0 or a timedelta, not {wait!r:.80}")
+        deadline, pause = self._context.clock() + seconds, AGAIN_S
+        while True:
+            try:
+                return await self._need(units)
+            except QuotaExceeded:
+                if (left := deadline - self._context.clock()) <= 0:
+                    raise
+            await without_slot(asyncio.sleep(min(pause, max(left, AGAIN_S))))
+            pause = min(2 * pause, AGAIN_MAX_S)
 
     async def _need(self, units: int) -> None:
         """Return when this node has ``units`` free. There is no await between that and their use."""

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import aclosing
 from functools import partial
-from typing import Any, Literal, cast
+from typing import Any, Literal
 
 import msgspec
 
@@ -19,9 +19,9 @@ from mesh.agents.parameters import ArgumentsRefused
 from mesh.agents.provider_choice import LIMIT_USUAL
 from mesh.agents.records import Entry, may_call
 from mesh.agents.values.plain import plain
+from mesh.agents.waiting import HOLDER
 from mesh.agents.wire import FULL, INVALID, OK, Answer, Ask, as_body, handler_name
 from mesh.base.errors import AnotherThread
-from mesh.core.blocking import Blocking
 from mesh.core.node import CoreNode
 from mesh.messaging.content.received import Request
 from mesh.transport.identity import NodeId
@@ -162,6 +162,7 @@ class Runner:
 
     def _begin(self, function: Function) -> None:
         HERE.set(self._node)
+        HOLDER.set(None)  # a task on this node may be the caller
         self.occupy(function.name)
 
     def _end(self, function: Function) -> None:
@@ -259,7 +260,7 @@ class Runner:
             return await threads.call(work, (), {})
         if work not in self._needs_loop:
             try:
-                return await threads.call(_with_node, (self._node, threads.RunningLoop(), work), {})
+                return await threads.call(work, (), {})
             except (AnotherThread, RuntimeError) as error:
                 if not isinstance(error, AnotherThread) and not str(error).startswith(_NO_LOOP):
                     raise
@@ -271,12 +272,6 @@ class Runner:
                 self.agent.name,
             )
         return await threads.call(_on_loop, (work,), {})
-
-
-def _with_node(node: CoreNode, loop: threads.RunningLoop, work: Callable[[], Any]) -> Any:
-    if not loop.is_here():  # the simulator has one thread
-        HERE.set(cast(CoreNode, Blocking(node, loop)))
-    return work()
 
 
 def _read(function: Function, request: Request[Any]) -> tuple[Call, dict[str, Any]]:

@@ -10,14 +10,19 @@ import asyncio
 import contextvars
 import inspect
 import os
+import sys
 import threading
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import CancelledError, Executor, Future
 from contextlib import suppress
 from functools import partial
 from queue import Empty, SimpleQueue
-from typing import Any, TypeVar
+from types import MethodType
+from typing import Any, NamedTuple, TypeVar, cast
 
+from mesh.agents.agent import HERE
+from mesh.core.blocking import Blocking, is_loop_bound, live_object
+from mesh.core.node import CoreNode
 from mesh.transport.system import LoopThread
 
 IDLE_S = 30.0  # a thread without work ends after this time; a guess
@@ -27,13 +32,30 @@ _Job = tuple[Future[Any], Callable[[], Any]]
 _Outcome = tuple[Any, BaseException | None]
 
 
+class WaitingThread(NamedTuple):
+    """A thread waits for the asyncio task ``task``. ``handled``: the exception that the thread is handling."""
+
+    task: object
+    handled: BaseException | None
+
+
+_WAITING: contextvars.ContextVar[WaitingThread | None] = contextvars.ContextVar("gossamer.thread", default=None)
+
+
+def waiting_thread() -> WaitingThread | None:
+    """The function's thread for which the current asyncio task runs, if there is one."""
+    found = _WAITING.get()
+    return found if found is not None and found.task is asyncio.current_task() else None
+
+
 async def call(
     function: Callable[..., Any],
     arguments: Sequence[Any],
     named: Mapping[str, Any],
     on_thread: Callable[[asyncio.Future[None]], object] | None = None,
 ) -> Any:
-    """The result of ``function``, awaited if it is awaitable. A plain function runs in a thread.
+    """The result of ``function``, awaited if it is awaitable. A plain function runs in a thread, where
+    ``agent.node`` blocks. A method of the node, or of another object on its loop, runs on the loop.
 
     Cancelling the call does not stop the thread. ``on_thread`` receives a future that is done when the function has
     returned there. Wait for it with ``asyncio.wait`` or a callback: a cancelled ``await`` would cancel it.
@@ -41,7 +63,7 @@ async def call(
     ``SystemExit`` is raised as a ``RuntimeError``, because asyncio would end the program. So are ``KeyboardInterrupt``,
     ``GeneratorExit`` and ``StopIteration`` from a thread.
     """
-    if is_async(function):
+    if is_async(function) or _needs_loop(function):
         value = function(*arguments, **named)
     else:
         value = await _in_thread(partial(function, *arguments, **named), on_thread)
@@ -55,7 +77,12 @@ def run_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any]) -> A
     """From a function's thread: the result of ``work``, which runs on ``loop``. If it is cancelled there, this raises
     ``asyncio.CancelledError``, which ``except Exception`` lets pass."""
 
+    handled = sys.exception()
+
     async def outcome() -> _Outcome:
+        _WAITING.set(WaitingThread(asyncio.current_task(), handled))
+        if (node := HERE.get(None)) is not None:
+            HERE.set(live_object(node))
         try:
             return await work, None
         except Exception as error:  # noqa: BLE001 - a future between threads would replace some errors by copies
@@ -76,6 +103,15 @@ def is_async(function: Callable[..., Any]) -> bool:
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
 
 
+def _needs_loop(function: Callable[..., Any]) -> bool:
+    while isinstance(function, partial):
+        function = function.func
+    if not isinstance(function, MethodType) or isinstance(function.__self__, Blocking):
+        return False
+    is_ours = str(getattr(function, "__module__", "")).partition(".")[0] in ("crdt", "mesh")
+    return is_ours and is_loop_bound(function.__self__.__class__)
+
+
 def as_runtime_error(error: BaseException) -> RuntimeError:
     """An ordinary error that names ``error``."""
     return RuntimeError(f"the function raised {error!r}")
@@ -83,7 +119,7 @@ def as_runtime_error(error: BaseException) -> RuntimeError:
 
 async def _in_thread(work: Callable[[], Any], on_thread: Callable[[asyncio.Future[None]], object] | None) -> Any:
     loop = asyncio.get_running_loop()
-    running = loop.run_in_executor(_THREADS, _outcome, contextvars.copy_context(), work)
+    running = loop.run_in_executor(_THREADS, _outcome, contextvars.copy_context(), RunningLoop(), work)
     try:
         if on_thread is not None:
             ended: asyncio.Future[None] = loop.create_future()
@@ -100,9 +136,11 @@ async def _in_thread(work: Callable[[], Any], on_thread: Callable[[asyncio.Futur
     return value
 
 
-def _outcome(context: contextvars.Context, work: Callable[[], Any]) -> _Outcome:
+def _outcome(context: contextvars.Context, loop: RunningLoop, work: Callable[[], Any]) -> _Outcome:
     """The error travels as a value: a future refuses some errors, converts others, and logs those that are not read."""
     try:
+        if (node := context.get(HERE)) is not None and not loop.is_here():  # the simulator has one thread
+            context.run(HERE.set, cast(CoreNode, Blocking(live_object(node), loop)))
         return context.run(work), None
     except BaseException as error:  # noqa: BLE001 - raised again on the loop
         return None, error
@@ -169,12 +207,11 @@ if hasattr(os, "register_at_fork"):
 
 
 class RunningLoop(LoopThread):
-    """The loop that runs now, for a ``Blocking`` proxy in a function's thread. Work runs in the current context."""
+    """The loop that runs now, for a ``Blocking`` proxy in a function's thread."""
 
     def __init__(self) -> None:
         self._loop, self._thread = asyncio.get_running_loop(), threading.current_thread()
         self._begun = set()
-        self._context = contextvars.copy_context()
 
     def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        return self._context.copy().run(super().run, work)
+        return cast(T, run_on(self._loop, work()))

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, suppress
 from enum import Enum
 from functools import cache, cached_property, partial, wraps
+from types import GenericAlias
 from typing import Any
 
 from msgspec import Struct
@@ -64,6 +65,11 @@ def is_loop_bound(cls: type) -> bool:
     return not is_value and any(map(_is_ours, cls.__mro__))
 
 
+def live_object(thing: Any) -> Any:
+    """The object behind a proxy; anything else as it is."""
+    return thing._live if isinstance(thing, Blocking) else thing
+
+
 def _is_ours(cls: type) -> bool:
     return cls.__module__.partition(".")[0] in ("crdt", "mesh")
 
@@ -82,6 +88,9 @@ class Blocking:
     def __init__(self, live: Any, thread: LoopThread) -> None:
         self._live, self._thread = live, thread
         self._entered: list[ExitStack] = []
+
+    def __class_getitem__(cls, item: Any) -> GenericAlias:
+        return GenericAlias(cls, item)  # for annotations such as ``BlockingTaskHandle[int]``
 
     def run(self, work: Callable[[Any], Any]) -> Any:
         """Call ``work(node)`` on the node's thread, await it if it is async, and return its result. This is faster

@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import defaultdict
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
+from math import inf
 from typing import Any
 from zlib import crc32
 
@@ -31,14 +32,16 @@ from mesh.records.wire import CREATED, Header, Row, encode
 from mesh.tasks import format_2
 from mesh.tasks.decisions import Assign, Decision, Finish, Owner, Situation, decide
 from mesh.tasks.entries import StateChanged
+from mesh.tasks.history import History
 from mesh.tasks.queue import Kind, Queue
 from mesh.tasks.slots import AT_ONCE
-from mesh.tasks.status import ENDED, Head, decode_head
+from mesh.tasks.status import ENDED, Head, Status, decode_head
 from mesh.tasks.store import TaskStore
 from mesh.tasks.wire import FREE, HELD, HELD_MAX, OFFER, OFFERS_MAX, Free, Offer, Offers, Order, Taken
 from mesh.transport.identity import NodeId
 
 LOOK_EVERY_S = 1.0  # at agents, and at tasks whose time may have come
+LOOK_GAP_S = 0.05  # start times that are closer together are looked at together
 ASK_EVERY_S = 5.0  # owners, whether they still run what they own
 ANSWER_S = 5.0
 GRANT_S = 0.5  # a node that got a task from the former coordinator writes its start within this time
@@ -57,7 +60,7 @@ class Open:
     has not written that yet. ``died``: what became of such a node, if it began without a claim. ``lost``: the epoch of
     an owner that does not run it. ``released``: since when it waits after a release. ``not_before``: until when a node
     may have begun it unknown to this one. ``look``: when to judge it again, by the shared clock in ms, or in seconds of
-    the monotonic one."""
+    the monotonic one. ``is_due``: the shared clock has reached its start time."""
 
     id: str
     head: Head
@@ -72,18 +75,32 @@ class Open:
     not_before: float = 0.0
     look_ms: int | None = None
     look_s: float | None = None
+    is_due: bool = False
 
     @property
     def kind(self) -> Kind:
         """What it needs. A task that began without a version needs the function without one: ""."""
         head = self.head
-        return head.namespace, head.name, head.version or ("" if head.starts else None), self.header is not None
+        version = head.version or ("" if head.starts else None)
+        return head.namespace, head.name, version, self.header is not None, head.agent
+
+    @property
+    def is_early(self) -> bool:
+        return self.head.start_ms is not None and not self.is_due
 
 
 class Assigner:
     """The tasks that one node coordinates, by the key of their record."""
 
-    def __init__(self, node: CoreNode, context: Context, store: TaskStore, directory: Directory) -> None:
+    def __init__(
+        self,
+        node: CoreNode,
+        context: Context,
+        store: TaskStore,
+        directory: Directory,
+        cancel_children: Callable[[Status], Coroutine[Any, Any, None]],
+    ) -> None:
+        self._cancel_children = cancel_children
         self._node, self._context, self._store, self._directory = node, context, store, directory
         self._records, self._members = store.records, store.records.members
         self._old: Format2Records | None = None
@@ -95,6 +112,7 @@ class Assigner:
         self._incarnations: dict[NodeId, int] = {}
         self._limits: dict[Agent, int] = {}
         self._looked_at = 0.0
+        self._due_at = inf  # the next start time, if that comes before the next look
         self._arrived = 0.0  # when a member last came
         self._wake = asyncio.Event()
         self._wake.set()
@@ -119,15 +137,16 @@ class Assigner:
         """Go on until this is cancelled."""
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_EVERY_S if self._open else None):
+                wait_s = min(LOOK_EVERY_S, self._due_at - self._context.clock())
+                async with asyncio.timeout(wait_s if self._open else None):
                     await self._wake.wait()
             self._wake.clear()
             if self._has_other_members:
                 self._has_other_members = False
                 self._look_at_all()
             now = self._context.clock()
-            if now - self._looked_at >= LOOK_EVERY_S:
-                self._looked_at = now
+            if now - self._looked_at >= LOOK_EVERY_S or now >= self._due_at:
+                self._looked_at, self._due_at = now, inf
                 await self._look_at_times()
             if now - self._asked_at >= ASK_EVERY_S:
                 self._asked_at = now
@@ -224,14 +243,26 @@ class Assigner:
         for key, task in timed:
             if task.look_ms is not None and self._open.get(key) is task:
                 since = task.look_ms - task.head.ttl_ms if task.head.ttl_ms else task.head.ended_ms
-                until_ms, now_ms = task.look_ms, await self._records.clock.now_ms(since)
+                until_ms, now_ms = task.look_ms, await self._records.clock.now_ms(None if task.is_early else since)
+                if task.is_early and now_ms < until_ms:
+                    self._look_in(until_ms - now_ms)
+                    continue
                 if (now_ms >= until_ms or (task.head.ttl_ms and key not in self.queue)) and self._open.get(key) is task:
                     self._judge(key, task, now_ms)
+
+    def _look_in(self, left_ms: int) -> None:
+        """A task may start after this time."""
+        due_at = self._context.clock() + max(left_ms / 1000, LOOK_GAP_S)
+        if left_ms < 2000 * LOOK_EVERY_S and due_at < self._due_at:
+            self._due_at = due_at
+            self._wake.set()
 
     def _judge(self, key: str, task: Open, now_ms: int | None = None) -> None:
         """Do what has to be done about it. ``now_ms``: the shared clock; without it no deadline has passed."""
         head, header, now_s = task.head, task.header, self._context.clock()
         task.look_ms = task.look_s = None
+        if head.start_ms is not None and now_ms is not None and now_ms >= head.start_ms:
+            task.is_due = True
         if task.is_busy:
             return
         if task.given is not None:
@@ -256,6 +287,7 @@ class Assigner:
             still_silent=sum(self._owner(node_id(each)) != "alive" for each in {*head.silent} - {head.owner}),
             is_delayed=is_delayed,
             can_run=head.request != "cancel" or task.kind in self._agents(),
+            is_early=task.is_early,
         )
         decision = decide(head, known)
         if is_delayed or head.request == "cancel" or self._is_orphaned(task, owner, decision):
@@ -275,12 +307,14 @@ class Assigner:
                 self.queue.discard(key)
                 return
             task.cause, task.look_ms = decision.cause, head.until_ms if not head.starts else None
-            self.queue.add(task.kind, (head.priority, head.at_ms, key))
+            self.queue.add(task.kind, (head.priority, head.start_ms or head.at_ms, key))
             self._wake.set()
         elif isinstance(decision, Finish):
             self._write(key, task, self._finish(task, decision))
         else:
             task.look_ms = decision.until_ms
+            if task.is_early and decision.until_ms is not None:
+                self._look_in(decision.until_ms - self._context.now_ms())
             self.queue.discard(key)
 
     def _is_orphaned(self, task: Open, owner: Owner, decision: Decision) -> bool:
@@ -359,6 +393,14 @@ class Assigner:
                 return status.is_over == (head.state in ENDED)
             return status.head().count == head.count
 
+        if entry is not None and head.has_attached and head.state not in ENDED:
+            parent = History(self._store, task.id)
+            await parent.refresh()
+            if parent.status.count == head.count:
+                await self._cancel_children(parent.status)
+            elif task.header is not None:  # it has changed since, or its head lags behind
+                await journal.finish(None, lambda: False)
+                return
         await journal.finish(entry, is_as_judged)
 
     # -- agents ------------------------------------------------------------------------------------------------------
@@ -424,7 +466,8 @@ class Assigner:
                     agent = record.node.id, record.namespace, record.name, name
                     self._limits[agent] = record.limit or AT_ONCE
                     for has_keepers in (False, True) if peer.version >= VERSION else (False,):
-                        found[record.namespace, name, version, has_keepers].append(agent)
+                        for wanted in (None, record.name):
+                            found[record.namespace, name, version, has_keepers, wanted].append(agent)
             self._offers = dict(found)
         for agent, limit in self._limits.items():
             self._free.setdefault(agent, limit)
@@ -432,7 +475,8 @@ class Assigner:
 
     async def _offer(self, node: NodeId, offers: list[Offer]) -> None:
         """Let a node take them, or some, or none."""
-        waiting = [(kind[0], kind[1], order) for kind, order in self._announced.get(node, {}).items()]
+        firsts = self._announced.get(node, {}).items()
+        waiting = [(kind[0], f"{kind[4]}/{kind[1]}" if kind[4] else kind[1], order) for kind, order in firsts]
         body = msgspec.to_builtins(Offers(offers, waiting), builtin_types=(bytes,))
         try:
             taken = msgspec.convert(await self._context.request(node, OFFER, body, timeout=ANSWER_S), Taken)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar, copy_context
@@ -11,8 +12,9 @@ from typing import Any, TypeVar
 from msgspec import Raw
 
 from mesh.agents import threads
+from mesh.agents.waiting import HOLDER
 from mesh.tasks.call_order import CallOrder
-from mesh.tasks.entries import AnyEntry, Busy, Cancelled, Cleared, StateChanged, large_of
+from mesh.tasks.entries import TIMER, AnyEntry, Busy, Cancelled, Cleared, StateChanged, large_of
 from mesh.tasks.errors import TookTooLong
 from mesh.tasks.ownership import Ownership
 from mesh.tasks.replay import Activity, Errors, Interruption, Names, Operation
@@ -40,14 +42,15 @@ BEGAN_AFTER: ContextVar[Attempt | None] = ContextVar("gossamer.cleanup", default
 
 class Attempt:
     """``why`` is set when the engine has interrupted it; what the function returns after that is no result.
-    ``is_last``: no attempt follows if this one takes too long."""
+    ``retries``: those of the task, and by default of its steps."""
 
-    def __init__(self, own: Ownership, timeout: float | None, stalled: float | None, *, is_last: bool) -> None:
-        self.own, self.journal = own, own.journal
+    def __init__(self, own: Ownership, timeout: float | None, stalled: float | None, *, retries: int) -> None:
+        self.own, self.journal, self.retries = own, own.journal, retries
         self.names, self.errors, self.activity = Names(), Errors(), Activity()
         self.limits = TimeLimits(timeout, stalled, self._on_timeout if timeout or stalled else None)
         self.why: Interruption | None = None
         self.too_long: TookTooLong | None = None
+        self.running_step = ""  # when it took too long
         self.error: Exception | None = None  # what the function raised
         self.unfit = ""  # why the code here cannot continue the task
         self.left_out: list[str] = []  # steps that were refused after a cancel
@@ -55,7 +58,7 @@ class Attempt:
         self.is_closed = False
         self._loop = asyncio.get_running_loop()
         self._began = self._loop.time()
-        self._is_last = is_last
+        self._is_last = self.status.tries >= retries  # no attempt follows if this one takes too long
         self._turnstile = Turnstile(each.position for each in self.status.outcomes.values())
         self._inner: Turnstile | None = None  # for operations inside steps
         self._tickets: dict[Operation, Ticket] = {}
@@ -101,6 +104,7 @@ class Attempt:
 
     async def _call(self, function: Callable[..., Any], named: Mapping[str, Any]) -> Any:
         STEP.set(None)
+        HOLDER.set(weakref.ref(self))
         if self._is_held(None):
             with self.operation("", is_cleanup=False) as operation:
                 await self.safe_point(operation)
@@ -153,12 +157,12 @@ class Attempt:
         def inner() -> list[Operation]:
             return [each for each in self._branches if each.is_below(step)]
 
-        while step.children:
+        while step.children and inner():
             await self.own.wait(lambda: not any(each.is_once for each in inner()))
             if not any(each.is_once for each in inner()):
                 for task in dict.fromkeys(self._branches[each] for each in inner()):
                     task.cancel()
-                await self.own.wait(lambda: not step.children, UNWIND_S)
+                await self.own.wait(lambda: not inner(), UNWIND_S)
         for each in self.errors.last_cancels({*step.names}):
             await self.write(step, Cleared(each, "cancel"))
 
@@ -192,6 +196,8 @@ class Attempt:
     def _on_timeout(self, error: TookTooLong) -> None:
         if self.why is None:
             self.too_long = error
+            running = (each.name for each in reversed(self._branches) if not each.waits and each.name[:1] != TIMER)
+            self.running_step = next(running, "")
             self.interrupt("timeout")
 
     async def stop_here(self, why: Interruption) -> None:
@@ -311,6 +317,39 @@ class Attempt:
         """Wait until ``holds``, at most ``seconds``; whether it does."""
         with self.waiting(operation):
             return await self.own.wait(holds, seconds)
+
+    async def without_slot(self, work: Coroutine[Any, Any, T]) -> T:
+        """The function waits for ``work``, which is no call of its context and is not recorded."""
+        if self.is_closed or asyncio._get_running_loop() is not self._loop:
+            return await work
+        try:
+            with self._unrecorded() as operation:
+                try:
+                    with self.waiting(operation):
+                        value = await work
+                except (Exception, asyncio.CancelledError):
+                    await self.resume(operation)
+                    raise
+                await self.resume(operation)
+                return value
+        finally:
+            work.close()
+
+    @contextmanager
+    def _unrecorded(self) -> Iterator[Operation]:
+        """A thread cannot be cancelled, so its wait is a branch, which ends with the attempt. A coroutine is left
+        alone, since it may be meant to outlive the task."""
+        if threads.waiting_thread() is not None:
+            with self.operation("", is_cleanup=True) as operation:
+                yield operation
+            return
+        operation = Operation("", STEP.get())
+        self.activity.change(operation, is_open=True)
+        try:
+            yield operation
+        finally:
+            self.activity.change(operation, is_open=False)
+            self.update()
 
     async def resume(self, operation: Operation) -> None:
         """Return with a slot."""
@@ -439,7 +478,7 @@ class Attempt:
             if operation.name not in self.status.cancelled:
                 self.own.flush_reports()
                 after_ms = round((self._loop.time() - self._began) * 1000)
-                self._cancelled = self.journal.write(Cancelled(operation.name, after_ms))
+                self._cancelled = self.journal.write(Cancelled(operation.name, after_ms, self.own.wall_ms()))
             self._replay_on()
             await self.resume(operation)
             raise

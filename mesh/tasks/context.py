@@ -5,60 +5,92 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
-from collections.abc import Callable, Coroutine, Generator
-from datetime import timedelta
-from typing import Any, cast
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable
+from datetime import datetime, timedelta
+from functools import partial
+from typing import Any, ParamSpec, TypeVar, cast, overload
 
 from mesh.agents import threads
 from mesh.agents.task_function import BaseTaskContext
-from mesh.tasks import operations, values
+from mesh.core.blocking import Blocking
+from mesh.tasks import operations, submission, values
 from mesh.tasks.attempt import STEP, Attempt
-from mesh.tasks.entries import INLINE_BYTES_MAX
+from mesh.tasks.children import ChildHandle, Children
+from mesh.tasks.entries import INLINE_BYTES_MAX, PRIORITIES, Priority
 from mesh.tasks.errors import NotAwaited, TooFewCopies, UnfitValue
+from mesh.tasks.handle import TaskHandle
 from mesh.tasks.journal import BACKLOG_BYTES_MAX
-from mesh.tasks.operations import Step, encoded
+from mesh.tasks.operations import Step
 from mesh.tasks.replay import Operation
+from mesh.tasks.step_options import DEFAULT, Policy, StepOptions, policy_of
+from mesh.tasks.submission import encoded
 
 STEPS_WARNED = 10_000
-SECONDS_MAX = 1e11  # 3,000 years: a longer wait is as long
 
+P = ParamSpec("P")
+T = TypeVar("T")
 Pending = Coroutine[Any, Any, Any]
 
 log = logging.getLogger("gossamer.tasks")
 
 
 class TaskContext(BaseTaskContext):
-    """Gives a running task its steps, timers and questions. Annotate a parameter with this class to receive it.
+    """Gives a running task its steps, timers, questions and children.
 
-    In a plain ``def``, the methods block and need no ``await``.
+    Annotate a parameter with this class to receive it. In a plain ``def``, the methods block and need no ``await``.
 
     After a restart, the function runs again from its first line. Each step, question and sleep that has already
     finished returns or raises what it did before. They are identified by name, so use each name only once in a run.
 
     ``id`` is the id of the task. ``attempt`` counts from 1. ``epoch`` increases with each new owner; with
     ``exclusive=True`` it is a fencing token. ``restored`` is the last checkpoint as plain values, or None.
+    ``parent`` is the id of the task that submitted this one as its child, or None.
     """
 
-    def __init__(self, attempt: Attempt, restored: Any = None, *, is_plain: bool = False) -> None:
+    def __init__(
+        self, attempt: Attempt, children: Callable[[], Children], restored: Any = None, *, is_plain: bool = False
+    ) -> None:
+        self._children = children
         self._attempt, self._is_plain, self._loop = attempt, is_plain, asyncio.get_running_loop()
         status = attempt.status
-        self.id = status.id
+        self.id, self.parent = status.id, status.task.parent
         self.attempt = len(status.attempts) + 1
         self.epoch = attempt.own.epoch
         self.restored = restored
 
     # -- recorded ----------------------------------------------------------------------------------------------------
 
+    @overload
+    def step(
+        self, name: str, function: Callable[P, Awaitable[T]], /, *arguments: P.args, **named: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+
+    @overload
+    def step(
+        self, name: str, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+
     def step(self, name: str, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Pending:
         """Call ``function(*arguments, **named)``, record its result and return it. A finished step does not run again.
 
-        A step that raises is tried three times in all, or once if it raises ``Fatal``. Then its error is recorded. A
-        step that is interrupted runs again. A plain function runs in a thread.
+        A step that raises is tried again as often as the task's ``retries``, unless it raises ``Fatal``; see
+        ``options``. Then its error is recorded. A step that is interrupted runs again. A plain function runs in a
+        thread.
 
         The result has the type of the function's return annotation, or consists of plain values if there is none.
         Raises ``UnfitValue`` if the result cannot be recorded.
         """
-        return self._step(name, function, arguments, named, is_once=False)
+        return self._step(name, function, arguments, named, DEFAULT, is_once=False)
+
+    @overload
+    def once(
+        self, name: str, function: Callable[P, Awaitable[T]], /, *arguments: P.args, **named: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+
+    @overload
+    def once(
+        self, name: str, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
 
     def once(self, name: str, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Pending:
         """Like ``step``, but the function runs at most once and is never retried.
@@ -66,7 +98,95 @@ class TaskContext(BaseTaskContext):
         It starts only after a majority of the task's keepers has recorded the start. If it was interrupted, this call
         raises ``Uncertain`` from then on.
         """
-        return self._step(name, function, arguments, named, is_once=True)
+        return self._step(name, function, arguments, named, DEFAULT, is_once=True)
+
+    def options(
+        self, *, retries: int | None = None, timeout: float | timedelta | None = None, backoff: float | timedelta = 1.0,
+        fatal: type[BaseException] | Iterable[type[BaseException]] = (),
+    ) -> StepOptions:  # fmt: skip
+        """Options for steps: ``await ctx.options(retries=5, timeout=30).step("fetch", fetch, url)``.
+
+        - ``retries``: the number of tries after the first one. The default is the task's ``retries``.
+        - ``timeout``: the time limit of one try, in seconds. A try that takes longer fails with ``TookTooLong``.
+        - ``backoff``: the pause before the second try, in seconds. It is doubled for each further one, up to 5 minutes.
+        - ``fatal``: classes of errors after which the step is not tried again.
+        """
+        return StepOptions(self._step, policy_of(retries, timeout, backoff, fatal))
+
+    @overload
+    def submit(
+        self, task: Callable[..., Awaitable[T]], /, arguments: Any = None, *, name: str | None = None,
+        detached: bool = False, delay: float | timedelta | None = None, at: datetime | None = None,
+        agent: str | None = None, namespace: str | None = None, priority: Priority | None = None,
+        ttl: float | timedelta | None = None, version: str | int | None = None, about: Any = None, returns: None = None,
+    ) -> Coroutine[Any, Any, TaskHandle[T]]: ...  # fmt: skip
+
+    @overload
+    def submit(
+        self, task: Callable[..., T], /, arguments: Any = None, *, name: str | None = None,
+        detached: bool = False, delay: float | timedelta | None = None, at: datetime | None = None,
+        agent: str | None = None, namespace: str | None = None, priority: Priority | None = None,
+        ttl: float | timedelta | None = None, version: str | int | None = None, about: Any = None, returns: None = None,
+    ) -> Coroutine[Any, Any, TaskHandle[T]]: ...  # fmt: skip
+
+    @overload
+    def submit(
+        self, task: str | Callable[..., Any], /, arguments: Any = None, *, name: str | None = None,
+        detached: bool = False, delay: float | timedelta | None = None, at: datetime | None = None,
+        agent: str | None = None, namespace: str | None = None, priority: Priority | None = None,
+        ttl: float | timedelta | None = None, version: str | int | None = None, about: Any = None, returns: type[T],
+    ) -> Coroutine[Any, Any, TaskHandle[T]]: ...  # fmt: skip
+
+    @overload
+    def submit(
+        self, task: str | Callable[..., Any], /, arguments: Any = None, *, name: str | None = None,
+        detached: bool = False, delay: float | timedelta | None = None, at: datetime | None = None,
+        agent: str | None = None, namespace: str | None = None, priority: Priority | None = None,
+        ttl: float | timedelta | None = None, version: str | int | None = None, about: Any = None, returns: Any = None,
+    ) -> Coroutine[Any, Any, TaskHandle[Any]]: ...  # fmt: skip
+
+    def submit(
+        self, task: str | Callable[..., Any], /, arguments: Any = None, *, name: str | None = None,
+        detached: bool = False, delay: float | timedelta | None = None, at: datetime | None = None,
+        agent: str | None = None, namespace: str | None = None, priority: Priority | None = None,
+        ttl: float | timedelta | None = None, version: str | int | None = None, about: Any = None, returns: Any = None,
+    ) -> Coroutine[Any, Any, TaskHandle[Any]]:  # fmt: skip
+        """Submit a child task, and return its handle. Await that for the result; the parent holds no slot meanwhile.
+
+        A replay gets the same child, and the same result or ``TaskFailed``. The submission waits while the parent
+        lacks a majority of its keepers, and while too many tasks are pending.
+
+        - ``task``: a name, or a function with ``@agent.task``.
+        - ``name``: identifies the child in this task, like the name of a step. The default is the name of ``task``.
+        - ``detached``: let it continue after this task has ended. Otherwise it is canceled then.
+        - ``namespace``, ``priority``: by default those of this task; for a function, the namespace of its agent.
+
+        The other options are those of ``node.submit``.
+        """
+        attempt, own = self._attempt, self._attempt.status.task
+        prepared, returns = submission.prepare(
+            task, arguments, namespace=namespace or ("default" if callable(task) else own.namespace),
+            priority=priority or cast(Priority, [*PRIORITIES][own.priority]), ttl=ttl, version=version, about=about,
+            delay=delay, at=at, agent=agent, returns=returns,
+        )  # fmt: skip
+        is_in_thread = self._is_plain and asyncio._get_running_loop() is not self._loop
+
+        async def submit(operation: Operation) -> Any:
+            children = self._children()
+            id = await children.submit(attempt, operation, prepared, detached=bool(detached))
+            handle = ChildHandle[Any](children.engine, id, returns, partial(self._join, operation.name))
+            return Blocking(handle, threads.RunningLoop()) if is_in_thread else handle
+
+        return self._operate(prepared.name if name is None else name, submit)
+
+    def _join(self, child: str) -> Coroutine[Any, Any, bytes]:
+        attempt, thread = self._attempt, threads.waiting_thread()
+        is_cleanup = attempt.why is not None and attempt.is_cleanup(thread.handled if thread else sys.exception())
+        return self._run(
+            lambda: attempt.names.join(child, STEP.get()),
+            lambda it: self._children().join(attempt, it, child),
+            is_cleanup,
+        )
 
     def checkpoint(self, value: Any, replicas: int = 2, *, strict: bool = False) -> Coroutine[Any, Any, int]:
         """Save ``value`` as the point from which a long loop continues. ``restored`` has the last saved value.
@@ -102,7 +222,7 @@ class TaskContext(BaseTaskContext):
         A sleep without a ``name`` is identified by its enclosing step, its duration, and its position among equal
         sleeps since the last checkpoint.
         """
-        duration, attempt, caller = _seconds("a sleep", seconds), self._attempt, sys._getframe(1)
+        duration, attempt, caller = submission.seconds("a sleep", seconds), self._attempt, sys._getframe(1)
         place = "" if name is not None else f"{caller.f_code.co_name}:{caller.f_lineno - caller.f_code.co_firstlineno}"
 
         def naming() -> str:
@@ -114,6 +234,24 @@ class TaskContext(BaseTaskContext):
             )
 
         return self._operate(naming, lambda it: operations.sleep(attempt, it, duration, place))
+
+    @overload
+    def ask(
+        self, question: str, data: Any, returns: type[T],
+        timeout: float | timedelta | None = None, *, name: str | None = None,
+    ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
+
+    @overload
+    def ask(
+        self, question: str, data: Any = None, *, returns: type[T],
+        timeout: float | timedelta | None = None, name: str | None = None,
+    ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
+
+    @overload
+    def ask(
+        self, question: str, data: Any = None, returns: Any = None,
+        timeout: float | timedelta | None = None, *, name: str | None = None,
+    ) -> Coroutine[Any, Any, Any]: ...  # fmt: skip
 
     def ask(
         self,
@@ -133,7 +271,7 @@ class TaskContext(BaseTaskContext):
         By default there is no time limit. Raises ``TimeoutError`` after ``timeout`` seconds without an answer, and a
         later answer is rejected.
         """
-        seconds = None if timeout is None else _seconds("a timeout", timeout)
+        seconds = None if timeout is None else submission.seconds("a timeout", timeout)
         found = self._operate(
             name or question, lambda it: operations.ask(self._attempt, it, question, data, returns, seconds)
         )
@@ -182,14 +320,16 @@ class TaskContext(BaseTaskContext):
 
     # -- inside ------------------------------------------------------------------------------------------------------
 
-    def _step(self, name: str, function: Callable[..., Any], arguments: Any, named: Any, *, is_once: bool) -> Pending:
+    def _step(
+        self, name: str, function: Callable[..., Any], arguments: Any, named: Any, policy: Policy, *, is_once: bool
+    ) -> Pending:
         if not isinstance(name, str) or not callable(function):
             raise TypeError(
                 f'a step is a name, a function and its arguments, as in `ctx.step("search", search, topic)`; '
                 f"not {name!r:.80}, {function!r:.80}"
             )
         return self._operate(
-            name, lambda it: Step(self._attempt, it, function, arguments, named).result(is_once=is_once)
+            name, lambda it: Step(self._attempt, it, function, arguments, named, policy).result(is_once=is_once)
         )
 
     def _operate(self, name: str | Callable[[], str], work: Callable[[Operation], Pending]) -> Pending:
@@ -256,10 +396,3 @@ class _Answer(Coroutine[Any, Any, Any]):
 def _unnamed() -> str:
     """Stands for the name of an operation that has no outcome."""
     return ""
-
-
-def _seconds(what: str, given: float | timedelta) -> float:
-    seconds = given.total_seconds() if isinstance(given, timedelta) else given
-    if not isinstance(seconds, int | float) or seconds != seconds:
-        raise TypeError(f"{what} is a number of seconds or a timedelta, not {given!r:.80}")
-    return min(max(0.0, seconds), SECONDS_MAX)

@@ -22,6 +22,7 @@ class Situation:
 
     ``is_committed``: all of the record is known to be final. ``still_silent``: how many of the former owners that fell
     silent have not returned. ``is_delayed``: the delay of a release has not passed. ``can_run``: an agent takes it.
+    ``is_early``: its start time has not come.
     """
 
     owner: Owner
@@ -30,6 +31,7 @@ class Situation:
     still_silent: int = 0
     is_delayed: bool = False
     can_run: bool = True
+    is_early: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +70,8 @@ def decide(head: Head, known: Situation) -> Decision:
         owner = "left"
     if owner == "alive":
         return Wait()
-    has_died = owner in ("closed", "lost", "timeout") and (head.state not in WAITING or head.is_busy)
+    was_computing = (head.state not in WAITING and not head.is_joining) or head.is_busy
+    has_died = owner in ("closed", "lost", "timeout") and was_computing
     is_deadly = has_died and (
         head.deaths + known.still_silent + 1 >= DEATHS_MAX or head.deaths + len(head.silent) + 1 >= SILENCES_MAX
     )
@@ -76,6 +79,8 @@ def decide(head: Head, known: Situation) -> Decision:
         if head.starts and known.can_run and not (is_deadly or known.is_delayed):
             return Assign(owner)  # so that its `finally` blocks run
         return Finish(canceled(head.request_by, now_ms))
+    if known.is_early:
+        return Wait(head.start_ms)
     if head.until_ms is not None and now_ms >= head.until_ms and not head.starts:
         return Finish(Ended("failed", now_ms, error="expired: no agent began it in time"))
     if is_deadly:

@@ -4,33 +4,36 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Callable
+from datetime import UTC, datetime
 from typing import Any
 
 from msgspec import Raw
 
 from mesh.agents.directory import Directory
-from mesh.agents.records import check_word
 from mesh.agents.runner import Runner
-from mesh.agents.values.fields import has_fields
+from mesh.base.errors import MeshError
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.keepers.base import Records as Format2Records
 from mesh.records.records import Records
+from mesh.records.wire import Config
 from mesh.tasks import values
 from mesh.tasks.assigner import Assigner, node_id
-from mesh.tasks.entries import PRIORITIES, Priority, Submitted
+from mesh.tasks.children import cancel_children
+from mesh.tasks.entries import Submitted
 from mesh.tasks.errors import KeyTaken
 from mesh.tasks.handle import TaskHandle
 from mesh.tasks.listing import TaskList, list_tasks
-from mesh.tasks.operations import encoded
 from mesh.tasks.pending_count import PendingCount
 from mesh.tasks.schedule import Schedule
 from mesh.tasks.status import ENDED, State, Status
 from mesh.tasks.store import TaskStore
+from mesh.tasks.submission import Submission, prepare
 from mesh.tasks.wire import id_of
 from mesh.tasks.worker import Worker
 
-TTL_MAX_S = 1e11  # 3,000 years: a longer time is as long
+NAMES_SHOWN = 5
+LAST_S = 253_402_300_799  # the end of the year 9999, which is the last one of a datetime
 
 
 class Engine:
@@ -49,8 +52,8 @@ class Engine:
         self.is_running = True
         self._rng = context.rng("tasks")
         self.store = TaskStore(node, context, records, directory, old)
-        self.worker = Worker(node, context, self.store)
-        self.assigner = Assigner(node, context, self.store, directory)
+        self.worker = Worker(node, context, self)
+        self.assigner = Assigner(node, context, self.store, directory, self.cancel_children)
         self._pending = PendingCount(node, context, records.members, self.assigner.queue.by_namespace.__getitem__)
         self._assigning = context.spawn(self.assigner.run(), "tasks")
         metrics, queue = context.metrics, self.assigner.queue
@@ -92,73 +95,91 @@ class Engine:
         """One that no other task or command has."""
         return f"{self._rng.getrandbits(80):020x}"
 
-    async def submit(
-        self,
-        name: str,
-        arguments: Any,
-        *,
-        key: str | None = None,
-        namespace: str = "default",
-        priority: Priority = "normal",
-        ttl: float | None = None,
-        version: str | int | None = None,
-        at_ms: int | None = None,
-        by: str = "",
-        about: Any = None,
-    ) -> TaskHandle:
-        """A task that a majority of its keepers has on disk."""
-        check_word("task", name)
-        check_word("namespace", namespace)
-        if priority not in PRIORITIES:
-            raise ValueError(f"a priority is one of {', '.join(PRIORITIES)}, not {priority!r}")
-        if ttl is not None and not ttl > 0:
-            raise ValueError(f"ttl is a number of seconds above 0, or None, not {ttl!r}")
-        if key is not None and not isinstance(key, str):
-            raise TypeError(f"a key is a str, not {key!r:.80}")
-        if version is not None and len(str(version)) > 64:
-            raise ValueError(f"a version has at most 64 characters, not {version!r:.80}")
-        stored, stored_about = encoded(arguments, "the arguments"), encoded(about, "`about`")
-        for each in arguments.values() if isinstance(arguments, dict) else (arguments,):
-            if has_fields(type(each)):  # a model may leave out a field, or change it again when it is read
-                encoded(each, "the arguments", type(each))
-        fingerprint = b"" if key is None else values.fingerprint(arguments)
-        id, ttl_ms = self.new_id() if key is None else id_of(namespace, name, key), 0
+    async def submit(self, name: str | Callable[..., Any], arguments: Any, **options: Any) -> TaskHandle:
+        """A task that a majority of its keepers has on disk. ``options``: those of ``submission.prepare``."""
+        return await self.create(*prepare(name, arguments, **options))
+
+    def admit(self, namespace: str, id: str) -> None:
+        """Count a task that is about to be created. Raises ``TasksFull``."""
         self._pending.check(namespace, id)
-        if ttl is not None:
-            await self._context.wait_for_mesh()
-            ttl_ms = max(1, round(min(ttl, TTL_MAX_S) * 1000))
+
+    async def create(
+        self, submission: Submission, returns: Any = None, *, is_first: bool = False, is_admitted: bool = False
+    ) -> TaskHandle:
+        """Store a task on a majority of its keepers. With a key or a given id, this may be repeated on any node.
+
+        ``is_first``: the given id was never sent before, so no member that is down can have it. ``is_admitted``:
+        ``admit`` was called for it. Raises ``KeyTaken``, ``TasksFull``, ``UnfitValue`` and ``KeepersUnreachable``.
+        """
+        name, namespace, key = submission.name, submission.namespace, submission.key
+        id = (submission.id or self.new_id()) if key is None else id_of(namespace, name, key)
+        if not is_admitted:
+            self.admit(namespace, id)
+        start_ms = until_ms = None
+        if submission.ttl_ms or submission.delay_ms or submission.start_ms is not None or submission.agent:
+            start_ms, until_ms = await self._times(submission)
         entry = Submitted(
             name=name,
             namespace=namespace,
-            stored=Raw(stored),
-            at_ms=self._context.now_ms() if at_ms is None else at_ms,
-            by=by or self.name,
-            priority=PRIORITIES[priority],
-            version=None if version is None else str(version) or None,
-            until_ms=await self.now_ms() + ttl_ms if ttl_ms else None,
-            stored_about=Raw(stored_about),
-            ttl_ms=ttl_ms,
-            fingerprint=fingerprint,
+            stored=Raw(submission.stored),
+            at_ms=self._context.now_ms() if submission.at_ms is None else submission.at_ms,
+            by=submission.by or self.name,
+            priority=submission.priority,
+            version=submission.version,
+            until_ms=until_ms,
+            stored_about=Raw(submission.stored_about),
+            ttl_ms=submission.ttl_ms,
+            fingerprint=submission.fingerprint,
+            start_ms=start_ms,
+            agent=submission.agent,
+            parent=submission.parent,
         )
         source, copies, is_new = await self.store.create(
-            id, entry, is_unique=key is not None, is_scheduled=at_ms is not None
+            id,
+            entry,
+            is_unique=key is not None or submission.id is not None,
+            is_scheduled=submission.at_ms is not None or (is_first and key is None),
         )
         self._submitted.add()
-        handle = TaskHandle(self, id, source, copies)
+        handle: TaskHandle = TaskHandle(self, id, source, copies, returns)
         await handle.read_on()
         if key is not None and not is_new:
             found = handle.known.task
-            if fingerprint != found.fingerprint and (
+            if submission.fingerprint != found.fingerprint and (
                 found.fingerprint
-                or values.fingerprint(values.decode(stored))
+                or values.fingerprint(values.decode(submission.stored))
                 != values.fingerprint(values.decode(await source.load(found.stored)))
             ):
                 raise KeyTaken(key, id)
         return handle
 
-    def task(self, id: str) -> TaskHandle:
+    async def _times(self, submission: Submission) -> tuple[int | None, int | None]:
+        """When it may start, and when it expires, by the shared clock."""
+        await self._context.wait_for_mesh()
+        now_ms = await self.now_ms()
+        start_ms = max(now_ms + submission.delay_ms, submission.start_ms or 0)
+        if (start_ms > now_ms or submission.agent) and self.store._needs_format_2(
+            submission.namespace, submission.name
+        ):
+            raise MeshError(
+                f"a member of an older version may run the task {submission.name!r}, and would ignore `delay`, `at` "
+                "and `agent`; nothing was submitted. Upgrade it: `gossamer doctor` names such members"
+            )
+        return start_ms if start_ms > now_ms else None, start_ms + submission.ttl_ms if submission.ttl_ms else None
+
+    def task(self, id: str, returns: Any = None) -> TaskHandle:
         """The task of that id, wherever it is."""
-        return TaskHandle(self, id)
+        return TaskHandle(self, id, returns=returns)
+
+    async def cancel_children(self, parent: Status) -> None:
+        """Cancel the open children of a task that is about to end, unless they are detached."""
+        await cancel_children(self, parent)
+
+    def are_cut_off(self, keepers: tuple[bytes, ...]) -> bool:
+        """Whether a majority of these members may hold a record behind a cut."""
+        members = self.store.records.members
+        missing = [members.peer(each) for each in members.missing(Config(keepers)) if not members.is_retired(each)]
+        return any(each is not None and not each.is_present and each.cause == "timeout" for each in missing)
 
     async def list(self, **filters: Any) -> TaskList:
         """The tasks that match, the newest first."""
@@ -188,8 +209,13 @@ class Engine:
     def _reason(self, status: Status) -> str:
         request = status.request
         match state := self.state_of(status):
-            case "created":
+            case "unknown":
                 return "its keepers were not asked yet"
+            case "processing" if status.is_joining and not status.is_busy:
+                names = [name for name, each in status.child_records.items() if each.end is None]
+                more = f" and {len(names) - NAMES_SHOWN} more" if names[NAMES_SHOWN:] else ""
+                shown = ", ".join(f"{each!r:.80}" for each in names[:NAMES_SHOWN])
+                return f"it waits for a child; open are {shown}{more}" if names else ""
             case "waiting_input":
                 return f"it waits for an answer to {', '.join(repr(each.name) for each in status.open_questions)}"
             case "paused" | "pending" | "recovering" if request.do == "pause":
@@ -200,6 +226,9 @@ class Engine:
                 return f"an attempt failed, and the next one begins soon: {status.attempts[-1].error}"
             case "pending" if status.released is not None and status.released.next_ms is not None:
                 return status.left
+            case "pending" if not status.starts and (start_ms := status.task.start_ms or 0) > self._context.now_ms():
+                start = datetime.fromtimestamp(min(start_ms / 1000, LAST_S), UTC)
+                return f"it starts at {start:%Y-%m-%d %H:%M:%S} UTC"
             case "recovering" | "pending":
                 cause = "its node was restarted" if status.is_orphaned else "its node does not answer"
                 return (f"{cause}, and " if state == "recovering" else "") + self._why_pending(status)
@@ -211,10 +240,11 @@ class Engine:
             (each, offer)
             for each in self._directory.records()
             for offer in each.tasks
-            if (each.namespace, offer.name) == (task.namespace, task.name)
+            if (each.namespace, offer.name) == (task.namespace, task.name) and task.agent in (None, each.name)
         ]
         if not named:
-            return f"no agent offers the task {task.name!r} in the namespace {task.namespace!r}"
+            agent = "no agent" if task.agent is None else f"no agent named {task.agent!r}"
+            return f"{agent} offers the task {task.name!r} in the namespace {task.namespace!r}"
         fit = [each for each, offer in named if offer.version == (version or "") or not (version or status.starts)]
         if not fit and version is None:
             return f"it began without a version, and no agent offers the task {task.name!r} without one"

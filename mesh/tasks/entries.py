@@ -18,6 +18,7 @@ Priority: TypeAlias = Literal["high", "normal", "low"]
 
 INLINE_BYTES_MAX = 96 << 10  # a larger value is stored apart from its entry, and read only when it is needed
 NOTHING = Raw(b"\xc0")
+TIMER, NAMED = "\0", "name/"  # prefixes: of a wait among the operations, and of a timer that the function has named
 
 
 class Large(msgspec.Struct, frozen=True, array_like=True):
@@ -55,7 +56,8 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
 
 class Submitted(Entry, frozen=True, tag="submitted"):
     """The first entry. ``stored``: the arguments. ``version``: None for the highest that a node has. ``until_ms``: it
-    expires unless it has started by then, ``ttl_ms`` after its submission. ``fingerprint``: of arguments with a key."""
+    expires unless it has started by then, ``ttl_ms`` after it could. ``fingerprint``: of arguments with a key.
+    ``start_ms``: it does not start earlier. ``agent``: the name of those that may run it. ``parent``: an id."""
 
     name: str
     namespace: str
@@ -68,6 +70,9 @@ class Submitted(Entry, frozen=True, tag="submitted"):
     stored_about: Raw = NOTHING
     ttl_ms: int = 0
     fingerprint: bytes = b""
+    start_ms: int | None = None
+    agent: str | None = None
+    parent: str | None = None
 
     @property
     def arguments(self) -> Any:
@@ -91,11 +96,14 @@ class Started(Entry, frozen=True, tag="began"):
 
 
 class StepCompleted(Entry, frozen=True, tag="step"):
-    """A step or a ``once`` has returned. ``inner``: the operations that it called, whose names stay in use."""
+    """A step or a ``once`` has returned. ``inner``: the operations that it called, whose names stay in use.
+    Here and below, ``at_ms`` is for the timeline, and 0 if unknown. For a step it is when its last try began."""
 
     name: str
     stored: Raw
     inner: tuple[str, ...] = ()
+    at_ms: int = 0
+    duration_ms: int = 0
 
 
 class Filled(Entry, frozen=True, tag="filled"):
@@ -114,12 +122,27 @@ class StepFailed(Entry, frozen=True, tag="failed"):
     failure: Failure
     causes: tuple[str, ...] = ()
     inner: tuple[str, ...] = ()
+    at_ms: int = 0
+    duration_ms: int = 0
+    traceback: str = ""
+
+
+class TryFailed(Entry, frozen=True, tag="try"):
+    """A step has raised, and is tried again after ``pause_ms``."""
+
+    name: str
+    error: str
+    traceback: str
+    at_ms: int
+    duration_ms: int
+    pause_ms: int
 
 
 class OnceStarted(Entry, frozen=True, tag="once"):
     """A step that must not be repeated is about to run."""
 
     name: str
+    at_ms: int = 0
 
 
 class Asked(Entry, frozen=True, tag="asked"):
@@ -132,6 +155,7 @@ class Asked(Entry, frozen=True, tag="asked"):
     until_ms: int | None = None
     timeout_ms: int = 0
     text: str = ""
+    at_ms: int = 0
 
     @property
     def data(self) -> Any:
@@ -147,10 +171,18 @@ class Answered(Entry, frozen=True, tag="answered"):
     id: str = ""
 
 
+class AnswerSeen(Entry, frozen=True, tag="seen"):
+    """When the owner received the answer to a question."""
+
+    name: str
+    at_ms: int
+
+
 class TimedOut(Entry, frozen=True, tag="timeout"):
     """The time for an answer is over."""
 
     name: str
+    at_ms: int = 0
 
 
 class TimerStarted(Entry, frozen=True, tag="sleep"):
@@ -166,6 +198,50 @@ class TimerFired(Entry, frozen=True, tag="woke"):
     """A sleep is over. A short one has only this entry."""
 
     name: str
+    at_ms: int = 0
+
+
+class ChildStarted(Entry, frozen=True, tag="child"):
+    """The child ``name`` has this ``id``, and is about to be created on ``keepers``, unless it exists. ``task``: the
+    name of its function. ``retries``: how often the parent had been sent again by then."""
+
+    name: str
+    id: str
+    task: str
+    is_detached: bool
+    at_ms: int
+    keepers: tuple[bytes, ...]
+    retries: int
+
+
+class ChildCreated(Entry, frozen=True, tag="created"):
+    """A majority of its keepers has the child. This is the outcome of ``ctx.submit``."""
+
+    name: str
+
+
+class ChildEnded(Entry, frozen=True, tag="child ended"):
+    """A copy of the end of a child. ``state``: "unknown" if it was removed before its parent saw that."""
+
+    name: str
+    id: str
+    state: str
+    at_ms: int
+    stored: Raw = NOTHING
+    error: str = ""
+
+
+class Awaited(Entry, frozen=True, tag="awaited"):
+    """The function waits for a child. Each such wait is an operation."""
+
+    operation: str
+
+
+class Joined(Entry, frozen=True, tag="joined"):
+    """The outcome of that wait: the function gets the end of ``child``."""
+
+    operation: str
+    child: str
 
 
 class Cancelled(Entry, frozen=True, tag="cancelled"):
@@ -174,6 +250,7 @@ class Cancelled(Entry, frozen=True, tag="cancelled"):
 
     operation: str
     after_ms: int
+    at_ms: int = 0
 
 
 class Called(Entry, frozen=True, tag="called"):
@@ -223,12 +300,15 @@ class Progress(Entry, frozen=True, tag="news"):
 
 
 class AttemptFailed(Entry, frozen=True, tag="attempt"):
-    """The next attempt begins at ``next_ms``. ``clears``: operations that ended this one, and that run again."""
+    """The next attempt begins at ``next_ms``. ``clears``: operations that ended this one, and that run again.
+    ``step``: the step, question or child whose error led to this one."""
 
     error: str
     at_ms: int
     next_ms: int
     clears: tuple[str, ...] = ()
+    step: str = ""
+    traceback: str = ""
 
 
 class Released(Entry, frozen=True, tag="left"):
@@ -237,6 +317,7 @@ class Released(Entry, frozen=True, tag="left"):
     reason: str
     next_ms: int | None = None
     delay_ms: int = 0
+    at_ms: int = 0
 
 
 class Ended(Entry, frozen=True, tag="ended"):
@@ -251,6 +332,8 @@ class Ended(Entry, frozen=True, tag="ended"):
     requests: int = 0
     clears: tuple[str, ...] = ()
     keep_ms: int = 0  # in place of that of its start
+    step: str = ""  # as in ``AttemptFailed``
+    traceback: str = ""
 
 
 class Requested(Entry, frozen=True, tag="requested"):
@@ -285,11 +368,18 @@ AnyEntry: TypeAlias = (
     | StepCompleted
     | Filled
     | StepFailed
+    | TryFailed
     | OnceStarted
     | Asked
+    | AnswerSeen
     | TimedOut
     | TimerStarted
     | TimerFired
+    | ChildStarted
+    | ChildCreated
+    | ChildEnded
+    | Awaited
+    | Joined
     | Cancelled
     | Called
     | Cleared

@@ -53,7 +53,8 @@ class UnfitValue(ValueRefused, Fatal, TypeError):
 
 
 class TookTooLong(MeshError, TimeoutError):
-    """An attempt ran longer than ``timeout``, or showed no progress for ``stalled`` seconds."""
+    """An attempt or a try of a step ran longer than ``timeout``, or an attempt showed no progress for ``stalled``
+    seconds."""
 
 
 class NotUncertain(MeshError):

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import AsyncGenerator, Callable, Generator, Iterator, Mapping
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Literal
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
 
 from msgspec import Raw
 
+from mesh.agents.results import as_type
+from mesh.agents.waiting import without_slot
 from mesh.base.errors import Closed, MeshError
 from mesh.keepers.errors import KeepersUnreachable, UnknownBlob, UnknownRecord
 from mesh.tasks import values
@@ -18,31 +21,43 @@ from mesh.tasks.entries import Answered, Command, Requested, Resolved, large_of,
 from mesh.tasks.errors import NotAsked, TaskCanceled, TaskFailed, UnknownTask
 from mesh.tasks.history import History
 from mesh.tasks.journal import Source
-from mesh.tasks.operations import encoded
 from mesh.tasks.status import State, Status, TaskEvent
+from mesh.tasks.submission import encoded, seconds
 
 if TYPE_CHECKING:
+    import typing_extensions
+
     from mesh.tasks.engine import Engine
+
+    Result = typing_extensions.TypeVar("Result", covariant=True, default=Any)  # `TaskHandle` alone stays a valid type
+else:
+    Result = TypeVar("Result", covariant=True)
+
+T = TypeVar("T")
 
 PATIENCE_S, AGAIN_S = 30.0, 0.5  # a caller that waits for the end waits this long while no keeper is in reach
 LOADED_BYTES_MAX = 16 << 20  # ``status`` shows larger arguments, results and data of questions by their size
 BY_CHARS_MAX = 200
 
 
-class TaskHandle:
+class TaskHandle(Generic[Result]):
     """A reference to a task. ``await`` it to get the result.
 
     ``state``, ``progress``, ``text``, ``question`` and ``reason`` return the last known values. After you first read
-    one of them, the handle keeps them up to date in the background.
+    one of them, the handle keeps them up to date in the background. A handle from ``node.task`` knows nothing at
+    first, and its state is "unknown": use ``await task.refresh()``.
 
     ``copies`` is the number of members that had the task on disk when ``submit`` returned. It is 0 for a handle from
     ``node.task``.
 
-    Internal: ``known``, ``read_on``.
+    Internal: ``known``, ``read_on``, ``stored_result``.
     """
 
-    def __init__(self, tasks: Engine, id: str, source: Source | None = None, copies: int = 0) -> None:
+    def __init__(
+        self, tasks: Engine, id: str, source: Source | None = None, copies: int = 0, returns: Any = None
+    ) -> None:
         self.id, self.copies = id, copies
+        self._returns = returns
         self._tasks, self._history = tasks, History(tasks.store, id, source)
         self._following: Any = None
 
@@ -57,7 +72,7 @@ class TaskHandle:
     def status(self) -> Status:
         """Everything that is known about the task, including its attempts, steps and times."""
         if self._following is None and (not self.known.is_over or self.known.is_provisional):
-            twin = TaskHandle(self._tasks, self.id)
+            twin: TaskHandle = TaskHandle(self._tasks, self.id)
             twin._history = self._history
             self._following = self._tasks.spawn(twin._follow(weakref.ref(self)), "task handle")
         return self.known
@@ -163,32 +178,54 @@ class TaskHandle:
 
     # -- how it goes on ----------------------------------------------------------------------------------------------
 
-    def __await__(self) -> Generator[Any, None, Any]:
+    def __await__(self) -> Generator[Any, None, Result]:
         return self.result().__await__()
 
-    async def result(self, timeout: float | None = None) -> Any:
-        """Wait until the task has ended, and return its result as plain values.
+    @overload
+    async def result(self, timeout: float | timedelta | None = None, *, returns: None = None) -> Result: ...
 
-        Raises ``TaskFailed``, ``TaskCanceled`` or ``UnknownTask``. Raises ``TimeoutError`` after ``timeout`` seconds;
-        the task continues in that case.
+    @overload
+    async def result(self, timeout: float | timedelta | None = None, *, returns: type[T]) -> T: ...
+
+    @overload
+    async def result(self, timeout: float | timedelta | None = None, *, returns: Any) -> Any: ...
+
+    async def result(self, timeout: float | timedelta | None = None, *, returns: Any = None) -> Any:
+        """Wait until the task has ended, and return its result. A task that waits here holds no slot.
+
+        The result has the type ``returns``. The default is the ``returns`` of this handle, or the return annotation if
+        a function was submitted. Without any, it consists of plain values.
+
+        Raises ``TaskFailed``, ``TaskCanceled``, ``UnknownTask`` or ``UnexpectedResult``. Raises ``TimeoutError`` after
+        ``timeout`` seconds; the task continues in that case.
         """
-        if timeout is not None:
-            try:
-                return await asyncio.wait_for(self.result(), timeout)
-            except TimeoutError:
-                why = self.reason or f"it is {self.state}"
-                raise TimeoutError(
-                    f"the task {self.id} has not ended after {timeout:g} s, and goes on: {why}"
-                ) from None
+        stored = await self._wait_for_result(None if timeout is None else seconds("a timeout", timeout))
+        return as_type(values.decode(stored), self._returns if returns is None else returns, f"the task {self.id}")
+
+    def _wait_for_result(self, timeout: float | None) -> Coroutine[Any, Any, bytes]:
+        return without_slot(self.stored_result() if timeout is None else self._within(self.stored_result(), timeout))
+
+    async def _within(self, work: Coroutine[Any, Any, bytes], timeout: float) -> bytes:
+        try:
+            async with asyncio.timeout(timeout):
+                return await work
+        except TimeoutError as error:
+            why = self.reason or f"it is {self.state}"
+            raise TimeoutError(f"the task {self.id} has not ended after {timeout:g} s, and goes on: {why}") from error
+
+    async def stored_result(self, *, is_firm: bool = False) -> bytes:
+        """The encoded result. ``is_firm``: wait for an end that is not provisional."""
         if self.known.is_over and (self.known.is_provisional or not self.known.is_final) and self._tasks.is_running:
             with suppress(KeepersUnreachable, UnknownTask):
                 await self.refresh()  # it may have been sent again, or a majority may hold another end
-        source = await self._until(lambda: self.known.is_over, for_end=True)
+        source = await self._until(
+            lambda: self.known.is_over and not (is_firm and self.known.is_provisional), for_end=True
+        )
         status = self.known
         assert status.end is not None
         if status.state == "completed":
             with self._errors():
-                return values.decode(await source.load(status.end.stored))
+                return await source.load(status.end.stored)
         kind = TaskCanceled if status.state == "canceled" else TaskFailed
         once = next((each for each in status.end.clears if each in status.begun and status.has_failed(each)), None)
         raise kind(self.id, status.task.name, status.state, status.error, once)
@@ -202,7 +239,7 @@ class TaskHandle:
             events = list[TaskEvent]()
             with self._errors(), patience:
                 if not has_more and not found:
-                    await history.wait()
+                    await without_slot(history.wait())
                 has_more = await history.advance()
                 source, status = history.source, history.status
                 assert source is not None

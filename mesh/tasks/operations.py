@@ -17,6 +17,7 @@ from mesh.tasks import failures, values
 from mesh.tasks.attempt import STEP, Attempt
 from mesh.tasks.entries import (
     Answered,
+    AnswerSeen,
     Asked,
     Checkpoint,
     Cleared,
@@ -27,25 +28,21 @@ from mesh.tasks.entries import (
     TimedOut,
     TimerFired,
     TimerStarted,
+    TryFailed,
 )
-from mesh.tasks.errors import Fatal, NotAwaited, Uncertain, UnfitValue
+from mesh.tasks.errors import NotAwaited, TookTooLong, Uncertain, UnfitValue
 from mesh.tasks.replay import Operation, bounded_names
 from mesh.tasks.status import Outcome
+from mesh.tasks.step_options import Policy
+from mesh.tasks.submission import encoded
+from mesh.tasks.tracebacks import traceback_of
 
-STEP_TRIES, STEP_AGAIN_S = 3, 1.0  # a step that raises is tried again after this long, doubled each time
 QUESTION_CHARS_MAX = 16_000  # a longer question with a name is cut
 SLEEP_RECORDED_S = 1.0  # a shorter sleep that is cut short begins anew
+CALLERS = ("mesh.node", "mesh.agents.namespace")  # their methods have the result type that ``returns=`` names
 CONFIRM_AFTER_S = (0.1, 1.0, 1.0)  # a ``once`` whose start was committed longer ago asks the majority again
 
 log = logging.getLogger("gossamer.tasks")
-
-
-def encoded(value: Any, what: str, wanted: Any = Any) -> bytes:
-    """``value`` as it is recorded. Raises ``UnfitValue``, which names it as ``what``."""
-    try:
-        return values.encode(value, wanted)
-    except values.ValueUnfit as wrong:
-        raise UnfitValue(what, str(wrong)) from None
 
 
 @lru_cache(256)
@@ -67,15 +64,19 @@ class Step:
         function: Callable[..., Any],
         arguments: Sequence[Any],
         named: Mapping[str, Any],
+        policy: Policy,
     ) -> None:
-        self._attempt, self._operation, self._name = attempt, operation, operation.name
+        self._attempt, self._operation, self._name, self._policy = attempt, operation, operation.name, policy
         self._call = partial(attempt.call, operation.name, function, arguments, named)
         self._wanted = values.result_type(function)
+        if named.get("returns") is not None and getattr(function, "__module__", None) in CALLERS:
+            self._wanted = named["returns"]
         if self._wanted is Unresolved:
             _warn_unresolved(getattr(function, "__qualname__", "a step"))
         self._raw: bytes | None = None  # what the function returned in this call
         self._error: Exception | None = None  # or raised
         self._note = ""  # for ``Uncertain``
+        self._began_ms = self._duration_ms = 0  # of its last try
 
     async def result(self, *, is_once: bool) -> Any:
         """Run it, or replay it."""
@@ -110,25 +111,37 @@ class Step:
 
     async def _run(self) -> Outcome:
         attempt, operation = self._attempt, self._operation
-        if self._name in attempt.own.threads:  # of an earlier attempt: a step never runs beside itself
-            await attempt.own.wait(lambda: self._name not in attempt.own.threads)
-        if attempt.journal.is_exclusive:
-            await attempt.write(operation, None)  # the majority still follows this owner
-            await attempt.safe_point(operation)
-        for number in range(STEP_TRIES):
+        failed, last = attempt.status.failed_tries.get(self._name, (0, None))
+        if last is not None:  # an earlier attempt was interrupted, perhaps in its pause
+            left_ms = min(last.pause_ms, last.at_ms + last.duration_ms + last.pause_ms - attempt.own.wall_ms())
+            await self._pause(left_ms / 1000)
+        while True:
+            if self._name in attempt.own.threads:  # of an earlier try or attempt: a step never runs beside itself
+                await attempt.own.wait(lambda: self._name not in attempt.own.threads)
+            if attempt.journal.is_exclusive:
+                await attempt.write(operation, None)  # the majority still follows this owner
+                await attempt.safe_point(operation)
             await self._try()
-            if self._error is None or number == STEP_TRIES - 1:
-                break
-            if any(isinstance(each, Fatal) for each in (self._error, *failures.leaves(self._error))):
-                break
-            log.info(
-                "the step %r of the task %s failed, and is tried again: %r", self._name, attempt.status.id, self._error
+            error = self._error
+            if error is None or (pause_s := self._policy.pause_s(error, failed, attempt.retries)) is None:
+                return await self._record()
+            failed += 1
+            text, times = failures.describe(error).text, (self._began_ms, self._duration_ms, round(pause_s * 1000))
+            self._log(error, f", and is tried again in {pause_s:g} s")
+            await attempt.written(
+                operation, attempt.journal.write(TryFailed(self._name, text, traceback_of(error), *times))
             )
             await attempt.end_calls(operation)
             attempt.names.release(operation)
-            await attempt.wait(operation, lambda: False, STEP_AGAIN_S * 2**number)
-            await attempt.safe_point(operation)
-        return await self._record()
+            await self._pause(pause_s)
+
+    async def _pause(self, seconds: float) -> None:
+        await self._attempt.wait(self._operation, lambda: False, seconds)
+        await self._attempt.safe_point(self._operation)
+
+    def _log(self, error: Exception, sequel: str) -> None:
+        id, text = self._attempt.status.id, failures.describe(error).text
+        log.warning("the step %.200r of the task %s raised %.300r%s", self._name, id, text, sequel, exc_info=error)
 
     async def _run_once(self) -> Outcome:
         attempt, operation = self._attempt, self._operation
@@ -153,7 +166,7 @@ class Step:
     async def _commit_start(self) -> None:
         """Return when a majority holds the start, no later owner can miss it, and no cancel came before it."""
         attempt, operation, loop = self._attempt, self._operation, asyncio.get_running_loop()
-        entry: OnceStarted | None = OnceStarted(self._name)
+        entry: OnceStarted | None = OnceStarted(self._name, attempt.own.wall_ms())
         for recent_s in CONFIRM_AFTER_S:
             began = loop.time()
             await attempt.write(operation, entry, decision=True)
@@ -169,8 +182,12 @@ class Step:
         attempt, operation, task = self._attempt, self._operation, asyncio.current_task()
         assert task is not None
         self._error, token, cancels = None, STEP.set(operation), task.cancelling()
+        loop = task.get_loop()
+        self._began_ms, began = attempt.own.wall_ms(), loop.time()
         try:
-            value = await self._call()
+            value = await (
+                self._call() if self._policy.timeout_s is None else self._call_within(self._policy.timeout_s)
+            )
             if operation.to_await:
                 await self._check_awaited()
             self._raw = encoded(value, f"the result of the step {self._name!r}", self._wanted)
@@ -178,8 +195,20 @@ class Step:
             self._error = error
         finally:
             STEP.reset(token)
+        self._duration_ms = round((loop.time() - began) * 1000)
         if task.cancelling() > cancels and (attempt.why is not None or attempt.is_closed) and not operation.is_once:
             raise asyncio.CancelledError("what a step makes of the end of its attempt is no outcome")
+
+    async def _call_within(self, seconds: float) -> Any:
+        try:
+            async with asyncio.timeout(seconds) as limit:
+                return await self._call()
+        except TimeoutError as error:
+            if not limit.expired():
+                raise
+            if self._operation.is_once:
+                raise Uncertain(self._name, f"It ran longer than {seconds:g} s") from error.__cause__
+            raise TookTooLong(f"the step {self._name!r} ran longer than {seconds:g} s") from error.__cause__
 
     async def _check_awaited(self) -> None:
         await asyncio.sleep(0)  # its thread may have handed them to the loop
@@ -193,22 +222,24 @@ class Step:
         attempt, operation = self._attempt, self._operation
         operation.is_once = False  # from here on it may be cancelled: its outcome is written all the same
         attempt.unsure.discard(self._name)
-        inner = bounded_names(operation.names)
+        inner, times = bounded_names(operation.names), (self._began_ms, self._duration_ms)
         if operation.parent is not None:
             attempt.own.notify()
         if self._raw is not None:
             try:
-                await attempt.write(operation, StepCompleted(self._name, Raw(self._raw), inner))
+                await attempt.write(operation, StepCompleted(self._name, Raw(self._raw), inner, *times))
             except UnfitValue as error:
                 self._error, self._raw = UnfitValue(f"the result of the step {self._name!r}", error.rule), None
         if self._error is not None:
             attempt.errors.unseen[self._name] = None
             causes = attempt.errors.causes(self._error, operation.names) if operation.names else ()
-            await attempt.write(operation, StepFailed(self._name, failures.describe(self._error), causes, inner))
-        return await _outcome_of(attempt, operation)
+            failure, trace = failures.describe(self._error), traceback_of(self._error)
+            self._log(self._error, "")
+            await attempt.write(operation, StepFailed(self._name, failure, causes, inner, *times, trace))
+        return await outcome_of(attempt, operation)
 
 
-async def _outcome_of(attempt: Attempt, operation: Operation) -> Outcome:
+async def outcome_of(attempt: Attempt, operation: Operation) -> Outcome:
     """The outcome that was just written. It is missing if the attempt is ending, and its branch was dropped."""
     if (outcome := attempt.status.outcomes.get(operation.name)) is None:
         await attempt.stop_here("moved")
@@ -237,17 +268,21 @@ async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, retu
 
     async def perform() -> Outcome:
         asked, ends = attempt.status.questions.get(name), None
+        at_ms = attempt.own.wall_ms()
         if asked is None and timeout is not None:
             ends, timeout_ms = loop.time() + timeout, round(timeout * 1000)
-            asked = Asked(name, stored, schema, await attempt.own.clock.now_ms() + timeout_ms, timeout_ms, text)
-        await attempt.write(operation, asked or Asked(name, stored, schema, text=text))
+            asked = Asked(name, stored, schema, await attempt.own.clock.now_ms() + timeout_ms, timeout_ms, text, at_ms)
+        await attempt.write(operation, asked or Asked(name, stored, schema, text=text, at_ms=at_ms))
         if ends is None and asked is not None and asked.until_ms is not None:
             ends = await _loop_time(attempt, operation, asked.until_ms, asked.timeout_ms)
         seconds = None if ends is None else ends - loop.time()
         await attempt.wait(operation, lambda: name in attempt.status.outcomes, seconds)
         if name not in attempt.status.outcomes:
-            await attempt.write(operation, TimedOut(name))  # an answer may still come first
-        return await _outcome_of(attempt, operation)
+            await attempt.write(operation, TimedOut(name, attempt.own.wall_ms()))  # an answer may still come first
+        outcome = await outcome_of(attempt, operation)
+        if isinstance(outcome.entry, Answered) and not attempt.journal.is_format_2:
+            attempt.add(AnswerSeen(name, attempt.own.wall_ms()))
+        return outcome
 
     while True:
         outcome = await attempt.outcome(operation, perform)
@@ -286,7 +321,7 @@ async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: s
         if timer is None and not attempt.journal.is_exclusive:
             attempt.add(TimerFired(name))
         else:
-            await attempt.write(operation, TimerFired(name))
+            await attempt.write(operation, TimerFired(name, attempt.own.wall_ms()))
         return attempt.status.outcomes.get(operation.name) or Outcome(attempt.status.count + 1, TimerFired(name))
 
     try:

@@ -22,10 +22,11 @@ AGAIN_S = 1.0
 
 
 class Ownership:
-    """It begins with a slot. ``is_leaving``: the task moves at its next safe point; ``must_stop``: at once."""
+    """It begins with a slot. ``is_leaving``: the task moves at its next safe point; ``must_stop``: at once.
+    ``wall_ms`` is this node's own clock, for the timeline."""
 
-    def __init__(self, journal: Journal, slots: Slots, clock: SharedClock) -> None:
-        self.journal, self.clock, self._slots = journal, clock, slots
+    def __init__(self, journal: Journal, slots: Slots, clock: SharedClock, wall_ms: Callable[[], int]) -> None:
+        self.journal, self.clock, self.wall_ms, self._slots = journal, clock, wall_ms, slots
         self.epoch = 0
         self.has_slot = True
         self.is_leaving = self.must_stop = False

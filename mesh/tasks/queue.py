@@ -10,7 +10,8 @@ from mesh.tasks.wire import Order
 
 STALE_MAX = 256
 
-Kind = tuple[str, str, str | None, bool]  # namespace, name, version, and whether its record names its keepers
+# Namespace, name, version, whether its record names its keepers, and the agent that it is for.
+Kind = tuple[str, str, str | None, bool, str | None]
 
 
 class Queue:

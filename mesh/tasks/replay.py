@@ -11,12 +11,13 @@ from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple, TypeAlias
 
 from mesh.tasks import failures
-from mesh.tasks.entries import AttemptFailed, Ended, TimerStarted
+from mesh.tasks.entries import NAMED, TIMER, AttemptFailed, Ended, StepFailed, TimerStarted
 from mesh.tasks.errors import Fatal, NameInUse
-from mesh.tasks.status import NAMED, TIMER, Status
+from mesh.tasks.status import Status
 
 NAME_BYTES_MAX = 32 << 10  # a question is its own name
 NAMES_BYTES_MAX = 40 << 10  # of one list in an entry
+STEP_CHARS_MAX = 200  # of the name of the step that failed an attempt
 JITTER_MAX = 3.0  # durations that differ by less than this factor are similar
 RETRY_S, RETRY_MAX_S = 1.0, 300.0  # the pause before the next attempt, doubled each time
 
@@ -117,7 +118,7 @@ class Names:
         if operation in self._used:
             raise NameInUse(
                 f"the step {name!r} was used already in this run: give each its own name, as in f'{name}-{{i}}'; "
-                "a question takes `name=`"
+                "a question and a child take `name=`"
             )
         self._take(operation, parent)
         return operation
@@ -159,16 +160,27 @@ class Names:
         if by_position or TIMER + str(self.slept) in status.timers:
             return TIMER + str(self.slept)
         step = f"in/{parent.name if parent else ''}"
-        kind = f"{TIMER}{step}/{duration_ms}/"
-        while True:
-            self._sleeps[kind] = self._sleeps.get(kind, 0) + 1
-            if (operation := f"{kind}{self._sleeps[kind]}") not in self._sleeping and operation not in self._slept:
-                break
+        operation = self._next(f"{TIMER}{step}/{duration_ms}/")
         if operation not in status.timers and operation not in status.outcomes:
             operation = self._similar_sleep(step, place, duration_ms, status) or operation
         self._sleeping.add(operation)
         self._slept.add(operation)
         return operation
+
+    def join(self, child: str, parent: Operation | None) -> str:
+        """The operation of a wait for ``child``. It is counted like a sleep, since a child may be awaited again."""
+        self.slept += 1
+        operation = self._next(f"{TIMER}child/{parent.name if parent else ''}/{child}/")
+        self._sleeping.add(operation)
+        self._slept.add(operation)
+        self._take(operation, parent)
+        return operation
+
+    def _next(self, kind: str) -> str:
+        while True:
+            self._sleeps[kind] = self._sleeps.get(kind, 0) + 1
+            if (operation := f"{kind}{self._sleeps[kind]}") not in self._sleeping and operation not in self._slept:
+                return operation
 
     def _similar_sleep(self, step: str, place: str, duration_ms: int, status: Status) -> str | None:
         if self._similar is None:
@@ -183,7 +195,7 @@ class Names:
         return TIMER + found[0].name if found and is_similar else None
 
     def wake(self, operation: str) -> None:
-        """That sleep is over."""
+        """That sleep or wait is over."""
         self._sleeping.discard(operation)
 
     def checkpoint(self) -> None:
@@ -194,12 +206,13 @@ class Names:
 
 
 class Raised(NamedTuple):
-    """An operation has raised ``error`` in the function, after ``began`` operations had begun."""
+    """An operation has raised ``error`` in the function, after ``began`` operations had begun. ``name``: for people."""
 
     operation: str
     error: BaseException
     kind: Literal["step", "question", "cancel"]
     began: int
+    name: str
 
 
 class Errors:
@@ -210,9 +223,11 @@ class Errors:
         self.unseen: dict[str, None] = {}  # steps whose failure is recorded, and was not raised yet
         self._raised: list[Raised] = []
 
-    def add(self, operation: str, error: BaseException, kind: Literal["step", "question", "cancel"]) -> None:
+    def add(
+        self, operation: str, error: BaseException, kind: Literal["step", "question", "cancel"], name: str = ""
+    ) -> None:
         self.unseen.pop(operation, None)
-        self._raised.append(Raised(operation, error, kind, self.began))
+        self._raised.append(Raised(operation, error, kind, self.began, name or operation))
 
     def causes(self, error: BaseException, among: Collection[str]) -> tuple[str, ...]:
         """Those of these operations whose errors led to ``error``."""
@@ -227,9 +242,9 @@ class Errors:
         return [*dict.fromkeys(each for each in last if each in among)]
 
     def judge(
-        self, error: BaseException, status: Status, *, retries: int, now_ms: int, jitter: float
+        self, error: BaseException, status: Status, *, retries: int, now_ms: int, jitter: float, trace: str = ""
     ) -> AttemptFailed | Ended:
-        """What it means that the function raised ``error``. ``jitter`` is from 0 to 1.
+        """What it means that the function raised ``error``. ``jitter`` is from 0 to 1. ``trace``: its traceback.
 
         A failure stays in the journal, so that each attempt takes the same path. It is cleared only if it caused this
         error: at a retry by a person, or for the next attempt if the function has begun nothing since. A retry also
@@ -245,14 +260,18 @@ class Errors:
             or (each.kind == "cancel" and (at > first or (is_timeout_or_group and each.began == self.began)))
         ]
         final = {id(each.error) for each in causes if each.kind == "step"}
-        text = failures.describe(error).text
+        text, origin = failures.describe(error).text, next((each for each in causes if each.kind != "cancel"), None)
+        step = "" if origin is None else origin.name[:STEP_CHARS_MAX]
+        outcome = status.outcomes.get(origin.operation) if origin is not None and origin.error is error else None
+        if outcome is not None and isinstance(outcome.entry, StepFailed):  # on replay the error has no frames
+            trace = outcome.entry.traceback or trace
         if status.tries >= retries or any(isinstance(each, Fatal) or id(each) in final for each in (error, *leaves)):
             beside = [each for each in self._raised if each.kind == "step" and each.began == self.began]
             names = [*(each.operation for each in causes + beside), *self.unseen]
-            return Ended("failed", now_ms, error=text, clears=bounded_names(names))
+            return Ended("failed", now_ms, error=text, clears=bounded_names(names), step=step, traceback=trace)
         pause_s = min(RETRY_S * 2 ** min(status.tries, 30), RETRY_MAX_S) * (0.75 + jitter / 2)
         latest = [each.operation for each in causes if each.began == self.began and each.kind != "question"]
-        return AttemptFailed(text, now_ms, now_ms + int(pause_s * 1000), bounded_names(latest))
+        return AttemptFailed(text, now_ms, now_ms + int(pause_s * 1000), bounded_names(latest), step, trace)
 
 
 def bounded_names(operations: Iterable[str]) -> tuple[str, ...]:

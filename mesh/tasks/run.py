@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import traceback
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from collections.abc import Awaitable, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec import Raw
 from msgspec.structs import replace
@@ -21,15 +21,21 @@ from mesh.core.node import CoreNode
 from mesh.keepers.errors import KeepersUnreachable, UnknownRecord
 from mesh.tasks import failures, values
 from mesh.tasks.attempt import CATCH_UP_S, CLEANUP_S, SLOW_WRITE_S, Attempt
+from mesh.tasks.children import Children
 from mesh.tasks.context import TaskContext
 from mesh.tasks.decisions import canceled
 from mesh.tasks.entries import NOTHING, AnyEntry, AttemptFailed, Ended, Filled, Released, Started, StateChanged
 from mesh.tasks.errors import Fatal, UnfitValue
 from mesh.tasks.format_2 import NEWER_FORM
-from mesh.tasks.operations import encoded
 from mesh.tasks.ownership import Ownership
+from mesh.tasks.replay import STEP_CHARS_MAX
 from mesh.tasks.status import Status
+from mesh.tasks.submission import encoded
+from mesh.tasks.tracebacks import traceback_of
 from mesh.tasks.wire import Offer
+
+if TYPE_CHECKING:
+    from mesh.tasks.engine import Engine
 
 WATCH_AFTER_S = 0.05  # a task that runs longer listens for commands
 OTHER_CODE_MS, OTHER_CODE_MAX_MS = 30_000, 3_600_000  # until it is offered again if the code does not fit it; doubled
@@ -48,14 +54,15 @@ class Run:
         self,
         node: CoreNode,
         context: Context,
+        engine: Engine,
         own: Ownership,
         functions: Sequence[TaskFunction],
         offer: Offer,
         me: str,
-        is_in_new_form: Callable[[str], Awaitable[bool]],
     ) -> None:
         self._node, self._context, self._functions, self._offer, self._me = node, context, functions, offer, me
-        self._is_in_new_form = is_in_new_form
+        self._engine = engine
+        self._children: Children | None = None
         self.own, self._journal = own, own.journal
         self.attempt: Attempt | None = None
         self._task: asyncio.Task[Any] | None = None
@@ -67,6 +74,12 @@ class Run:
     @property
     def status(self) -> Status:
         return self._journal.status
+
+    def children(self) -> Children:
+        """Created at first use."""
+        if self._children is None:
+            self._children = Children(self._engine, self._context, self.own)
+        return self._children
 
     async def go(self, *, is_granted: bool, is_own_offer: bool) -> None:
         """Own the task until it ends or moves. ``is_granted``: the journal is new, and needs no claim."""
@@ -87,6 +100,8 @@ class Run:
             self._bug = bug
         finally:
             journal.close()
+            if self._children is not None:
+                self._children.close()
             self.own.give_slot()
             if self._watching is not None:
                 self._watching.cancel()
@@ -115,7 +130,7 @@ class Run:
         function = choose(self._functions, self.status.version, has_started=self.status.starts > 0)
         if function is None:
             return
-        if journal.is_format_2 and not self.status.starts and await self._is_in_new_form(self.status.id):
+        if journal.is_format_2 and not self.status.starts and await self._engine.store.is_in_new_form(self.status.id):
             await self._finish(
                 Ended("failed", self._context.now_ms(), error=NEWER_FORM)
             )  # an older member repeated a key
@@ -145,6 +160,8 @@ class Run:
             self._watching = asyncio.get_running_loop().call_later(WATCH_AFTER_S, journal.watch)
         if arguments is not given:
             await self._unhurried(journal.write(Filled("", Raw(arguments))))
+        if self.status.child_records:
+            self.children().watch_all()
         while isinstance(entry := await self._attempt(function, arguments), AttemptFailed):
             if (last := await self._back_off(entry)) is not None:
                 await self._finish(last)
@@ -162,6 +179,13 @@ class Run:
     async def _finish(self, entry: AnyEntry) -> None:
         """Write the last entry. Until a majority has it, this node may have to write it again."""
         self.own.flush_reports()
+        if self._children is not None or self.status.attached:
+            if isinstance(entry, Ended):
+                self.own.give_slot()
+                await self.children().cancel_open()
+            self.children().close()
+        if isinstance(entry, Released):
+            entry = replace(entry, at_ms=self._context.now_ms())
         if self._watching is not None:
             self._watching.cancel()  # this write shows what others have written
         if isinstance(entry, Ended) and entry.state == "failed":  # another node counts ``keep`` from this time
@@ -186,9 +210,8 @@ class Run:
         if own.is_leaving and self.status.request.do != "cancel":
             return Released("its node takes no tasks")
         own.request_slot(force=True)
-        is_last = self.status.tries >= function.retries
-        attempt = self.attempt = Attempt(own, function.timeout, function.stalled, is_last=is_last)
-        context = TaskContext(attempt, restored, is_plain=not threads.is_async(function.call))
+        attempt = self.attempt = Attempt(own, function.timeout, function.stalled, retries=function.retries)
+        context = TaskContext(attempt, self.children, restored, is_plain=not threads.is_async(function.call))
         try:
             main = await attempt.run(function.call, function.parameters.read(values.decode(arguments), context))
         finally:
@@ -228,13 +251,22 @@ class Run:
         self._owes_cleanup = attempt.why == "timeout" and self.status.tries < function.retries
         if request.do == "cancel" and not self._owes_cleanup:
             return canceled(request.by, now_ms)
-        log.info("an attempt of the task %s (%s) failed", self.status.id, function.name, exc_info=error)
         jitter = self._context.rng("tasks").random()
-        verdict = attempt.errors.judge(error, self.status, retries=function.retries, now_ms=now_ms, jitter=jitter)
-        if isinstance(verdict, Ended):
-            log.warning(
-                "the task %s (%s) failed%s: %.300r", self.status.id, function.name, _place(error), verdict.error
-            )
+        verdict = attempt.errors.judge(
+            error, self.status, retries=function.retries, now_ms=now_ms, jitter=jitter, trace=traceback_of(error)
+        )
+        if not verdict.step and attempt.too_long is not None:
+            verdict = replace(verdict, step=attempt.running_step[:STEP_CHARS_MAX])
+        log.warning(
+            "%s %s (%s) failed%s%s: %.300r",
+            "the task" if isinstance(verdict, Ended) else "an attempt of the task",
+            self.status.id,
+            function.name,
+            f" in {verdict.step!r}" if verdict.step else "",
+            _place(error),
+            verdict.error,
+            exc_info=error,
+        )
         return verdict
 
     async def _back_off(self, failed: AttemptFailed) -> Ended | Released | None:

@@ -1,7 +1,8 @@
 """The status of a task, computed from its journal: the outcome of each operation, the state, and the events.
 
-An *operation* is a step, a ``once``, a question or a timer. It has a name, and at most one outcome. The state follows
-from the operations that are open, so there is no illegal sequence of entries: one that does not apply has no effect.
+An *operation* is a step, a ``once``, a question, a timer, the submission of a child, or a wait for one. It has a name,
+and at most one outcome. The state follows from the operations that are open, so there is no illegal sequence of
+entries: one that does not apply has no effect.
 """
 
 from __future__ import annotations
@@ -14,19 +15,26 @@ from msgspec import Raw
 
 from mesh.base.errors import MeshError
 from mesh.tasks.entries import (
+    NAMED,
     NOTHING,
+    TIMER,
     Answered,
     AnyEntry,
     Asked,
     AttemptFailed,
+    Awaited,
     Busy,
     Called,
     Cancelled,
     Checkpoint,
+    ChildCreated,
+    ChildEnded,
+    ChildStarted,
     Cleared,
     Command,
     Ended,
     Filled,
+    Joined,
     Migrated,
     OnceStarted,
     Progress,
@@ -41,13 +49,15 @@ from mesh.tasks.entries import (
     TimedOut,
     TimerFired,
     TimerStarted,
+    TryFailed,
     shown,
 )
 from mesh.tasks.errors import AlreadyAnswered, NotAsked, NotUncertain, TaskOver
+from mesh.tasks.timeline import CAUSES, ENTRIES_MAX, TIMED, TimelineEntry, timeline
 
 State: TypeAlias = Literal[
     "created", "pending", "scheduled", "initializing", "processing", "checkpointing", "paused", "waiting_input",
-    "waiting_auth", "retrying", "recovering", "completed", "failed", "canceled", "rejected",
+    "waiting_auth", "retrying", "recovering", "completed", "failed", "canceled", "rejected", "unknown",
 ]  # fmt: skip
 
 ENDED: frozenset[State] = frozenset({"completed", "failed", "canceled", "rejected"})
@@ -55,15 +65,7 @@ WAITING: frozenset[State] = frozenset({"scheduled", "paused", "waiting_input", "
 
 KEEP_MS, FAILED_KEEP_MS = 3_600_000, 7 * 86_400_000  # how long a task stays after its end, unless it has ``keep=``
 HEAD_CHARS_MAX = 1000  # of a progress text or a question in lists
-TIMER, NAMED = "\0", "name/"  # prefixes: of a timer among the operations, and of a timer that the function has named
 
-CAUSES = {
-    "closed": "its node ended",
-    "timeout": "its node did not answer",
-    "left": "its node left",
-    "lost": "its node was restarted",
-    "retry": "it was sent again",
-}
 UNKNOWN = Submitted("", "", NOTHING, 0, "")
 NO_REQUEST = Requested("resume")
 
@@ -92,21 +94,51 @@ class TaskEvent:
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """An attempt that failed."""
+    """An attempt that failed. ``step``: the step, question or child whose error led to that, or ""."""
 
     error: str
     at_ms: int
+    step: str = ""
+    traceback: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class ChildTask:
+    """One of ``TaskStatus.children``. ``name`` is its name in the parent, and ``task`` that of its function.
+
+    ``state`` is the state in which it ended. It is None until the parent has seen that; ``node.task(id)`` knows more.
+    """
+
+    name: str
+    id: str
+    task: str
+    detached: bool
+    state: str | None
+
+
+@dataclass(slots=True)
+class Child:
+    """What a journal has of a child. ``joins``: the waits in which the function has seen its end."""
+
+    started: ChildStarted
+    is_created: bool = False
+    end: ChildEnded | None = None
+    joins: set[str] = field(default_factory=set)
+
+
+Settling: TypeAlias = StepCompleted | StepFailed | Answered | TimedOut | TimerFired | ChildCreated | Joined
 
 
 class Outcome(NamedTuple):
     """How an operation ended. ``position``: of its entry in the journal."""
 
     position: int
-    entry: StepCompleted | StepFailed | Answered | TimedOut | TimerFired
+    entry: Settling
 
 
 class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """The summary of a task that is stored beside its journal, for lists and for assigning it. ``count``: entries."""
+    """The summary of a task that is stored beside its journal, for lists and for assigning it. ``count``: entries.
+    ``is_joining``: it waits for a child. ``has_attached``: it has children that must be canceled at its end."""
 
     name: str
     namespace: str
@@ -138,6 +170,11 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     left: str = ""
     count: int = 0
     is_migrated: bool = False
+    start_ms: int | None = None
+    agent: str | None = None
+    parent: str | None = None
+    is_joining: bool = False
+    has_attached: bool = False
 
 
 decode_head = msgspec.msgpack.Decoder(Head).decode
@@ -151,7 +188,8 @@ class Status:
     ``begun``, ``resolved``, ``questions``, ``timers``, ``waits``, ``unnamed``, ``checkpoint``, ``deaths``, ``silent``,
     ``releases``, ``keep_ms``, ``request``, ``accepted``, ``is_busy``, ``is_paused``, ``is_orphaned``, ``is_migrated``,
     ``is_retried``, ``was_resolved``, ``backoff``, ``released``, ``end``, ``waiting_state``, ``left``, ``wishes``,
-    ``sealed_keep_ms``, ``head``, ``show``, ``refusal``, ``has_failed``, ``apply``.
+    ``sealed_keep_ms``, ``head``, ``show``, ``refusal``, ``has_failed``, ``apply``, ``child_records``, ``attached``,
+    ``retries``, ``failed_tries``, ``timed``, ``omitted``, ``omitted_owner``, ``is_joining``, ``is_stale``.
     """
 
     id: str
@@ -178,11 +216,18 @@ class Status:
     resolved: set[str] = field(default_factory=set)  # those whose result a person has given
     questions: dict[str, Asked] = field(default_factory=dict)  # all that were asked
     timers: dict[str, TimerStarted] = field(default_factory=dict)
-    waits: dict[str, None] = field(default_factory=dict)  # questions and timers that the current attempt waits for
-    unnamed: dict[str, None] = field(default_factory=dict)  # timers without a name of their own
+    waits: dict[str, None] = field(default_factory=dict)  # what the current attempt waits for
+    unnamed: dict[str, None] = field(default_factory=dict)  # timers and waits for children without a name of their own
+    failed_tries: dict[str, tuple[int, TryFailed]] = field(default_factory=dict)  # of open steps: how many, the last
+    child_records: dict[str, Child] = field(default_factory=dict)
+    attached: dict[str, Child] = field(default_factory=dict)  # those that are open, and not detached
+    retries: int = 0  # how often it was sent again
+    timed: list[AnyEntry] = field(default_factory=list)  # the last entries, for the timeline
+    omitted: int = 0  # such entries before these
+    omitted_owner: str = ""
     checkpoint: Raw | None = None
     attempts: list[Attempt] = field(default_factory=list)
-    """The failed attempts, each with its ``error`` and its wall-clock time ``at_ms``."""
+    """The failed attempts, each with its ``error``, ``step``, ``traceback`` and wall-clock time ``at_ms``."""
     tries: int = 0
     """The number of failed attempts since the task was submitted, or since the last ``retry``."""
     deaths: int = 0  # owners whose process ended while they ran it, since its last progress
@@ -219,7 +264,7 @@ class Status:
         if self.released is not None and self.request.do == "pause":
             return "paused"
         if not self.starts or self.released is not None or self.is_retried:
-            return "created" if self.task is UNKNOWN else "pending"
+            return "unknown" if self.task is UNKNOWN else "pending"
         if self.is_orphaned:
             return "recovering"
         if self.is_paused:
@@ -231,7 +276,39 @@ class Status:
         """The state that follows from the open operations alone."""
         if not self.waits:
             return "processing"
-        return "waiting_input" if self.question is not None else "processing" if self.is_busy else "scheduled"
+        if self.question is not None:
+            return "waiting_input"
+        return "processing" if self.is_busy or self.is_joining else "scheduled"
+
+    @property
+    def is_joining(self) -> bool:
+        """Whether the function waits for a child."""
+        return bool(self.child_records) and any(each[:1] == TIMER and each not in self.timers for each in self.waits)
+
+    @property
+    def parent(self) -> str | None:
+        """The id of the task that submitted this one with ``ctx.submit``, or None."""
+        return self.task.parent
+
+    @property
+    def children(self) -> list[ChildTask]:
+        """The tasks that this one has submitted with ``ctx.submit``, in that order."""
+        found = ((each.started, each.end) for each in self.child_records.values() if each.is_created)
+        return [
+            ChildTask(it.name, it.id, it.task, it.is_detached, None if end is None else end.state) for it, end in found
+        ]
+
+    def is_stale(self, child: Child) -> bool:
+        """Whether the task was sent again since it started ``child``, which has no end that counts."""
+        return child.end is None and child.started.retries < self.retries
+
+    @property
+    def timeline(self) -> list[TimelineEntry]:
+        """What the task has done, with times and durations, in the order in which that was recorded.
+
+        A step appears when it has ended. Of a long task only the last 1,000 to 2,000 entries of its journal are used.
+        """
+        return [] if self.task is UNKNOWN else timeline(self.task, self.timed, self.omitted, self.omitted_owner)
 
     @property
     def is_over(self) -> bool:
@@ -269,7 +346,9 @@ class Status:
         """When the task continues by itself, in milliseconds since 1970, or None."""
         if (delayed := self.released or self.backoff) is not None:
             return delayed.next_ms
-        return min((self.timers[each].until_ms for each in self.waits if each[:1] == TIMER), default=None)
+        if not self.starts and self.end is None:
+            return self.task.start_ms
+        return min((self.timers[each].until_ms for each in self.waits if each in self.timers), default=None)
 
     @property
     def result(self) -> Any:
@@ -337,6 +416,11 @@ class Status:
             left=self.left[:HEAD_CHARS_MAX] or (CAUSES["retry"] if self.is_retried else ""),
             count=self.count,
             is_migrated=self.is_migrated,
+            start_ms=None if self.starts or self.attempts else task.start_ms,
+            agent=task.agent,
+            parent=task.parent,
+            is_joining=self.is_joining,
+            has_attached=bool(self.attached),
         )
 
     def show(self, entry: AnyEntry, loaded: AnyEntry) -> None:
@@ -385,6 +469,7 @@ class Status:
             if self.refusal(entry) is None:
                 self.accepted.add(entry.id)
                 self._apply_command(entry)
+                self._note_time(entry)
         elif isinstance(entry, Migrated):
             self.is_migrated = True
         elif self.end is None:
@@ -395,7 +480,17 @@ class Status:
             self._retry()
             self._apply(entry)
 
+    def _note_time(self, entry: Any) -> None:
+        if type(entry) in TIMED:
+            if len(self.timed) == ENTRIES_MAX:
+                older, self.timed = self.timed[: ENTRIES_MAX // 2], self.timed[ENTRIES_MAX // 2 :]
+                self.omitted += len(older)
+                owners = (each.node for each in reversed(older) if isinstance(each, Started))
+                self.omitted_owner = next(owners, self.omitted_owner)
+            self.timed.append(entry)
+
     def _apply(self, entry: AnyEntry | None) -> None:
+        self._note_time(entry)
         match entry:
             case Submitted():
                 self.task, self.version = entry, entry.version
@@ -458,13 +553,43 @@ class Status:
                 self.is_busy = entry.is_busy
             case AttemptFailed():
                 self._leave_attempt()
-                self.attempts.append(Attempt(entry.error, entry.at_ms))
+                self.attempts.append(Attempt(entry.error, entry.at_ms, entry.step, entry.traceback))
                 self.backoff, self.tries = entry, self.tries + 1
                 self._forget(entry.clears)
                 self._event(entry.error)
             case Released():
                 self.released, self.releases = entry, self.releases + 1
                 self._event(entry.reason)
+            case TryFailed(name=name):
+                self.failed_tries[name] = self.failed_tries.get(name, (0,))[0] + 1, entry
+                self.frontier = name
+            case ChildStarted() | ChildCreated() | ChildEnded() | Awaited() | Joined():
+                self._apply_to_child(entry)
+
+    def _apply_to_child(self, entry: ChildStarted | ChildCreated | ChildEnded | Awaited | Joined) -> None:
+        children = self.child_records
+        match entry:
+            case ChildStarted(name=name):
+                if name not in children or children[name].started.id != entry.id:
+                    children[name] = Child(entry)
+                children[name].started, self.frontier = entry, name
+                if not entry.is_detached and children[name].end is None:
+                    self.attached[name] = children[name]
+            case ChildCreated(name=name) if name in children:
+                children[name].is_created = True
+                self._settle(name, entry, name)
+            case ChildEnded(name=name) if name in children and children[name].started.id == entry.id:
+                if children[name].end is None:
+                    children[name].end = entry
+                    self.attached.pop(name, None)
+                    self._work_event(f"{name}: {entry.state}")
+            case Awaited(operation=operation) if operation not in self.outcomes:
+                self._note_timer(operation)
+                self.waits[operation], self.frontier = None, operation
+            case Joined(operation=operation) if entry.child in children:
+                self._note_timer(operation)
+                children[entry.child].joins.add(operation)
+                self._settle(operation, entry, None)
 
     def _apply_command(self, command: Command) -> None:
         match command:
@@ -489,7 +614,7 @@ class Status:
                 self.request = command
 
     def _start(self, entry: Started) -> None:
-        if self.state not in WAITING or self.is_busy:
+        if (self.state not in WAITING and not self.is_joining) or self.is_busy:
             if entry.cause in ("closed", "lost"):
                 self.deaths += 1
             elif entry.cause == "timeout" and self.epoch[1]:
@@ -512,16 +637,21 @@ class Status:
         if entry.state == "completed":
             self.progress = 1.0
         elif entry.state == "failed":
-            self.attempts.append(Attempt(entry.error, entry.at_ms))
+            self.attempts.append(Attempt(entry.error, entry.at_ms, entry.step, entry.traceback))
         self._event(entry.error, entry.stored)
 
     def _retry(self) -> None:
         assert self.end is not None
-        self._forget(self.end.clears)
+        self._forget(self.end.clears, with_children=True)
+        for child in self.child_records.values():
+            if child.end is not None and child.end.state != "completed" and not child.joins:
+                child.end = None  # nothing that stays has followed from it
+        self.failed_tries.clear()
+        self.retries += 1
         self.end, self.is_retried, self.request = None, True, NO_REQUEST
         self.tries, self.deaths, self.silent = 0, 0, ()
 
-    def _forget(self, operations: tuple[str, ...]) -> None:
+    def _forget(self, operations: tuple[str, ...], *, with_children: bool = False) -> None:
         """Let operations run again that failed or were cancelled. A ``once`` that has begun never does."""
         for each in operations:
             self.cancelled.pop(each, None)
@@ -530,12 +660,15 @@ class Status:
             if isinstance(entry := self.outcomes[each].entry, StepFailed | TimedOut):
                 del self.outcomes[each]
                 self.questions.pop(each, None)
-                self._forget(entry.causes if isinstance(entry, StepFailed) else ())
+                self._forget(entry.causes if isinstance(entry, StepFailed) else (), with_children=with_children)
+            elif with_children and isinstance(entry, Joined):
+                del self.outcomes[each]
+                self.child_records[entry.child].joins.discard(each)
 
     def _settle(
         self,
         operation: str,
-        entry: StepCompleted | StepFailed | Answered | TimedOut | TimerFired,
+        entry: Settling,
         text: str | None,
         stored: Raw = NOTHING,
     ) -> None:
@@ -544,6 +677,7 @@ class Status:
             return
         self.outcomes[operation], self.frontier = Outcome(self.count, entry), operation
         self.waits.pop(operation, None)
+        self.failed_tries.pop(operation, None)
         self.deaths, self.silent, self.releases = 0, (), 0
         if text is not None:
             self._work_event(text, stored)

@@ -20,7 +20,7 @@ Id: TypeAlias = Annotated[str, Meta(max_length=256)]
 Order: TypeAlias = tuple[int, int, str]  # priority, time of submission in ms, id: the smallest is first
 Free: TypeAlias = tuple[str, str, str, int]  # namespace, agent, task, and how many of them it can begin
 
-Waiting: TypeAlias = tuple[str, str, Order]  # namespace and name of a task
+Waiting: TypeAlias = tuple[str, str, Order]  # namespace and name of a task; "AGENT/NAME" if it is for one agent
 
 
 class Offer(msgspec.Struct, array_like=True, frozen=True):

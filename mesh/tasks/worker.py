@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -22,9 +22,12 @@ from mesh.tasks.journal import Journal
 from mesh.tasks.ownership import Ownership
 from mesh.tasks.run import Run
 from mesh.tasks.slots import Slots
-from mesh.tasks.store import TaskStore
+from mesh.tasks.status import Status
 from mesh.tasks.wire import FREE, HELD, OFFER, Free, Offer, Offers, Taken, Waiting
 from mesh.transport.identity import NodeId
+
+if TYPE_CHECKING:
+    from mesh.tasks.engine import Engine
 
 GATHER_S = 0.002  # slots that become free within this time are one message
 ANSWER_S = 1.0
@@ -38,8 +41,8 @@ log = logging.getLogger("gossamer.tasks")
 class Worker:
     """The tasks that one node owns."""
 
-    def __init__(self, node: CoreNode, context: Context, store: TaskStore) -> None:
-        self._node, self._context, self._store = node, context, store
+    def __init__(self, node: CoreNode, context: Context, engine: Engine) -> None:
+        self._node, self._context, self._engine, self._store = node, context, engine, engine.store
         self._me = str(node.id)
         self._functions: dict[tuple[str, str, str], dict[str | None, tuple[TaskFunction, Slots]]] = {}  # by version
         self.runs: dict[str, Run] = {}
@@ -89,10 +92,8 @@ class Worker:
         journal = self._journal(offer, row)
         is_granted = journal.status.count > 0
         slots.take()
-        own = Ownership(journal, slots, self._store.records.clock)
-        run = self.runs[offer.id] = Run(
-            self._node, self._context, own, functions, offer, self._me, self._store.is_in_new_form
-        )
+        own = Ownership(journal, slots, self._store.records.clock, self._context.now_ms)
+        run = self.runs[offer.id] = Run(self._node, self._context, self._engine, own, functions, offer, self._me)
         self._handles[offer.id] = self._context.spawn(
             self._run(run, offer, row, is_granted, is_own), f"task {offer.name}"
         )
@@ -110,16 +111,17 @@ class Worker:
         try:
             await run.go(is_granted=is_granted, is_own_offer=is_own)
             if run.bug is not None:
-                await self._fail(self._journal(offer, row and Row(row.header, [])), run.bug)
+                await self._fail(self._journal(offer, row and Row(row.header, [])), run.status, run.bug)
         finally:
             del self.runs[offer.id], self._handles[offer.id]
             self._ended.set()
 
-    async def _fail(self, journal: Journal, bug: Exception) -> None:
+    async def _fail(self, journal: Journal, status: Status, bug: Exception) -> None:
         """End a task with an internal error. Left to its coordinator, it would look like the death of this node."""
         log.error("the task %s failed through an internal error", journal.status.id, exc_info=bug)
         error = f"internal error: {failures.describe(bug).text}"
         with suppress(MeshError):
+            await self._engine.cancel_children(status)
             await journal.finish(Ended("failed", self._context.now_ms(), error=error))
 
     async def _on_held(self, request: Request[list[str]]) -> list[str]:
@@ -143,7 +145,12 @@ class Worker:
         """The coordinator of the task that is next, of those for which there is a slot."""
         if not self._waiting:
             return None
-        free = {(namespace, task) for namespace, _, task, slots in self._free() if slots > 0}
+        free = {
+            (namespace, name)
+            for namespace, agent, task, slots in self._free()
+            if slots > 0
+            for name in (task, f"{agent}/{task}")
+        }
         firsts = [
             (order, node)
             for node, waiting in self._waiting.items()

@@ -166,7 +166,8 @@ REFUSED: dict[str, type[Exception]] = {
     "Node.redeliver": NoSuchLetter, "Node.retire": ValueError, "Node.start": RuntimeError,
     "TaskHandle.resolve": TaskOver, "TaskHandle.retry": TaskOver,
 }  # fmt: skip
-INTERNAL = {"Subscription.put", "Watch.feed", "Quota.share", "Quota.release"}  # called by the node, not by programs
+# Called by the node, not by programs.
+INTERNAL = {"Subscription.put", "Watch.feed", "Quota.share", "Quota.release", "TaskHandle.stored_result"}
 ELSEWHERE = {"Node.stop"}  # the fixture
 
 

@@ -364,7 +364,7 @@ def test_the_next_try_of_a_step_begins_when_the_calls_of_the_last_have_ended(wor
                     group.create_task(flaky())
 
         await ctx.sleep(60.0)
-        await ctx.step("outer", outer)
+        await ctx.options(retries=2).step("outer", outer)
 
     one = OneNode(world, job, retries=0)
     if kind == "once" and how != "gather":  # the function has cut it short

@@ -1,0 +1,20 @@
+"""Gives the result of a call or a task the type that its caller asks for with ``returns=``."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from mesh.agents.errors import UnexpectedResult
+from mesh.agents.values.converter import converter_of
+from mesh.agents.values.hints import type_name
+
+
+def as_type(value: Any, returns: Any, source: str) -> Any:
+    """``value``, which consists of plain values, as the type ``returns``; unchanged if that is None. Raises
+    ``UnexpectedResult``, which names ``source``."""
+    if returns is None or returns is Any:
+        return value
+    try:
+        return converter_of(returns).convert(value)
+    except Exception as wrong:  # validators of the application raise anything
+        raise UnexpectedResult(source, type_name(returns), str(wrong), value) from wrong

@@ -1,0 +1,25 @@
+"""Lets a task give up its slot while it waits for something that is not a call of its context."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from contextvars import ContextVar
+from typing import Any, Protocol, TypeVar
+
+T = TypeVar("T")
+
+
+class SlotHolder(Protocol):
+    async def without_slot(self, work: Coroutine[Any, Any, T]) -> T:
+        """Wait for ``work``, and then for a slot."""
+
+
+HOLDER: ContextVar[Callable[[], SlotHolder | None] | None] = ContextVar("gossamer.slot", default=None)
+"""A weak reference to the attempt whose function is running."""
+
+
+def without_slot(work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+    """``work``. If the function of a task awaits it, the task holds no slot for it meanwhile."""
+    reference = HOLDER.get()
+    holder = None if reference is None else reference()
+    return work if holder is None else holder.without_slot(work)

@@ -1,0 +1,283 @@
+"""Child tasks: how the owner of a task creates them, records their ends, and cancels them.
+
+The parent's journal names a child's id, with a majority, before the child exists. So every later owner means the same
+child, and can cancel it. The owner copies each child's end into that journal, whether the function waits for it or not.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from contextvars import Context as Variables
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from msgspec import Raw
+from msgspec.structs import replace
+
+from mesh.base.errors import Closed
+from mesh.core.extension import Context
+from mesh.keepers.errors import KeepersUnreachable
+from mesh.tasks.attempt import Attempt
+from mesh.tasks.entries import Awaited, ChildCreated, ChildEnded, ChildStarted, Joined
+from mesh.tasks.errors import TaskCanceled, TaskFailed, TaskOver, TasksFull, UnknownTask
+from mesh.tasks.handle import Result, TaskHandle
+from mesh.tasks.operations import outcome_of
+from mesh.tasks.ownership import Ownership
+from mesh.tasks.replay import Operation
+from mesh.tasks.status import Child, Outcome, Status
+from mesh.tasks.submission import Submission
+from mesh.transport.tasks import start_later
+
+if TYPE_CHECKING:
+    from mesh.tasks.engine import Engine
+
+AGAIN_S, AGAIN_MAX_S = 0.5, 8.0  # pauses while keepers are away or too many tasks are pending, doubled
+CANCELS_AT_ONCE = 32
+
+T = TypeVar("T")
+
+log = logging.getLogger("gossamer.tasks")
+
+
+class ChildHandle(TaskHandle[Result]):
+    """The handle that ``ctx.submit`` returns. Its result comes from the parent's journal, through ``join``."""
+
+    def __init__(self, tasks: Engine, id: str, returns: Any, join: Callable[[], Coroutine[Any, Any, bytes]]) -> None:
+        super().__init__(tasks, id, returns=returns)
+        self._join = join
+
+    def _wait_for_result(self, timeout: float | None) -> Coroutine[Any, Any, bytes]:
+        return self._join() if timeout is None else self._within(self._join(), timeout)
+
+    async def cancel(self, by: str = "") -> None:
+        """A replay repeats this call, so a child that has ended is no error."""
+        with suppress(TaskOver, UnknownTask):
+            await super().cancel(by)
+
+
+class Children:
+    """The children of one task, while this node owns it."""
+
+    def __init__(self, engine: Engine, context: Context, own: Ownership) -> None:
+        self.engine, self._context, self._own = engine, context, own
+        self._members = engine.store.records.members
+        self._watching: dict[str, asyncio.Task[None]] = {}  # by id
+        self._creating: set[asyncio.Task[Any]] = set()
+        self._is_closed = False
+
+    @property
+    def _status(self) -> Status:
+        return self._own.journal.status
+
+    # -- creating ----------------------------------------------------------------------------------------------------
+
+    async def submit(self, attempt: Attempt, operation: Operation, submission: Submission, *, detached: bool) -> str:
+        """Create the child, or replay that. Returns its id."""
+        name = operation.name
+
+        async def perform() -> Outcome:
+            await self._create(attempt, operation, submission, detached)
+            return await outcome_of(attempt, operation)
+
+        outcome = await attempt.outcome(operation, perform)
+        child = self._status.child_records.get(name)
+        is_due = child is None or not child.is_created or self._status.is_stale(child)  # as after a retry
+        if is_due and (child is None or self._status.request.do != "cancel"):
+            await self._create(attempt, operation, submission, detached)
+        await attempt.deliver(operation, outcome)
+        return self._status.child_records[name].started.id
+
+    async def _create(self, attempt: Attempt, operation: Operation, submission: Submission, detached: bool) -> None:
+        name, child = operation.name, self._status.child_records.get(operation.name)
+        started = None if child is None else child.started
+        if child is not None and child.is_created and self._status.is_stale(child):
+            with attempt.waiting(operation):
+                is_alive = await _patiently(lambda: self._send_again(child.started.id))
+            if is_alive:
+                await attempt.write(operation, replace(child.started, retries=self._status.retries))
+                self._watch(name, self.engine.task(child.started.id))
+                return
+            started = None
+        id = self.engine.new_id() if started is None else started.id
+        submission, pause = replace(submission, id=id, parent=self._status.id), AGAIN_S
+        while True:
+            if self._may_create(submission, started):
+                is_first, keepers = started is None, self._members.place(id)
+                at_ms = self._context.now_ms() if started is None else started.at_ms
+                started = ChildStarted(name, id, submission.name, detached, at_ms, keepers, self._status.retries)
+                await attempt.write(operation, started, decision=True)
+                attempt.check(operation)
+                creating = start_later(self._store(submission, keepers, is_first), "child task", context=Variables())
+                self._creating.add(creating)
+                creating.add_done_callback(self._creating.discard)
+                if (handle := await attempt.written(operation, creating)) is not None:
+                    await attempt.write(operation, ChildCreated(name))
+                    self._watch(name, handle)
+                    return
+            await attempt.wait(operation, lambda: False, pause)
+            await attempt.safe_point(operation)
+            pause = min(2 * pause, AGAIN_MAX_S)
+
+    def _may_create(self, submission: Submission, earlier: ChildStarted | None) -> bool:
+        """Not while too many tasks are pending, nor while an earlier try may have succeeded behind a cut."""
+        if self._own.journal.lacks_majority() or (earlier is not None and self.engine.are_cut_off(earlier.keepers)):
+            return False
+        try:
+            self.engine.admit(submission.namespace, submission.id or "")
+        except TasksFull:
+            return False
+        return True
+
+    async def _store(self, submission: Submission, keepers: tuple[bytes, ...], is_first: bool) -> TaskHandle | None:
+        """Create it on ``keepers``, where the next owner looks for it. None: that has to be tried again."""
+        id, loop = submission.id or "", asyncio.get_running_loop()
+        if self._members.place(id) != keepers:
+            return None
+
+        def on_members() -> None:
+            if self._members.place(id) != keepers and not limit.expired():
+                limit.reschedule(loop.time())
+
+        with suppress(KeepersUnreachable, TimeoutError):
+            async with asyncio.timeout(None) as limit:
+                end = self._context.on_members(on_members)
+                try:
+                    return await self.engine.create(submission, is_first=is_first, is_admitted=True)
+                finally:
+                    end()
+        return None
+
+    async def _send_again(self, id: str) -> bool:
+        """The parent was retried: retry this child too if it has failed. Returns False if it can have no result."""
+        handle = self.engine.task(id)
+        try:
+            status = await handle.refresh()
+            if status.request.do == "cancel" and not status.is_over:
+                with suppress(TaskFailed):
+                    await handle.stored_result(is_firm=True)
+                status = handle.known
+            if status.state == "failed" and not status.is_final:
+                with suppress(TaskOver):
+                    await handle.retry(f"its parent {self._status.id}")
+                return True
+        except UnknownTask:
+            return False
+        return not status.is_over or status.state == "completed"
+
+    # -- their ends --------------------------------------------------------------------------------------------------
+
+    def watch_all(self) -> None:
+        """Follow the children that earlier owners have created."""
+        for name, child in self._status.child_records.items():
+            if child.is_created and child.end is None and not self._status.is_stale(child):
+                self._watch(name, self.engine.task(child.started.id))
+
+    def _watch(self, name: str, handle: TaskHandle) -> None:
+        if handle.id not in self._watching and not self._is_closed:
+            work = self._record_end(name, handle)
+            self._watching[handle.id] = start_later(work, "end of a child task", context=Variables())
+
+    async def _record_end(self, name: str, handle: TaskHandle) -> None:
+        id, own = handle.id, self._own
+        try:
+            stored = await _patiently(lambda: handle.stored_result(is_firm=True))
+            entry = ChildEnded(name, id, "completed", handle.known.ended_ms or 0, Raw(stored))
+        except TaskFailed as failed:
+            entry = ChildEnded(name, id, failed.state, handle.known.ended_ms or 0, error=failed.error)
+        except UnknownTask as unknown:
+            entry = ChildEnded(name, id, "unknown", 0, error=str(unknown))
+        except Closed:
+            return
+        except Exception as bug:
+            log.exception("the end of the task %s, a child of %s, cannot be read", id, self._status.id)
+            entry = ChildEnded(name, id, "failed", 0, error=f"its end cannot be read: {bug!r:.1000}")
+        own.flush_reports()
+        await own.journal.write(entry)
+        del self._watching[id]
+        own.notify()
+
+    async def join(self, attempt: Attempt, operation: Operation, name: str) -> bytes:
+        """Wait for the child ``name``, or replay that. Returns its encoded result, or raises its failure."""
+
+        def end_of() -> ChildEnded | None:
+            return self._status.child_records[name].end
+
+        async def perform() -> Outcome:
+            if end_of() is None:
+                attempt.add(Awaited(operation.name))
+                await attempt.wait(operation, end_of)
+            await attempt.write(operation, Joined(operation.name, name))
+            return await outcome_of(attempt, operation)
+
+        try:
+            outcome = await attempt.outcome(operation, perform)
+            while (end := end_of()) is None:
+                await attempt.wait(operation, end_of)
+            stored = await attempt.load(operation, end.stored)
+            await attempt.deliver(operation, outcome)
+        finally:
+            attempt.names.wake(operation.name)
+        if end.state == "completed":
+            return stored
+        kind, task = TaskCanceled if end.state == "canceled" else TaskFailed, self._status.child_records[name].started
+        error = UnknownTask(end.id) if end.state == "unknown" else kind(end.id, task.task, end.state, end.error)
+        attempt.errors.add(operation.name, error, "step", name)
+        raise error
+
+    # -- the end of the parent ---------------------------------------------------------------------------------------
+
+    async def cancel_open(self) -> None:
+        """The task is about to end: cancel its children that are open and not detached."""
+        self._stop_watching()
+        if self._creating:
+            await asyncio.wait(self._creating)
+        if self._status.attached:
+            await self._own.journal.write(None, decision=True)  # the end of a minority must not cancel anything
+            await cancel_children(self.engine, self._status)
+
+    def _stop_watching(self) -> None:
+        self._is_closed = True
+        for each in self._watching.values():
+            each.cancel()
+        self._watching.clear()
+
+    def close(self) -> None:
+        """This node no longer runs the task."""
+        self._stop_watching()
+        for each in [*self._creating]:
+            each.cancel()
+
+
+async def cancel_children(engine: Engine, parent: Status) -> None:
+    """Return when a majority of its keepers has a cancel for each attached child, however long they are away."""
+    left = iter([*parent.attached.values()])
+
+    async def cancel(child: Child) -> None:
+        handle = engine.task(child.started.id)
+        try:
+            await handle.cancel(f"the end of its parent {parent.id}")
+        except (TaskOver, UnknownTask):
+            pass
+        except KeepersUnreachable:
+            if child.is_created or handle.known.count or engine.are_cut_off(child.started.keepers):
+                raise
+
+    async def cancel_next() -> None:
+        for child in left:
+            await _patiently(lambda child=child: cancel(child))  # type: ignore[misc]
+
+    await asyncio.gather(*(cancel_next() for _ in range(min(CANCELS_AT_ONCE, len(parent.attached)))))
+
+
+async def _patiently(work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    """The result of ``work``, which is repeated while keepers are away."""
+    pause = AGAIN_S
+    while True:
+        try:
+            return await work()
+        except KeepersUnreachable as away:
+            log.info("a task waits for the keepers of its child: %s", away)
+        await asyncio.sleep(pause)
+        pause = min(2 * pause, AGAIN_MAX_S)

@@ -1,0 +1,144 @@
+"""Checks and encodes what ``submit`` was given. This needs no node, and does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import datetime, timedelta
+from typing import Any
+
+import msgspec
+
+from mesh.agents.parameters import ArgumentsRefused
+from mesh.agents.records import check_word
+from mesh.agents.values.fields import has_fields
+from mesh.agents.values.hints import Unresolved
+from mesh.tasks import values
+from mesh.tasks.entries import NOTHING, PRIORITIES, Priority
+from mesh.tasks.errors import UnfitValue
+
+SECONDS_MAX = 1e11  # 3,000 years: a longer time is as long
+
+
+class Submission(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """A task that is not stored yet. ``stored`` and ``stored_about`` are encoded values.
+
+    Its id follows from ``key``, or else is ``id``, or else is new. It starts after ``delay_ms``, or at the wall-clock
+    time ``start_ms``. ``at_ms``: the time of a schedule that it stands for. ``parent``: the id of a task.
+    """
+
+    name: str
+    namespace: str = "default"
+    stored: bytes = bytes(NOTHING)
+    stored_about: bytes = bytes(NOTHING)
+    key: str | None = None
+    fingerprint: bytes = b""
+    priority: int = 1
+    version: str | None = None
+    agent: str | None = None
+    ttl_ms: int = 0
+    delay_ms: int = 0
+    start_ms: int | None = None
+    at_ms: int | None = None
+    by: str = ""
+    id: str | None = None
+    parent: str | None = None
+
+
+def prepare(
+    task: str | Callable[..., Any],
+    arguments: Any = None,
+    *,
+    key: str | None = None,
+    namespace: str = "default",
+    priority: Priority = "normal",
+    ttl: float | timedelta | None = None,
+    version: str | int | None = None,
+    about: Any = None,
+    delay: float | timedelta | None = None,
+    at: datetime | None = None,
+    agent: str | None = None,
+    returns: Any = None,
+    at_ms: int | None = None,
+    by: str = "",
+    id: str | None = None,
+) -> tuple[Submission, Any]:
+    """The submission, and the type of its result or None. Raises ``ValueError``, ``TypeError`` and ``UnfitValue``.
+
+    A function with ``@agent.task`` gives its name. Its namespace, version and return annotation are the defaults.
+    """
+    stored = encoded(arguments, "the arguments")
+    if callable(task):
+        owner, function = getattr(task, "task", (None, None))
+        if owner is None or function is None:
+            raise TypeError(f"{task!r:.200} is no task: give a function that has the decorator @agent.task, or a name")
+        task, namespace = function.name, owner.namespace if namespace == "default" else namespace
+        if version is None or str(version) == function.version:
+            try:
+                function.parameters.read(values.decode(stored), None)
+            except ArgumentsRefused as wrong:
+                raise UnfitValue(f"the arguments of the task {task!r}", str(wrong)) from None
+            version = function.version
+        if returns is None and (annotated := values.result_type(function.call)) is not Unresolved:
+            returns = annotated
+    name = check_word("task", task)
+    check_word("namespace", namespace)
+    if priority not in PRIORITIES:
+        raise ValueError(f"a priority is one of {', '.join(PRIORITIES)}, not {priority!r}")
+    if key is not None and not isinstance(key, str):
+        raise TypeError(f"a key is a str, not {key!r:.80}")
+    if version is not None and len(str(version)) > 64:
+        raise ValueError(f"a version has at most 64 characters, not {version!r:.80}")
+    if delay is not None and at is not None:
+        raise ValueError("give `delay` or `at`, not both")
+    for each in arguments.values() if isinstance(arguments, dict) else (arguments,):
+        if has_fields(type(each)):  # a model may leave out a field, or change it again when it is read
+            encoded(each, "the arguments", type(each))
+    submission = Submission(
+        name=name,
+        namespace=namespace,
+        stored=stored,
+        stored_about=encoded(about, "`about`"),
+        key=key,
+        fingerprint=b"" if key is None else values.fingerprint(arguments),
+        priority=PRIORITIES[priority],
+        version=None if version is None else str(version) or None,
+        agent=None if agent is None else check_word("agent", agent),
+        ttl_ms=0 if ttl is None else max(1, round(positive_seconds("ttl", ttl) * 1000)),
+        delay_ms=0 if delay is None else round(seconds("a delay", delay) * 1000),
+        start_ms=None if at is None else _wall_ms(at),
+        at_ms=at_ms,
+        by=by,
+        id=id,
+    )
+    return submission, returns
+
+
+def encoded(value: Any, what: str, wanted: Any = Any) -> bytes:
+    """``value`` as it is recorded. Raises ``UnfitValue``, which names it as ``what``."""
+    try:
+        return values.encode(value, wanted)
+    except values.ValueUnfit as wrong:
+        raise UnfitValue(what, str(wrong)) from None
+
+
+def seconds(what: str, given: float | timedelta) -> float:
+    """A duration in seconds; a negative one is 0. Raises ``TypeError``, which names it as ``what``."""
+    found = given.total_seconds() if isinstance(given, timedelta) else given
+    if not isinstance(found, int | float) or found != found:
+        raise TypeError(f"{what} is a number of seconds or a timedelta, not {given!r:.80}")
+    return min(max(0.0, found), SECONDS_MAX)
+
+
+def positive_seconds(what: str, given: float | timedelta) -> float:
+    """The same for a duration above 0. Raises also ``ValueError``."""
+    if given != given or not (found := seconds(what, given)):
+        raise ValueError(f"{what} is a number of seconds above 0, or None, not {given!r}")
+    return found
+
+
+def _wall_ms(at: datetime) -> int:
+    if not isinstance(at, datetime):
+        raise TypeError(f"`at` is a datetime with a time zone, not {at!r:.80}; for a duration use `delay`")
+    if at.utcoffset() is None:
+        raise ValueError(f"`at` needs a time zone, since nodes may be in different ones: {at!r} has no `tzinfo`")
+    return round(at.timestamp() * 1000)

@@ -1,0 +1,117 @@
+"""The tries of a step, its time limit, and what is recorded of its failures."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import timedelta
+from itertools import pairwise
+from typing import Any
+
+import pytest
+
+from gossamer import Agent, QuotaExceeded, TaskContext, TaskFailed
+from gossamer.sim import World
+from tests.mesh.tasks.support import owner_of, result_of, start, submit
+
+
+class Failing:
+    """A task whose step raises ``KeyError`` after ``seconds``. ``tries``: when each one began."""
+
+    def __init__(self, options: dict[str, Any], kind: str = "step", seconds: float = 0.0, **of_task: Any) -> None:
+        self.options, self.kind, self.seconds, self.of_task = options, kind, seconds, of_task
+        self.tries: list[float] = []
+
+    def __call__(self, agent: Agent) -> None:
+        async def read_the_total() -> int:
+            self.tries.append(asyncio.get_running_loop().time())
+            await asyncio.sleep(self.seconds)
+            return {}["total"]
+
+        @agent.task("job", **self.of_task)
+        async def job(ctx: TaskContext) -> int:
+            return await getattr(ctx.options(**self.options) if self.options else ctx, self.kind)(
+                "read", read_the_total
+            )
+
+
+@pytest.mark.parametrize(
+    ("failing", "gaps", "error"),
+    [
+        (Failing({}, retries=0), [], "KeyError"),
+        (Failing({}, retries=4), [1, 2, 4, 8], "KeyError"),
+        (Failing({}, "once", retries=4), [], "KeyError"),
+        (Failing({"retries": 4}, "once"), [], "KeyError"),
+        (Failing({"retries": 2, "backoff": timedelta(seconds=5)}, retries=0), [5, 10], "KeyError"),
+        (Failing({"fatal": (LookupError,)}), [], "KeyError"),
+        (Failing({"retries": 1, "timeout": 3}, seconds=9), [4], "TookTooLong: the step 'read' ran longer than 3 s"),
+        (Failing({"timeout": 3}, "once", seconds=9), [], "Uncertain"),
+        (Failing({"retries": -1}, retries=0), None, "retries is a number"),
+        (Failing({"fatal": "KeyError"}, retries=0), None, "fatal has classes"),
+    ],
+)
+def test_a_step_has_its_tries_and_then_ends_the_task(
+    world: World, failing: Failing, gaps: list[int] | None, error: str
+) -> None:
+    (node,) = start(world, 1, failing)
+    task = submit(world, node, "job")
+    with pytest.raises(TaskFailed, match=error):
+        world.run(task.result())
+    assert ([round(b - a) for a, b in pairwise(failing.tries)] if failing.tries else None) == gaps
+    assert len(task.status.attempts) == 1
+
+
+def test_the_tries_and_the_pause_of_a_step_survive_its_owner(world: World) -> None:
+    nodes = start(world, 3, failing := Failing({"retries": 2, "backoff": 4}))
+    task = submit(world, nodes[0], "job")
+    world.run_for(6.0)
+    owner_of(world, task).kill()
+    node = next(each for each in nodes if each.alive)
+    with pytest.raises(TaskFailed):
+        result_of(world, node, task)
+    lines = [each for each in world.run(node.node.task(task.id).refresh()).timeline if each.name == "read"]
+    assert [each.kind for each in lines] == ["try", "try", "step", "ended"] and len(failing.tries) == 3
+    assert [round((b.at_ms - a.at_ms) / 1000) for a, b in pairwise(lines[:3])] == [4, 8]
+    assert lines[0].node != lines[2].node
+
+
+def test_a_failure_keeps_its_step_and_traceback_and_is_logged(world: World, caplog: pytest.LogCaptureFixture) -> None:
+    (node,) = start(world, 1, Failing({"retries": 1}))
+    task = submit(world, node, "job")
+    world.run_until(lambda: task.state == "failed")
+    (attempt,) = task.status.attempts
+    traces = [each.traceback for each in task.status.timeline if each.outcome == "failed"]
+    assert attempt.step == "read" and len(traces) == 3
+    for text in (attempt.traceback, *traces, caplog.text):
+        assert 'return {}["total"]' in text and "KeyError: 'total'" in text
+
+
+def test_a_traceback_is_bounded(world: World) -> None:
+    def define(agent: Agent) -> None:
+        @agent.task("job", retries=1)
+        async def job() -> None:
+            raise ExceptionGroup("many", [ValueError("\udc80é" * 50_000) for _ in range(9)])
+
+    (node,) = start(world, 1, define)
+    task = submit(world, node, "job")
+    world.run_until(lambda: task.state == "failed")
+    assert [0 < len(each.traceback.encode()) <= 6000 for each in task.status.attempts] == [True, True]
+
+
+def test_a_step_waits_for_a_quota_without_a_slot(world: World) -> None:
+    agent = Agent("worker", max_concurrency=1)
+
+    async def take(wait: float) -> None:
+        await agent.node.namespace().quota("model").take(wait=wait)
+
+    @agent.task("use", retries=0)
+    async def use(ctx: TaskContext, wait: float) -> None:
+        await ctx.step("take", take, wait)
+
+    (node,) = world.spawn(1)
+    node.node.add(agent)
+    patient, hasty = submit(world, node, "use", wait=60), submit(world, node, "use", wait=5)
+    with pytest.raises(TaskFailed, match=QuotaExceeded.__name__):
+        world.run(hasty.result(), 6.0)
+    node.node.namespace().quota("model").grant(1)
+    world.run(patient.result(), 3.0)
+    assert node.node.namespace().quota("model").limit == 0
