@@ -240,21 +240,24 @@ class Assigner:
             if task.look_s is not None and task.look_s <= now_s:
                 self._judge(key, task)
         timed = [(key, each) for key, each in self._open.items() if each.look_ms is not None]
+        if early := [(key, each) for key, each in timed if each.is_early]:
+            now_ms = await self._records.clock.now_ms()
+            for key, task in early:
+                if task.look_ms is not None and now_ms < task.look_ms:
+                    self._look_in(task.look_ms - now_ms)
+                elif self._open.get(key) is task:
+                    self._judge(key, task, now_ms)
         for key, task in timed:
-            if task.look_ms is not None and self._open.get(key) is task:
+            if task.look_ms is not None and not task.is_early and self._open.get(key) is task:
                 since = task.look_ms - task.head.ttl_ms if task.head.ttl_ms else task.head.ended_ms
-                until_ms, now_ms = task.look_ms, await self._records.clock.now_ms(None if task.is_early else since)
-                if task.is_early and now_ms < until_ms:
-                    self._look_in(until_ms - now_ms)
-                    continue
+                until_ms, now_ms = task.look_ms, await self._records.clock.now_ms(since)
                 if (now_ms >= until_ms or (task.head.ttl_ms and key not in self.queue)) and self._open.get(key) is task:
                     self._judge(key, task, now_ms)
 
     def _look_in(self, left_ms: int) -> None:
         """A task may start after this time."""
-        due_at = self._context.clock() + max(left_ms / 1000, LOOK_GAP_S)
-        if left_ms < 2000 * LOOK_EVERY_S and due_at < self._due_at:
-            self._due_at = due_at
+        if left_ms < 2000 * LOOK_EVERY_S:
+            self._due_at = min(self._due_at, self._context.clock() + max(left_ms / 1000, LOOK_GAP_S))
             self._wake.set()
 
     def _judge(self, key: str, task: Open, now_ms: int | None = None) -> None:
@@ -394,6 +397,8 @@ class Assigner:
             return status.head().count == head.count
 
         if entry is not None and head.has_attached and head.state not in ENDED:
+            if task.header is not None and self._members.missing(task.header.config):
+                return  # the end of a minority must not cancel anything
             parent = History(self._store, task.id)
             await parent.refresh()
             if parent.status.count == head.count:

@@ -643,9 +643,11 @@ class Status:
     def _retry(self) -> None:
         assert self.end is not None
         self._forget(self.end.clears, with_children=True)
-        for child in self.child_records.values():
+        for name, child in self.child_records.items():
             if child.end is not None and child.end.state != "completed" and not child.joins:
                 child.end = None  # nothing that stays has followed from it
+                if not child.started.is_detached:
+                    self.attached[name] = child
         self.failed_tries.clear()
         self.retries += 1
         self.end, self.is_retried, self.request = None, True, NO_REQUEST
