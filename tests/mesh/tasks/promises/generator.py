@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from itertools import count
 from random import Random
 from typing import Any, TypeVar
@@ -30,11 +31,14 @@ from tests.mesh.tasks.promises.case import (
 from tests.mesh.tasks.promises.program import (
     Answer,
     Ask,
+    Child,
+    Data,
     Emit,
     Glitch,
     Loop,
     Once,
     Operation,
+    Options,
     Parallel,
     Program,
     Progress,
@@ -175,13 +179,55 @@ class Programs:
         handler, otherwise = self.branch(depth + 1), self.branch(depth + 1)
         return Within(self.name("w"), seconds, body, handler, otherwise, self.pick("wait_for", "timeout"))
 
+    def child(self, meanwhile: Program = ()) -> Operation:
+        """One that is neither awaited nor detached is mostly still open when its parent ends."""
+        name, detached, awaited = self.name("k"), self.chance(20), not self.chance(25)
+        seconds = self.seconds(0.0, 0.0, 0.5, 3.0, 12.0) if awaited or detached else self.seconds(0.0, DAY, DAY)
+        delay = self.seconds(0.5, 4.0) if self.chance(15) else None
+        child = Child(name, seconds, self.chance(25), delay, detached, awaited, meanwhile)
+        if meanwhile or not self.chance(50):
+            return child
+        if not self.plain and self.chance(30):
+            others = self.some(lambda: (Child(self.name("k"), self.seconds(0.0, 2.0, 7.0)),), 1, 3)
+            group = Parallel(self.name("p"), ((child,), *others), self.pick("gather", "TaskGroup"))
+            return Try((group,), handler=(self.once(),), otherwise=(self.once(),))
+        if not self.plain and self.chance(30):
+            return Within(self.name("w"), self.pick(1.0, 4.0), (child,), (self.once(),), (self.once(),))
+        return Try((child,), handler=(self.once(),), otherwise=(self.once(),))
+
+    def with_children(self, program: Program) -> Program:
+        """The same program with children between its operations, or around one of them."""
+        found = list[Operation]()
+        for each in program:
+            if isinstance(each, Sleep | Ask | Try) and self.chance(25):
+                found.append(self.child((each,)))
+            else:
+                found += [self.child(), each] if self.chance(40) else [each]
+        return tuple(found)
+
+    def with_options(self, value: Any) -> Any:
+        """The same program, or part of it, with options for some steps."""
+        if isinstance(value, tuple):
+            return tuple(map(self.with_options, value))
+        if not isinstance(value, Data):
+            return value
+        value = replace(value, **{name: self.with_options(each) for name, each in vars(value).items()})
+        if type(value) is not Step or not self.chance(60 if value.fails else 20):
+            return value
+        can_expire = not (self.plain or value.plain or value.body) and self.chance(40)
+        timeout, backoff = self.pick(1.0, 10.0) if can_expire else None, self.seconds(1.0, 0.0, 3.0)
+        return replace(value, options=Options(self.pick(None, 0, 1, 4), timeout, backoff, self.chance(20)))
+
+    def extended(self, program: Program) -> Program:
+        return self.with_options(self.with_children(program))
+
 
 class Cases(Programs):
     """Draws programs, and all that surrounds them."""
 
     def case(self) -> Case:
         nodes = 10 if self.chance(5) else self.pick(3, 3, 3, 3, 1, 2, 2, 5, 5, 5)
-        return Case(
+        case = Case(
             jobs=self.some(self.job, 3, 6) if nodes == 10 else self.some(self.job, 1, 5, 45),
             nodes=nodes,
             faults=self.some(lambda: self.fault(nodes), 1, 5) if self.chance(90) else (),
@@ -189,6 +235,9 @@ class Cases(Programs):
             max_concurrency=self.pick(None, None, 1, 2),
             seed=self.below(1000),
         )
+        if self.simple or not self.chance(50):
+            return case
+        return replace(case, jobs=tuple(replace(each, program=self.extended(each.program)) for each in case.jobs))
 
     def job(self) -> Job:
         keyed = self.pick(1, 2, 3) if self.chance(25) else 0
@@ -245,4 +294,6 @@ def case_of(seed: int, *, simple: bool = False) -> Case:
 
 def plain_program_of(seed: int) -> Program:
     """The program of a seed, for real processes."""
-    return Programs(Random(seed).randrange, plain=True).program()
+    programs = Programs(Random(seed).randrange, plain=True)
+    program = programs.program()
+    return programs.extended(program) if programs.chance(50) else program

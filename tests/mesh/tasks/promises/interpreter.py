@@ -10,12 +10,13 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, assert_never
 
-from mesh import Agent, Fatal, TaskContext, Uncertain
+from mesh import Agent, Fatal, TaskContext, TaskFailed, Uncertain, UnknownTask
 from tests.mesh.tasks.promises import values
 from tests.mesh.tasks.promises.case import Job
 from tests.mesh.tasks.promises.ledger import Ledger
 from tests.mesh.tasks.promises.program import (
     Ask,
+    Child,
     Emit,
     Glitch,
     Loop,
@@ -42,7 +43,10 @@ class Glitched(Exception):
     """The error of a ``Glitch``."""
 
 
-ERRORS = {each.__name__: each for each in (Uncertain, Fatal, Declined, Glitched, TimeoutError, Exception)}
+ERRORS = {
+    each.__name__: each
+    for each in (Uncertain, Fatal, Declined, Glitched, TaskFailed, UnknownTask, TimeoutError, Exception)
+}
 
 
 def leaves(error: BaseException) -> list[BaseException]:
@@ -144,6 +148,8 @@ class Run:
         match op:
             case Step():
                 await self.step(op, name, scope)
+            case Child():
+                await self.child(op, name, scope)
             case Ask():
                 await self.ask(op, name, scope)
             case Sleep():
@@ -219,7 +225,19 @@ class Run:
         function = execute_plain if op.plain or isinstance(self, PlainRun) else execute
         function.__annotations__ = {"return": tuple[str, values.Parcel]} if op.value in values.ANNOTATED else {}
         method = self.ctx.once if isinstance(op, Once) else self.ctx.step
+        if (it := op.options) is not None:
+            fatal = (Declined,) if it.fatal else ()
+            method = self.ctx.options(retries=it.retries, timeout=it.timeout, backoff=it.backoff, fatal=fatal).step
         await self.call(name, scope, lambda: method(name, function), describe)
+
+    async def child(self, op: Child, name: str, scope: Scope) -> None:
+        arguments = {"task": self.task, "name": name, "seconds": op.seconds, "fails": op.fails}
+        self.note("submitting", name)
+        child = await self.wait(self.ctx.submit("child", arguments, name=name, detached=op.detached, delay=op.delay))
+        self.note("submitted", name, id=child.id)
+        await self.block(op.meanwhile, scope)
+        if op.awaited:
+            await self.call(name, scope, child.result, str, seconds=op.seconds + (op.delay or 0.0))
 
     async def ask(self, op: Ask, name: str, scope: Scope) -> None:
         def describe(answer: Any) -> str:
@@ -329,7 +347,7 @@ def run_blocking(coroutine: Coroutine[Any, Any, Any]) -> Any:
 
 
 def agent_for(job_of: Callable[[int], Job], ledger: Ledger, process: str, *, plain: bool, **options: Any) -> Agent:
-    """An agent with the tasks "job" and "exclusive-job". Options that ``Agent.task`` lacks are omitted."""
+    """An agent with the tasks "job", "exclusive-job" and "child". Options that ``Agent.task`` lacks are omitted."""
 
     async def async_job(ctx: TaskContext, task: int, argument: Any) -> Any:
         return await Run(ctx, task, job_of(task), ledger, process).main(argument)
@@ -337,7 +355,20 @@ def agent_for(job_of: Callable[[int], Job], ledger: Ledger, process: str, *, pla
     def plain_job(ctx: TaskContext, task: int, argument: Any) -> Any:
         return run_blocking(PlainRun(ctx, task, job_of(task), ledger, process).main(argument))
 
+    async def child(ctx: TaskContext, task: int, name: str, seconds: float, fails: bool) -> str:
+        async def effect() -> None:
+            ledger.note("child once", task, process, name, id=ctx.id)
+
+        ledger.note("child", task, process, name, id=ctx.id)
+        await ctx.sleep(seconds)
+        with suppress(Uncertain):
+            await ctx.once("effect", effect)
+        if fails:
+            raise Fatal(f"{name} has failed")
+        return ctx.id
+
     agent = Agent("worker")
+    agent.task("child", **{key: value for key, value in options.items() if key in TASK_OPTIONS})(child)
     for name, exclusive in (("job", False), ("exclusive-job", True)):
         known = {key: value for key, value in {**options, "exclusive": exclusive}.items() if key in TASK_OPTIONS}
         agent.task(name, **known)(plain_job if plain else async_job)

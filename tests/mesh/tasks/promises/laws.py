@@ -17,10 +17,11 @@ from typing import NamedTuple
 
 from tests.mesh.tasks.promises import values
 from tests.mesh.tasks.promises.ledger import Entry, History
-from tests.mesh.tasks.promises.program import Ask, Data, Once, Sleep, Step, walk
+from tests.mesh.tasks.promises.program import Ask, Child, Data, Once, Options, Sleep, Step, walk
 
 REQUESTS = ("submit", "answer", "cancel", "pause", "resume", "retry")
 REFUSALS = ("NotAsked", "AlreadyAnswered", "TaskOver", "UnknownTask")  # after any other error a request may take effect
+RETRIES = 2  # of a step without options
 MINORITY_S = 35.0  # a node may take this long to meet the others again after a fault
 AWAKE_S = 10.0  # and this long after time was skipped
 
@@ -152,6 +153,16 @@ def _errors_of(task: Task, op: Data, outcome: Entry) -> Iterator[str]:
         yield op.error
     if isinstance(op, Step) and op.value in values.REFUSABLE and op.name in outcome.text:
         yield "Fatal"
+    if isinstance(op, Step) and op.options and op.seconds >= (op.options.timeout or inf):
+        yield "TimeoutError"
+    if isinstance(op, Step) and op.options and op.options.timeout and task.history.had("Freeze", "Suspend"):
+        yield "TimeoutError"
+    if isinstance(op, Child):
+        has_died = "nodes died" in outcome.text and task.may_have_lost_three_owners()
+        if op.fails or has_died or ("the end of its parent" in outcome.text and task.history.outages):
+            yield "TaskFailed"  # the last: an owner has cancelled it, and failed before it wrote its own end
+        if any(each.end - each.begin + MINORITY_S > task.history.keep for each in task.history.outages):
+            yield "UnknownTask"  # the parent had no owner for longer than the child is kept
     if isinstance(op, Once) and _may_be_cut_short(task, op):
         yield "Uncertain"
 
@@ -324,6 +335,57 @@ def sleeps_last(task: Task) -> Iterator[str]:
                 yield f"{each.name} took {slept:.3f} of {op.seconds:g} s"
 
 
+def one_child_per_name(task: Task) -> Iterator[str]:
+    """Its ``once`` runs at most once, the parent gets the result of this child, and it starts after its delay."""
+    ids, onces, first = dict[str, str](), Counter[str](), dict[str, float]()
+    for each in task.of("submitting", "submitted", "child", "child once", "outcome"):
+        op, id = task.operation(each.name), each.id or each.outcome
+        if each.kind == "submitting":
+            first.setdefault(each.name, each.at)
+        elif isinstance(op, Child) and id[0] != "!" and ids.setdefault(each.name, id) != id:
+            yield f"{each.name} is {ids[each.name]} and {id}"
+        onces[each.name] += each.kind == "child once"
+        is_early = each.kind == "child" and each.at < first[each.name] + (op.delay or 0.0) - 0.05
+        if is_early and not task.history.had("WrongClock"):
+            yield f"{each.name} began {each.at - first[each.name]:.3f} s after its submission, not {op.delay:g} s"
+    yield from (f"the once of {name} ran {times} times" for name, times in onces.items() if times > 1)
+
+
+def children_end_with_their_parent(task: Task) -> Iterator[str]:
+    """Those that are not detached have ended or are canceled. The others are never canceled."""
+    names = {each.id: each.name for each in task.of("submitted", "child")}
+    for read in task.ends:
+        for id, state in (read.children or {}).items():
+            if task.operation(names[id]).detached:
+                if state == "canceled":
+                    yield f"{names[id]} is detached, and was canceled"
+            elif state not in ("completed", "failed", "canceled", "unknown"):
+                yield f"it is {read.state}, and {names[id]} is {state}"
+
+
+def steps_follow_their_options(task: Task) -> Iterator[str]:
+    """Without faults, a step that fails has had exactly its tries, with their pauses, and no try outlasts its limit."""
+    nested = {inner for each in walk(task.job.program) if isinstance(each, Step) for inner in walk(each.body)}
+    interrupted = {each.name for each in task.of("interrupt")}
+    for name, outcome in {} if task.history.outages else {it.name: it.outcome for it in task.of("outcome")}.items():
+        op = task.operation(name)
+        if type(op) is not Step or op.body or op in nested or name in interrupted:
+            continue
+        options = op.options or Options()
+        begins, ends = ([each.at for each in task.of(kind) if each.name == name] for kind in ("begin", "finish"))
+        is_final = outcome == "!Fatal" or (outcome == "!Declined" and options.fatal)
+        tries = 1 + (RETRIES if options.retries is None else options.retries)
+        if len(begins) > tries or (outcome[0] == "!" and not is_final and len(begins) < tries):
+            yield f"{name} came to {outcome} after {len(begins)} tries, and has {tries}"
+        if is_final and op.fails and len(begins) > 1:
+            yield f"{name} was tried again after a final error"
+        for number, (ended, began) in enumerate(zip(ends, begins[1:], strict=False)):
+            if began - ended < options.backoff * 2**number - 0.01:
+                yield f"{name} paused for only {began - ended:.3f} s after try {number + 1}"
+        if any(end - begin > (options.timeout or inf) + 0.01 for begin, end in zip(begins, ends, strict=False)):
+            yield f"a try of {name} took longer than {options.timeout:g} s"
+
+
 def epochs_rise(task: Task) -> Iterator[str]:
     """Of an exclusive task. Attempts of one owner may share an epoch, and an owner that was frozen may start late."""
     owners, highest = {}, -inf
@@ -364,12 +426,16 @@ LAWS: dict[str, Callable[[Task], Iterator[str]]] = {
     "cause of the end": end_has_a_cause,
     "events": events_are_complete,
     "sleeps": sleeps_last,
+    "one child": one_child_per_name,
+    "children end": children_end_with_their_parent,
+    "step options": steps_follow_their_options,
     "epochs": epochs_rise,
     "available": healthy_mesh_replies,
     "every task ends": accepted_task_ends,
     "retry": retry_starts_the_task,
 }
 ACROSS_RETRIES = {
+    children_end_with_their_parent,
     once_runs_at_most_once,
     values_are_intact,
     sleeps_last,

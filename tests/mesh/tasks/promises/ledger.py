@@ -11,6 +11,9 @@ Entries of task functions (``run`` identifies one call of the function):
     emit       ``ctx.emit`` has accepted values    count
     exit       the function ends                   how ("return", "raise", "cancel"), errors, path
     restored   it resumes at a checkpoint          done
+    submitted  ``ctx.submit`` has returned         id
+    child      the function of a child begins      id
+    child once its ``once`` runs                   id
     wrong      it has received a changed value     text
 
 A *path* maps the operations before some point to the outcomes that the function saw there.

@@ -23,6 +23,14 @@ READ_S = 60.0
 AGAIN_S = 4.0
 
 
+async def _fate(node: Node, id: str) -> str:
+    """The state of a child; "canceled" also if that is only requested."""
+    with suppress(UnknownTask, KeepersUnreachable):
+        status = await node.task(id).refresh()
+        return "canceled" if status.request.do == "cancel" else status.state
+    return "unknown"
+
+
 class People:
     """All who deal with one task."""
 
@@ -33,6 +41,7 @@ class People:
         self._asks = {each.name: each for each in walk(job.program) if isinstance(each, Ask)}
         self._answers: Counter[str] = Counter()
         self._answered: set[str] = set()
+        self._children: dict[str, None] = {}  # ids
         self.ledger.listeners.append(self._on_entry)
         cluster.start(f"task {task}", self._submit())
 
@@ -41,6 +50,8 @@ class People:
             return
         if entry.kind == "start":
             self.id = entry.id
+        if entry.kind in ("submitted", "child"):
+            self._children[entry.id] = None
         if entry.kind == "exit" and entry.how != "cancel" and not self.cluster.is_calm:
             self._start("reading", self._read_where_it_ended(entry.node))
         ask = self._asks.get(entry.name.partition("#")[0])
@@ -156,6 +167,7 @@ class People:
             except TaskFailed as failed:
                 found |= {"state": failed.state, "error": failed.error}
             if with_events:
+                found["children"] = {id: await _fate(node, id) for id in self._children}
                 found["events"] = [(each.seq, each.state, each.value) async for each in node.task(self.id).events()]
             return found
 

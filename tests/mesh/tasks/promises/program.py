@@ -23,11 +23,21 @@ class Data:
 
 
 @data
+class Options(Data):
+    """``ctx.options``. ``fatal``: ``Declined`` is final."""
+
+    retries: int | None = None
+    timeout: float | None = None
+    backoff: float = 1.0
+    fatal: bool = False
+
+
+@data
 class Step(Data):
     """``ctx.step``. Its function works for ``seconds``, runs ``body``, and returns a value of the kind ``value``.
 
     The first ``fails`` executions raise ``error``, counted over all nodes: with 3, the step fails for good, and would
-    succeed if it ran again. ``plain``: the function is a plain ``def``.
+    succeed if it ran again. ``plain``: the function is a plain ``def``. ``options``: those of ``ctx.options``.
     """
 
     name: str
@@ -37,11 +47,26 @@ class Step(Data):
     error: Literal["Declined", "Fatal"] = "Declined"
     plain: bool = False
     body: Program = ()
+    options: Options | None = None
 
 
 @data
 class Once(Step):
     """``ctx.once``."""
+
+
+@data
+class Child(Data):
+    """``ctx.submit``, then ``meanwhile``, then a wait for the child if it is ``awaited``. The child starts after
+    ``delay``, sleeps for ``seconds``, and runs a ``once``. Then it ``fails``, or returns its id."""
+
+    name: str
+    seconds: float = 0.0
+    fails: bool = False
+    delay: float | None = None
+    detached: bool = False
+    awaited: bool = True
+    meanwhile: Program = ()
 
 
 @data
@@ -135,7 +160,7 @@ class Within(Data):
     how: Literal["wait_for", "timeout"] = "wait_for"
 
 
-Operation: TypeAlias = Step | Ask | Sleep | Emit | Progress | Glitch | Try | Loop | Parallel | Within
+Operation: TypeAlias = Step | Child | Ask | Sleep | Emit | Progress | Glitch | Try | Loop | Parallel | Within
 Program: TypeAlias = tuple[Operation, ...]
 
 

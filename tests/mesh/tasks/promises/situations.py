@@ -90,6 +90,12 @@ def _of_task(task: Task) -> Iterator[tuple[str, object]]:
         "once: clean-up after a cancel",
         canceled_at and any(each.at >= canceled_at for each in task.onces if each.cleanup),
     )
+    fates = {state for each in task.ends for state in (each.children or {}).values()}
+    yield "child: submitted again on a second owner", len({each.process for each in task.of("submitted")}) > 1
+    yield "child: submitted during a cut", any(map(in_cut, task.of("submitting")))
+    yield "child: canceled with its parent", "canceled" in fates
+    yield "child: its failure is committed", "!TaskFailed" in committed
+    yield "step: with options", any(getattr(task.operation(each.name), "options", None) for each in outcomes)
     yield "value: awkward", kinds & {*values.AWKWARD, *values.ANNOTATED}
     yield "value: refused", kinds & {*values.REFUSABLE}
     yield "emit: a burst", any(each.count > 100 for each in task.of("emit"))

@@ -12,7 +12,7 @@ from tests.mesh.tasks.promises.case import Case, Job, Kill
 from tests.mesh.tasks.promises.generator import case_of
 from tests.mesh.tasks.promises.laws import violations
 from tests.mesh.tasks.promises.ledger import History
-from tests.mesh.tasks.promises.program import Ask, Once, Sleep, Step
+from tests.mesh.tasks.promises.program import Ask, Child, Once, Options, Sleep, Step
 from tests.mesh.tasks.promises.simulation import simulate
 
 pytestmark = pytest.mark.pure
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.pure
 
 @cache
 def correct() -> History:
-    job = Job((Step("s1"), Ask("q2", "int"), Sleep("z3", 5.0), Once("o4")))
+    job = Job((Step("s1"), Child("k5", 99.0, awaited=False), Ask("q2", "int"), Sleep("z3", 5.0), Once("o4")))
     return simulate(Case((job,), faults=(Kill(after=3.0),)))
 
 
@@ -44,6 +44,7 @@ def test_a_task_that_moves_breaks_no_law() -> None:
         ("errors", "outcome", {"outcome": "!KeyError"}),
         ("cause of the end", "read", {"state": "canceled"}),
         ("events", "read", {"events": [(1, "pending", None), (3, "completed", None)]}),
+        ("one child", "child", {"id": "another"}),
         ("epochs", "start", {"epoch": 1}),
         ("every task ends", "read", {"state": "pending", "over": False}),
     ],
@@ -52,3 +53,20 @@ def test_a_forgery_is_found(law: str, kind: str, details: dict[str, Any]) -> Non
     history = correct()
     entries = [replace(each, details=each.details | details) if each.kind == kind else each for each in history.entries]
     assert law in {each.law for each in violations(replace(history, entries=entries))}
+
+
+def test_a_child_that_outlives_its_parent_is_found() -> None:
+    history = correct()
+    (id,) = {each.id for each in history.all("submitted")}
+    forged = {"children": {id: "scheduled"}}
+    entries = [replace(it, details=it.details | forged) if it.kind == "read" else it for it in history.entries]
+    assert [each.law for each in violations(replace(history, entries=entries))] == ["children end"]
+
+
+@pytest.mark.parametrize("other", [Options(retries=0), Options(retries=4), Options(1, backoff=3.0), Options(1, 0.1)])
+def test_a_step_that_ignores_its_options_is_found(other: Options) -> None:
+    step = Step("s1", 0.5, fails=99, options=Options(retries=1))
+    history = simulate(Case((Job((step,)),), nodes=1))
+    assert not violations(history)
+    jobs = (Job((replace(step, options=other),)),)
+    assert "step options" in {each.law for each in violations(replace(history, jobs=jobs))}

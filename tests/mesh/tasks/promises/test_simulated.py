@@ -15,6 +15,7 @@ from tests.mesh.tasks.promises.laws import report, violations
 from tests.mesh.tasks.promises.program import (
     Answer,
     Ask,
+    Child,
     Emit,
     Glitch,
     Once,
@@ -31,9 +32,10 @@ pytestmark = pytest.mark.pure
 
 ORDER = (Step("s1", 2.0), Step("s2", 2.0), Once("o3"))
 SHIP_OR_REFUND = {"handler": (Once("o2"),), "otherwise": (Once("o3"),)}
+CHILDREN = (Step("s1", 0.5), Child("k2", HOUR, awaited=False), Child("k3", 0.5), Once("o4"))
 TWO_ANSWERS = (Answer(6.0), Answer(6.0, via=1))
 
-# Faults of the first release, each at its smallest.
+# Faults of the first release, and the moments at which a child could be doubled or left behind; each at its smallest.
 EXAMPLES = {
     "once in a long cut": Case((Job(ORDER),), faults=(Cut(mark=3, seconds=70.0),)),
     "once after a freeze": Case((Job(ORDER),), faults=(Freeze(mark=7, seconds=40.0),)),
@@ -63,6 +65,8 @@ EXAMPLES = {
     "a sleep that began under a wrong clock": Case(
         (Job((Sleep("z1", 20.0),), at=0.5),), faults=(WrongClock(nodes=(0, 1, 2), seconds=3.0), Kill(after=5.0))
     ),
+    "a cut while a child is created": Case((Job(CHILDREN),), faults=(Cut(mark=5, after=0.004, seconds=50.0),)),
+    "a kill while children are canceled": Case((Job(CHILDREN),), faults=(Kill(mark=12, after=0.004),)),
     "int keys": Case((Job((Step("s1", value="int keys"),)),)),
     "a burst of text": Case((Job((Emit("e1", 3500, text=True), Step("s2"))),)),
     "waits side by side and max_concurrency": Case(
