@@ -17,16 +17,22 @@ from mesh.core.node import CoreNode
 
 
 class Agents(ControlRequest, frozen=True, tag="agents"):
-    """The agents of all nodes. Each field is a filter."""
+    """The agents of all nodes. Each field is a filter, except ``all_versions``, which adds "task_versions"."""
 
     capability: Name | None = None
     type: Name | None = None
     tag: Name | None = None
     namespace: Name | None = None
+    all_versions: bool = False
 
     async def answer(self, node: CoreNode) -> Any:
         agents = AgentsExtension.of(node).list(self.capability, type=self.type, tag=self.tag, namespace=self.namespace)
-        return [*map(agent_fields, agents)]
+        if not self.all_versions:
+            return [*map(agent_fields, agents)]
+        return [
+            {**agent_fields(each), "task_versions": [{"name": task.name, **_offer_fields(task)} for task in each.tasks]}
+            for each in agents
+        ]
 
 
 class Pools(ControlRequest, frozen=True, tag="pools"):

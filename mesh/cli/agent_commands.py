@@ -2,51 +2,71 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import click
 
+from mesh.cli.input_files import read_input, value_parameters
 from mesh.cli.node_commands import up
 from mesh.cli.options import PathName, client_of, command, node_options
-from mesh.cli.output import Output
+from mesh.cli.output import Output, complain
 
 _namespace_option = click.option("--namespace", default="default", show_default=True, help="Namespace of the agents.")
 
 
-@command(params=[click.Argument(["file"], type=PathName(dir_okay=False)), *up.params])
-def run(file: Path, **options: Any) -> None:
-    """Run a node with the agents that FILE.py defines, or all agents of a crew (CREW.toml), until Ctrl-C.
+_reload_option = click.Option(
+    ["--reload", "is_reloaded"], is_flag=True, help="For development: restart when a Python file changes."
+)
 
-    It takes the options of `gossamer up`. Run the same file on several machines to have several providers: calls are
-    spread over them, and continue when one fails.
+
+@command(params=[click.Argument(["file"], type=PathName()), *up.params, _reload_option])
+def run(file: Path, is_reloaded: bool, **options: Any) -> int:
+    """Run a node with the agents that FILE defines, or all agents of a crew (CREW.toml), until Ctrl-C.
+
+    FILE is a Python file (shop/worker.py) or a module (shop.worker). It takes the options of `gossamer up`. Run the
+    same file on several machines to have several providers: calls are spread over them, and continue when one fails.
+
+    For a crew, --data is the folder that has the data directories of all its nodes.
     """
-    if file.suffix == ".toml":
-        import asyncio
+    import asyncio
 
+    if file.suffix == ".toml":
+        for only in ("name", "listen", "a2a", "mcp"):
+            if options[only] is not None:
+                typed = "NAME" if only == "name" else f"--{only}"
+                raise click.UsageError(f"{typed} is for a single node, and a crew has several: leave it out")
+    if is_reloaded:
+        from mesh.cli.reload import run as run_again
+
+        names = [str(file)] if options["name"] is None else [str(file), options["name"]]
+        return asyncio.run(run_again(file, ["run", *_as_typed(options), "--", *names], options["grace"]))
+    if file.suffix == ".toml":
         from mesh.cli.crew import run as run_crew
 
-        grace_s = options.pop("grace")
-        asyncio.run(run_crew(file, _as_typed(options), grace_s))
-        return
+        grace_s, data = options.pop("grace"), options.pop("data")
+        asyncio.run(run_crew(file, _as_typed(options), grace_s, options["mesh"], data and data.absolute()))
+        return 0
+    from mesh.cli.logs import show_logs
     from mesh.cli.program import agents_in
 
+    show_logs(options["log_level"])  # also for what the program logs while it is imported
     assert up.callback is not None
     up.callback(agents=agents_in(file), **options)
+    return 0
 
 
 def _as_typed(options: dict[str, Any]) -> list[str]:
-    """The options for each process of a crew. Raises ``UsageError`` for those that only one process can have."""
-    for only in ("name", "data", "listen", "a2a", "mcp"):
-        if options.pop(only) is not None:
-            raise click.UsageError(f"a crew has several nodes: give no {only.upper() if only == 'name' else only}")
-    typed = []
+    """The options of ``up`` that were given, as words for another process. Those from the environment stay there."""
+    typed, context = [], click.get_current_context()
     for each in up.params:
-        value = options.get(each.name or "")
-        if isinstance(each, click.Option) and value not in (None, False, (), each.default):
-            values = value if isinstance(value, tuple) else [value]
-            typed += [word for one in values for word in ([each.opts[0]] if one is True else [each.opts[0], str(one)])]
+        name = each.name or ""
+        is_given = context.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE
+        if isinstance(each, click.Option) and is_given and name in options:
+            values = options[name] if isinstance(options[name], tuple) else [options[name]]
+            typed += [each.opts[0] if each.is_flag else f"{each.opts[0]}={one}" for one in values]
     return typed
 
 
@@ -86,7 +106,7 @@ def pool(action: str, namespace: str, data: Path | None, mesh: str | None, as_js
 
 @command()
 @click.argument("capability")
-@click.argument("value", default="{}")
+@value_parameters
 @click.option("--stream", "is_stream", is_flag=True, help="Print each item that the agent yields, as it arrives.")
 @click.option(
     "--explain", "is_explained", is_flag=True, help="Call nothing. Show which agents would be asked, and why."
@@ -105,33 +125,60 @@ def pool(action: str, namespace: str, data: Path | None, mesh: str | None, as_js
 @_namespace_option
 @node_options
 def call(
-    capability: str, value: str, is_stream: bool, is_explained: bool, version: str | None, agent: str | None,
-    timeout: float, retries: int | None, namespace: str, data: Path | None, mesh: str | None, as_json: bool,
+    capability: str, words: tuple[str, ...], files: tuple[str, ...], is_stream: bool, is_explained: bool,
+    version: str | None, agent: str | None, timeout: float, retries: int | None, namespace: str, data: Path | None,
+    mesh: str | None, as_json: bool,
 ) -> None:  # fmt: skip
     """Call any agent that offers CAPABILITY, and print its answer.
 
-    VALUE has the arguments by name: gossamer call translate '{"text": "hello"}'
+    \b
+    Give the arguments by name, as JSON, in a file, or on standard input:
+      gossamer call translate text=hello to=fr
+      gossamer call translate '{"text": "hello", "to": "fr"}'
+      gossamer call translate --file text=letter.txt to=fr
+      cat arguments.json | gossamer call translate -
     """
-    from mesh.cli.values import parse
+    from mesh.cli.offers import Offers
+    from mesh.control.errors import Refused
 
-    out = Output(json=as_json)
-    wanted = {
-        "capability": capability, "arguments": parse(value), "version": version, "namespace": namespace, "agent": agent,
-    }  # fmt: skip
+    out, given = Output(json=as_json), read_input(words, files)
+    wanted = {"capability": capability, "version": version, "namespace": namespace, "agent": agent}
+
+    def send(client: Any, arguments: Any) -> None:
+        if is_stream:
+            _print_items(out, client.stream("call-stream", arguments=arguments, **wanted))
+        else:
+            limits = {"wait": timeout + 5, "timeout": timeout, "retries": retries}
+            out.value(client.ask("call", arguments=arguments, **limits, **wanted))
+
     with client_of(data, mesh) as client:
         if is_explained:
             columns = ("agent", "node", "score", "performance", "match", "free", "reason")
             out.table(client.ask("explain-call", **wanted), columns)
             return
-        if not is_stream:
-            out.value(client.ask("call", wait=timeout + 5, timeout=timeout, retries=retries, **wanted))
-            return
-        with suppress(KeyboardInterrupt):
-            for item in client.stream("call-stream", **wanted):
-                if isinstance(item, str) and not as_json:
-                    out.piece(item)
-                else:
-                    out.value(item)
+        offers = Offers.ask(client, "capabilities", namespace, agent)
+        arguments = given.as_arguments(offers.expected(capability, version), repr(capability))
+        for warning in arguments.warnings:
+            complain(*warning)
+        try:
+            send(client, arguments.value)
+        except Refused as refused:
+            if refused.kind == "NoProvider":
+                refused.remedy = offers.remedy(capability)
+            if refused.kind != "BodyInvalid" or arguments.or_text is None:
+                raise
+            # A function of `agent.on` lists no schema. It has not run, and may take the word as a text.
+            with client_of(data, mesh) as again:  # a stream ends its connection
+                send(again, arguments.or_text)
+
+
+def _print_items(out: Output, items: Iterator[Any]) -> None:
+    with suppress(KeyboardInterrupt):
+        for item in items:
+            if isinstance(item, str) and not out.json:
+                out.piece(item)
+            else:
+                out.value(item)
 
 
 @command()

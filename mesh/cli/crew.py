@@ -3,87 +3,34 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import signal
 import sys
-import tomllib
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
-from typing import Annotated, Any, Literal
 
 import click
 import msgspec
-from msgspec import Meta
 
+from mesh.cli import crew_data
+from mesh.cli.crew_file import Crew, Role, node_names, read_crew
+from mesh.cli.crew_settings import AGENT_VARIABLE, NODE_VARIABLE, AgentSettings, NodeSettings
 from mesh.cli.options import GRACE_S, GRACE_VARIABLE, Seconds
 from mesh.cli.output import complain
+from mesh.cli.program import file_of
 from mesh.cli.stopping import handle_signals, stop_timeout_s
-from mesh.cli.values import escape
+from mesh.cli.values import show_lines
+from mesh.control.data_directories import folder_name, state_folder
 from mesh.control.errors import Misused
 
-ENVIRONMENT = "GOSSAMER_AGENT"  # passes an agent's settings from the crew's file to its process
+__all__ = ["Crew", "Member", "Role", "read_crew", "run"]
+
+DATA_VARIABLE = "GOSSAMER_DATA"
 RESTART_MIN_S, RESTART_MAX_S = 1.0, 30.0  # wait before a restart, doubled each time; a run of RESTART_MAX_S resets it
 LAST_LINES_S = 1.0  # for the output of a process that has ended: a child of it may keep the pipe open
 LINE_BYTES_MAX = 1 << 20  # of what a process prints
 COLORS = (36, 33, 35, 32, 34, 31)
-
-
-class Role(msgspec.Struct, forbid_unknown_fields=True):
-    """One agent of the crew, in ``count`` processes."""
-
-    file: str
-    count: Annotated[int, Meta(ge=1, le=256)] = 1
-    restart: Literal["on-failure", "always", "never"] = "on-failure"
-    layer: int = 0
-    gateway: bool = False
-    config: dict[str, Any] = {}
-    env: dict[str, str] = {}
-
-
-class Crew(msgspec.Struct, forbid_unknown_fields=True):
-    """The content of a crew's file.
-
-    ``topology`` decides which agents may call each other. "mesh" allows all calls, and "star" only those to and from
-    ``center``. "layers" allows calls within a layer and to adjacent ones. If the crew has gateways, calls between
-    layers must go through them.
-    """
-
-    agents: Annotated[dict[str, Role], Meta(min_length=1)]
-    namespace: str = "default"
-    topology: Literal["mesh", "star", "layers"] = "mesh"
-    center: str | None = None
-
-    def callers(self, name: str) -> list[str] | None:
-        """Return the agents that may call ``name``, or None for all."""
-        if self.topology == "mesh":
-            return None
-        if self.topology == "star":
-            return None if name == self.center else [self.center or ""]
-        one, is_open = self.agents[name], not any(role.gateway for role in self.agents.values())
-        return [
-            other
-            for other, role in self.agents.items()
-            if role.layer == one.layer
-            or (abs(role.layer - one.layer) == 1 and (is_open or role.gateway or one.gateway))
-        ]
-
-
-def read_crew(path: Path) -> Crew:
-    """Read a crew's file. Raises ``Misused``, which names the location of the error."""
-    try:
-        crew = msgspec.convert(tomllib.loads(path.read_text(encoding="utf-8-sig")), Crew)
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError, msgspec.ValidationError) as wrong:
-        raise Misused(f"{path}: {wrong}", "see docs/agents.md, Crews") from None
-    if crew.topology == "star" and crew.center not in crew.agents:
-        raise Misused(f"{path}: a star needs a center that is one of its agents", 'write: center = "NAME"')
-    for name, role in crew.agents.items():
-        if not (path.parent / role.file).is_file():
-            raise Misused(
-                f"{path}: agents.{name}.file: there is no {role.file}", "paths are relative to the crew's file"
-            )
-    return crew
 
 
 class Member:
@@ -133,7 +80,7 @@ class Member:
 
     async def _print(self, output: asyncio.StreamReader) -> None:
         while line := await self._next_line(output):
-            self._say(escape(line.decode(errors="replace").rstrip()))
+            self._say(show_lines(line.decode(errors="replace").rstrip()))
 
     async def _next_line(self, output: asyncio.StreamReader) -> bytes:
         """Empty at the end of ``output``. Of a line over ``LINE_BYTES_MAX`` only the last part is left."""
@@ -166,26 +113,53 @@ class Member:
             print(f"{self._mark}  {text}", flush=True)
 
 
-def members_of(crew: Crew, path: Path, options: list[str], grace_s: float) -> Iterator[Member]:
-    """Each process of the crew, ready to be started. Raises ``Misused``."""
+def members_of(
+    crew: Crew, path: Path, options: list[str], grace_s: float, data: Path | None, nodes: NodeSettings,
+    leaving: Mapping[str, str],
+) -> Iterator[Member]:  # fmt: skip
+    """Each process of the crew, ready to be started. ``leaving``: the agent of each former node. Raises ``Misused``."""
     for at, (name, role) in enumerate(crew.agents.items()):
-        settings = {"name": name, "namespace": crew.namespace, "callers": crew.callers(name), "config": role.config}
-        environment = {**os.environ, GRACE_VARIABLE: str(grace_s), **role.env, ENVIRONMENT: json.dumps(settings)}
+        environment = {
+            **os.environ, GRACE_VARIABLE: str(grace_s), **role.env, NODE_VARIABLE: nodes.encode(),
+            AGENT_VARIABLE: AgentSettings(name, crew.namespace, crew.callers(name), role.config).encode(),
+        }  # fmt: skip
         try:
             own_grace_s = Seconds().convert(environment[GRACE_VARIABLE], None, None)
         except click.BadParameter as wrong:
             raise Misused(f"{path}: agents.{name}.env.{GRACE_VARIABLE}: {wrong}", "give a number of seconds") from None
-        for number in range(1, role.count + 1):
-            called = name if role.count == 1 else f"{name}-{number}"
-            file = str(path.parent / role.file)
-            command = [sys.executable, "-u", "-m", "mesh.cli", "run", file, called, *options]
-            yield Member(called, role, command, environment, COLORS[at % len(COLORS)], own_grace_s)
+        if DATA_VARIABLE in role.env and role.count > 1:
+            text = f"{path}: agents.{name}.env.{DATA_VARIABLE}: {role.count} processes cannot share a data directory"
+            raise Misused(text, "remove it, and give the crew --data")
+        former, once = (
+            [each for each in leaving if leaving[each] == name],
+            msgspec.structs.replace(role, restart="never"),
+        )
+        for node in (*node_names(name, role), *former):
+            verb = ["up"] if node in former else ["run", str(file_of(Path(role.file), path.parent))]
+            own = [] if data is None or DATA_VARIABLE in role.env else [f"--data={data / folder_name(node)}"]
+            command = [sys.executable, "-u", "-m", "mesh.cli", *verb, *options, *own, "--", node]
+            color = COLORS[at % len(COLORS)]
+            yield Member(node, once if node in former else role, command, environment, color, own_grace_s)
 
 
-async def run(path: Path, options: list[str], grace_s: float) -> None:
-    """Run the crew until all have ended, or Ctrl-C or SIGTERM. A second signal kills the processes."""
-    members = list(members_of(read_crew(path), path, options, grace_s))
+async def run(path: Path, options: list[str], grace_s: float, mesh: str, data: Path | None) -> None:
+    """Run the crew until all have ended, or Ctrl-C or SIGTERM. ``data`` has the data directories of its nodes."""
+    crew = read_crew(path)
+    folder = data or state_folder() / folder_name(mesh)
+    names = {name: node_names(name, role) for name, role in crew.agents.items()}
+    leaving = crew_data.prepare(
+        folder, {n: each for n, each in names.items() if DATA_VARIABLE not in crew.agents[n].env}
+    )
+    nodes = NodeSettings(str(folder), [node for each in names.values() for node in each], [*leaving])
+    members = list(members_of(crew, path, options, grace_s, data, nodes, leaving))
+    with crew_data.linked(data, nodes.staying[0]) if data else nullcontext():
+        await _supervise(members, nodes.staying)
+
+
+async def _supervise(members: list[Member], staying: list[str]) -> None:
+    """Run the processes until those of ``staying`` have ended. A signal stops them, and a second one kills them."""
     running = [asyncio.create_task(each.run()) for each in members]
+    awaited = [task for task, each in zip(running, members, strict=True) if each.name in staying]
 
     def stop() -> None:
         for each in running:
@@ -197,11 +171,11 @@ async def run(path: Path, options: list[str], grace_s: float) -> None:
             each.kill()
 
     handle_signals(stop, kill)
-    await asyncio.wait(running, return_when=asyncio.FIRST_EXCEPTION)
+    await asyncio.wait(awaited, return_when=asyncio.FIRST_EXCEPTION)
     stop()
     await asyncio.wait(running)
     for each in running:
         if not each.cancelled():
             each.result()
-    if any(each.cancelled() for each in running):
+    if any(each.cancelled() for each in awaited):
         complain("the crew was stopped")

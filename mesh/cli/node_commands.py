@@ -18,6 +18,8 @@ from mesh.cli.output import Output, complain
 if TYPE_CHECKING:
     from mesh import Agent
 
+LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
+
 
 @command()
 @click.argument("name", required=False)
@@ -35,13 +37,17 @@ if TYPE_CHECKING:
     "--grace", type=Seconds(), default=GRACE_S, show_default=True, envvar=GRACE_VARIABLE,
     help="Time for running steps of tasks to finish when the node stops.",
 )  # fmt: skip
+@click.option(
+    "--log-level", type=click.Choice(LOG_LEVELS, case_sensitive=False), default=None, envvar="GOSSAMER_LOG_LEVEL",
+    help="Print log lines from this level on, also those of your own code. Without it: warning.",
+)  # fmt: skip
 @click.option("--json", "as_json", is_flag=True, help="Print events as JSON, one per line. The first is ready.")
 @click.option("--chaos", is_flag=True, help="Let commands cut links on purpose, for demos and tests.")
 @gateway_options
 def up(
     name: str | None, mesh: str, secret_file: Path | None, is_open: bool, listen: str | None, join: tuple[str, ...],
-    no_discovery: bool, data: Path | None, grace: float, as_json: bool, chaos: bool, agents: tuple[Agent, ...] = (),
-    **gateways: Any,
+    no_discovery: bool, data: Path | None, grace: float, log_level: str | None, as_json: bool, chaos: bool,
+    agents: tuple[Agent, ...] = (), **gateways: Any,
 ) -> None:  # fmt: skip
     """Run a node here until Ctrl-C, SIGTERM or `gossamer leave`.
 
@@ -56,16 +62,23 @@ def up(
     from mesh.transport.system import fetch_ahead
 
     fetch_ahead()
+    from mesh.cli.crew_settings import NodeSettings
     from mesh.cli.gateways import Gateways
+    from mesh.cli.logs import show_logs
     from mesh.cli.up import UpOptions, main
 
-    main(
-        UpOptions(
-            name=name, mesh=mesh, secret_file=secret_file, open=is_open, listen=listen, join=join,
-            discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, agents=agents,
-            grace_s=grace, gateways=Gateways(**gateways),
-        )
+    show_logs(log_level)
+    options = UpOptions(
+        name=name, mesh=mesh, secret_file=secret_file, open=is_open, listen=listen, join=join,
+        discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, agents=agents,
+        grace_s=grace, gateways=Gateways(**gateways), crew=NodeSettings.take(),
     )  # fmt: skip
+    if options.crew is not None and name in options.crew.leaving:
+        from mesh.cli.crew_hand_over import run as hand_over
+
+        main(options, hand_over)
+    else:
+        main(options)
 
 
 @command()

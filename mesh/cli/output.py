@@ -8,7 +8,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Any, TextIO
 
-from mesh.cli.values import escape, escape_lines, show, to_json
+from mesh.cli.values import escape, escape_lines, show, show_lines, to_json
 
 STYLES = {"alive": "green", "suspect": "yellow", "down": "red", "left": "dim"}  # of a member's state, on a terminal
 
@@ -21,11 +21,11 @@ class Output:
 
     def value(self, value: Any, text: str | None = None) -> None:
         """Print one value as JSON or, in text mode, print ``text`` or else the value."""
-        self._line(to_json(value) if self.json else show(value) if text is None else text)
+        self._line(to_json(value) if self.json else show_lines(value) if text is None else text)
 
     def piece(self, text: str) -> None:
         """Print part of a longer text, without a final newline. Control characters other than line ends are escaped."""
-        sys.stdout.write("\n".join(escape(line) for line in text.split("\n")))
+        sys.stdout.write(show_lines(text))
         sys.stdout.flush()
 
     def note(self, text: str, hang: int | None = None) -> None:
@@ -54,7 +54,7 @@ class Output:
 
         table = Table(box=SIMPLE, pad_edge=False)
         for name in columns:
-            table.add_column(name, overflow="fold")
+            table.add_column(name, overflow="fold", no_wrap=name in ("id", "state"))  # words that people copy
         for line in cells:
             table.add_row(*(Text(cell, STYLES.get(cell, "")) for cell in line))  # Text: never parsed as markup
         Console(highlight=False).print(table)
@@ -65,7 +65,13 @@ class Output:
 
 
 def wrap(text: str, screen: TextIO, hang: int = 2) -> str:
-    """Wrap ``text`` to the width of a terminal, with a hanging indent of ``hang``. Files and pipes get it as is."""
+    """Wrap ``text`` to the width of a terminal, with a hanging indent of ``hang``.
+
+    In files and pipes no line is wrapped. The further lines of a text are indented there too.
+    """
+    if "\n" in text:
+        first, *others = text.split("\n")
+        return "\n".join(wrap(each, screen, hang) for each in (first, *(" " * hang + line for line in others)))
     if len(text) < 40 or not screen.isatty():
         return text
     width = shutil.get_terminal_size().columns

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, get_args
+from typing import Any
 
 import click
 
 from mesh.cli.group import Group
+from mesh.cli.input_files import read_input, value_parameters
 from mesh.cli.options import client_of, node_options
 from mesh.cli.output import Output, complain
 
@@ -33,7 +35,7 @@ def _ask(client: Any, do: str, /, **fields: Any) -> Any:
 
 @task.command()
 @click.argument("name")
-@click.argument("value", default="{}")
+@value_parameters
 @click.option("--key", default=None, help="Submitted again under the same key, it is the same task.")
 @click.option("--priority", type=click.Choice(("high", "normal", "low")), default="normal", show_default=True)
 @click.option("--ttl", type=click.FloatRange(min=0.001), default=None, help="Seconds in which it has to begin.")
@@ -42,22 +44,42 @@ def _ask(client: Any, do: str, /, **fields: Any) -> Any:
 @click.option("--watch", "is_watched", is_flag=True, help="Show what happens, until it ends.")
 @node_options
 def submit(
-    name: str, value: str, key: str | None, priority: str, ttl: float | None, version: str | None, namespace: str,
-    is_watched: bool, data: Path | None, mesh: str | None, as_json: bool,
+    name: str, words: tuple[str, ...], files: tuple[str, ...], key: str | None, priority: str, ttl: float | None,
+    version: str | None, namespace: str, is_watched: bool, data: Path | None, mesh: str | None, as_json: bool,
 ) -> int:  # fmt: skip
     """Have the task NAME done by an agent that offers it, and print its id.
 
-    VALUE has the arguments by name: gossamer task submit report '{"topic": "tea"}'
-    """
-    from mesh.cli.values import parse
+    \b
+    Give the arguments by name, as JSON, in a file, or on standard input:
+      gossamer task submit report topic=tea pages=3
+      gossamer task submit report '{"topic": "tea", "pages": 3}'
+      gossamer task submit report --file arguments.json
+      cat arguments.json | gossamer task submit report -
 
-    out = Output(json=as_json)
+    A task that no agent offers yet is submitted with a warning, and waits for one.
+    """
+    from mesh.cli.offers import Offers
+    from mesh.cli.values import to_json
+
+    out, given = Output(json=as_json), read_input(words, files)
     with client_of(data, mesh) as client:
+        offers = Offers.ask(client, "tasks", namespace)
+        expected = offers.expected(name, version)
+        arguments = given.as_arguments(expected, f"the task {name!r}")
         found = _ask(
-            client, "task-submit", name=name, arguments=parse(value), key=key, priority=priority, ttl=ttl,
+            client, "task-submit", name=name, arguments=arguments.value, key=key, priority=priority, ttl=ttl,
             version=version, namespace=namespace,
         )  # fmt: skip
         out.value(found, found["id"])
+        for warning in arguments.warnings:
+            complain(*warning)
+        if not offers.has(name) and found["state"] not in ENDS:
+            complain(f"no agent offers the task {name!r}, so it waits for one", offers.remedy(name))
+        if arguments.is_guessed:
+            complain(
+                f"the types of its fields are not known, so the arguments are {to_json(arguments.value):.200}",
+                f"if that is wrong, give them as JSON, and cancel this one: gossamer task cancel {found['id']}",
+            )
         if found.get("copies") == 1 and not as_json:
             complain("only one member has this task on disk", "it is copied when other members are reached")
         return _watch(client, out, found["id"], 0) if is_watched else 0
@@ -67,27 +89,32 @@ def submit(
 @click.option("--state", default=None, help="Only those in this state.")
 @click.option("--version", default=None, help="Only those that began with this version; '' for those without one.")
 @click.option("--name", default=None, help="Only tasks of this name.")
+@click.option("--namespace", default=None, help="Only tasks in this namespace.")
+@click.option("--since", metavar="TIME", default=None, help="Only those submitted since: 15m, 2h, 1d, or 2026-01-31.")
+@click.option(
+    "--limit", metavar="N", type=click.IntRange(min=0, max=10**9), default=None,
+    help="Only the newest N; 0 for all. Without it a terminal gets 50, and a pipe or --json all.",
+)  # fmt: skip
 @node_options
 def list_(
-    state: str | None, version: str | None, name: str | None, data: Path | None, mesh: str | None, as_json: bool
-) -> None:
+    state: str | None, version: str | None, name: str | None, namespace: str | None, since: str | None,
+    limit: int | None, data: Path | None, mesh: str | None, as_json: bool,
+) -> None:  # fmt: skip
     """List tasks of all nodes, the newest first."""
-    from mesh.tasks.status import State
+    from mesh.cli import task_list
 
-    if state not in (None, *get_args(State)):
-        raise click.BadParameter(f"{state!r} is none of {', '.join(get_args(State))}", param_hint="--state")
+    if limit is None and not as_json and sys.stdout.isatty():
+        limit = task_list.TERMINAL_ROWS
+    filters = task_list.Filters(
+        state=None if state is None else task_list.read_state(state),
+        name=name,
+        namespace=namespace,
+        version=version,
+        since_ms=None if since is None else task_list.read_since(since),
+        limit=limit or None,
+    )
     with client_of(data, mesh) as client:
-        found = _ask(client, "task-list")
-    wanted = {"state": state, "version": version, "name": name}
-    rows = [row for row in found["tasks"] if all(each in (None, row[field] or "") for field, each in wanted.items())]
-    shown = [{**row, "progress": f"{row['progress']:.0%}", "about": _about(row)} for row in rows]
-    Output(json=as_json).table(shown, ("id", "name", "state", "progress", "node", "about"), full=rows)
-    if found["silent"]:
-        complain(f"no answer of {', '.join(found['silent'])}", "there may be other tasks that only they know of")
-
-
-def _about(row: dict[str, Any]) -> str:
-    return str(row["error"] or row["question"] or row["text"])
+        task_list.print_tasks(client, Output(json=as_json), filters)
 
 
 @task.command()
@@ -137,18 +164,41 @@ def _watch(client: Any, out: Output, id: str, after: int) -> int:
 
 @task.command()
 @_id
-@click.argument("value")
+@value_parameters
 @click.option("--question", metavar="NAME", default=None, help="Which one, if several are open; by default the first.")
 @_by
 @node_options
 def answer(
-    id: str, value: str, question: str | None, by: str, data: Path | None, mesh: str | None, as_json: bool
-) -> None:
-    """Answer what a task asks: gossamer task answer ID true. The first answer counts."""
-    from mesh.cli.values import escape, parse
+    id: str, words: tuple[str, ...], files: tuple[str, ...], question: str | None, by: str, data: Path | None,
+    mesh: str | None, as_json: bool,
+) -> None:  # fmt: skip
+    """Answer what a task asks: gossamer task answer ID true. The first answer counts.
 
+    An answer with fields can be given as approved=yes note="looks good".
+    """
+    from mesh.cli.schemas import Expected
+    from mesh.cli.spelling import choices
+    from mesh.cli.task_details import open_questions
+    from mesh.cli.values import escape
+    from mesh.control.errors import Refused
+
+    if not words and not files:
+        raise click.UsageError("Missing argument 'VALUE'.")
+    given = read_input(words, files)
     with client_of(data, mesh) as client:
-        found = _ask(client, "task-answer", id=id, value=parse(value), question=question, by=by)
+        shown = _ask(client, "task-show", id=id)
+        questions = open_questions(shown)
+        asked = next((each for each in questions if question in (None, each["name"], each.get("text"))), {})
+        reading = given.as_answer(Expected.of(asked.get("schema")), f"the question {asked.get('name', question)!r}")
+        name = asked["name"] if "schema" in asked else question  # the value was read for this question
+        try:
+            found = _ask(client, "task-answer", id=shown["id"], value=reading.value, question=name, by=by)
+        except Refused as refused:
+            if questions and not asked:
+                refused.remedy = choices(question or "", (each["name"] for each in questions), "open questions")
+            raise
+    for warning in reading.warnings:
+        complain(*warning)
     text = "answered"
     if found.get("questions"):
         text += f" {found['answered']!r}; still open: {', '.join(repr(each['name']) for each in found['questions'])}"
@@ -170,11 +220,11 @@ def resolve(
     STEP began, and has no recorded result. Check first whether it had its effect. `gossamer task show ID` names it.
     VALUE must have the type that the step returns.
     """
-    from mesh.cli.values import parse
+    from mesh.cli.arguments import read_value
 
     if (result is not None) == run_again:
         raise click.UsageError("give either --result VALUE or --run-again")
-    value = None if result is None else parse(result)
+    value = None if result is None else read_value(result, "--result")
     with client_of(data, mesh) as client:
         found = _ask(client, "task-resolve", id=id, step=step, result=value, run_again=run_again, by=by)
     Output(json=as_json).value(found, "the step runs again" if run_again else "the task continues with this result")

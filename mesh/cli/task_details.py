@@ -6,7 +6,7 @@ import shlex
 from typing import Any
 
 from mesh.cli.output import Output
-from mesh.cli.values import escape, show
+from mesh.cli.values import escape, show_lines
 
 PROVISIONAL = "only a minority of the task's keepers has this end; it may change when the others are reached"
 VALUE_CHARS_MAX = 2000  # of a value: about one screen
@@ -48,14 +48,14 @@ def open_questions(task: dict[str, Any]) -> list[dict[str, Any]]:
 
 
 def _print_field(out: Output, field: str, value: Any) -> None:
-    out.note(f"{field:{INDENT}}{_shortened(value) if field in _VALUES else show(value)}", hang=INDENT)
+    out.note(f"{field:{INDENT}}{_shortened(value) if field in _VALUES else show_lines(value)}", hang=INDENT)
 
 
 def _shortened(value: Any) -> str:
     match value:
         case {"$large": int(size)} if len(value) == 1:
             return f"({size:,} bytes, too large to show here)"
-    text = show(value)
+    text = show_lines(value)
     if len(text) <= VALUE_CHARS_MAX:
         return text
     return f"{text[:VALUE_CHARS_MAX]}… ({len(text):,} characters; --json prints all)"

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from mesh.cli.output import Output
 from mesh.cli.task_details import PROVISIONAL
-from mesh.cli.values import escape, show
+from mesh.cli.values import escape, show_lines
 
 if TYPE_CHECKING:
     from typing import Self
@@ -37,28 +37,29 @@ class TaskView:
         if self._out.json:
             self._out.value(event)
             return
-        state, text, node = event["state"], escape(str(event.get("question") or event["text"])), escape(event["node"])
+        state, node = event["state"], escape(event["node"])
+        text = show_lines(str(event.get("question") or event["text"])).replace("\n", "\n  ")
         if self._bar is not None:
-            self._bar.update(0, completed=event["progress"], state=state, text=text)
+            self._bar.update(0, completed=event["progress"], state=state, text=text.partition("\n")[0])
         if event["value"] is not None and state == "processing":
-            self._say(show(event["value"]))
+            self._say(show_lines(event["value"]))
         elif (state, text, node) != self._shown:
             percent = f" {event['progress']:.0%}" if event["progress"] else ""
             where = f" on {node}" if node else ""
             self._say(f"{state}{where}{percent}{f': {text}' if text else ''}")
             if event["value"] is not None:
-                self._say(show(event["value"]))
+                self._say(show_lines(event["value"]))
         if event.get("provisional"):
             self._say(f"provisional: {PROVISIONAL}")
         self._shown = state, text, node
 
     def reason(self, text: str) -> None:
         """Show why the task waits."""
-        self._say(f"({escape(text)})")
+        self._say(f"({show_lines(text)})".replace("\n", "\n  "))
 
     def _say(self, text: str) -> None:
         if self._bar is not None:
-            self._bar.console.print(text, markup=False, highlight=False)
+            self._bar.console.print(text, markup=False, highlight=False, emoji=False)
         else:
             self._out.note(text)
 

@@ -12,7 +12,7 @@ import socket
 import sys
 import traceback
 from collections.abc import Callable, Coroutine, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from importlib.metadata import version
 from pathlib import Path
@@ -21,14 +21,16 @@ from typing import Any
 from crdt.core.errors import CrdtError
 from mesh import Agent, Message, Node
 from mesh.base.errors import DataOfAnotherMesh, MeshError, UnknownDataFormat
+from mesh.cli.crew_data import is_running
+from mesh.cli.crew_joining import turn_to_start
+from mesh.cli.crew_settings import NodeSettings
 from mesh.cli.event_lines import EventPrinter
 from mesh.cli.gateways import Gateways, prepare
 from mesh.cli.output import EventLines, complain
 from mesh.cli.stopping import LINGER_S, exit_soon, handle_signals
 from mesh.cli.values import escape, show
 from mesh.control import data_directories
-from mesh.control.connection import Client
-from mesh.control.errors import ControlError, Misused, NoNode
+from mesh.control.errors import ControlError, Misused
 from mesh.control.server import ControlServer
 from mesh.control.version import own_version
 from mesh.core.config import DEFAULT, NodeConfig
@@ -78,6 +80,7 @@ class UpOptions:
     agents: tuple[Agent, ...] = ()
     gateways: Gateways = field(default_factory=Gateways)
     beside: str | None = None  # the node that this one serves: it is named after it, not after the host
+    crew: NodeSettings | None = None
 
 
 def read_secret(path: Path | None) -> str | None:
@@ -133,7 +136,7 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
     taken = None
     for name, data in candidates(options):
         taken = data
-        if _runs(data):
+        if is_running(data):
             continue
         is_new = not (options.name or options.data or options.beside) and not (data / KEY_FILE).exists()
         try:
@@ -191,15 +194,7 @@ def _describe_os_error(failed: OSError, options: UpOptions, data: Path) -> tuple
 
 def _stopped_nodes(mesh: str, own: Path) -> list[str]:
     """Return the other nodes of a mesh that ran on this machine and are stopped: its host may have been renamed."""
-    return [each.name for each in data_directories.used_directories(mesh) if each != own and not _runs(each)]
-
-
-def _runs(data: Path) -> bool:
-    try:
-        Client(data).close()
-    except NoNode:
-        return False
-    return True
+    return [each.name for each in data_directories.used_directories(mesh) if each != own and not is_running(each)]
 
 
 async def stop_node(node: Node, options: UpOptions, lines: EventLines) -> None:
@@ -221,6 +216,15 @@ async def stop_node(node: Node, options: UpOptions, lines: EventLines) -> None:
 
 async def run(options: UpOptions, lines: EventLines) -> None:
     """Run a node until a signal or ``gossamer leave`` arrives, then leave the mesh."""
+    async with contextlib.AsyncExitStack() as starting:
+        if options.crew is not None:
+            others = await starting.enter_async_context(turn_to_start(options.crew))
+            options = replace(options, join=(*options.join, *others))
+        await _run(options, lines, starting)
+
+
+async def _run(options: UpOptions, lines: EventLines, starting: contextlib.AsyncExitStack) -> None:
+    """``starting`` is closed when the node answers commands."""
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(surface)
     logging.getLogger("gossamer.facts").disabled = True  # ``EventPrinter`` shows them
@@ -249,6 +253,7 @@ async def run(options: UpOptions, lines: EventLines) -> None:
     try:
         facts = node.events()
         await server.start()
+        await starting.aclose()
         link = data_directories.announce(data)
         urls = await gateways.enter_async_context(open_gateways(node))
         reached_at = next(each.addresses for each in node.members() if each.id == node.id)

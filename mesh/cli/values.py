@@ -13,6 +13,8 @@ from typing import Any
 
 DEPTH_MAX = 64  # of what is read or shown here; replicated values are bounded tighter, by the protocol
 
+_HARMLESS = re.compile("([\n\t\xa0\u2000-\u200a\u200c\u200d\u202f\u205f\u3000])")
+
 
 class ValueUnreadable(ValueError):
     """VALUE looks like a tagged value, but is invalid. Nothing was sent."""
@@ -89,6 +91,14 @@ def escape(text: str) -> str:
 def escape_lines(text: str) -> str:
     """``text`` of several lines, each safe to show: ``escape``, but for line ends and tabs."""
     return "".join(part if part in {"\n", "\t"} else escape(part) for part in re.split(r"([\n\t])", text))
+
+
+def show_lines(value: Any) -> str:
+    """As ``show``, but a text keeps its lines, its tabs, and the spaces and joiners that languages and emoji need."""
+    if not isinstance(value, str):
+        return to_json(value)
+    parts = _HARMLESS.split(value.replace("\r\n", "\n"))
+    return "".join(part if number % 2 else escape(part) for number, part in enumerate(parts))
 
 
 def _shown(character: str) -> str:

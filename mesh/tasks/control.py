@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
+from datetime import UTC, datetime
 from typing import Annotated, Any, Literal, TypeAlias
 
 from msgspec import Meta
@@ -14,7 +15,7 @@ from mesh.core.node import CoreNode
 from mesh.tasks.errors import UnknownTask
 from mesh.tasks.extension import TasksExtension
 from mesh.tasks.handle import TaskHandle
-from mesh.tasks.status import TaskEvent
+from mesh.tasks.status import State, TaskEvent
 
 TaskId: TypeAlias = Annotated[str, Meta(min_length=1, max_length=256)]
 
@@ -42,12 +43,24 @@ class TaskSubmit(ControlRequest, frozen=True, tag="task-submit"):
 
 
 class TaskList(ControlRequest, frozen=True, tag="task-list"):
-    """All tasks, and the members that did not answer."""
+    """The newest ``limit`` tasks that match, whether there are more, and the members that did not answer.
+
+    ``since_ms`` is the earliest time of submission, in milliseconds since 1970.
+    """
+
+    state: State | None = None
+    name: str | None = None
+    namespace: str | None = None
+    since_ms: Annotated[int, Meta(ge=0)] | None = None
+    limit: Annotated[int, Meta(ge=1)] | None = None
 
     async def answer(self, node: CoreNode) -> Any:
-        tasks = await TasksExtension.of(node).engine.list()
+        since = None if self.since_ms is None else datetime.fromtimestamp(self.since_ms / 1000, UTC)
+        tasks = await TasksExtension.of(node).engine.list(
+            state=self.state, name=self.name, namespace=self.namespace, since=since, limit=self.limit
+        )
         rows = [{**each.as_dict(), "node": _name(node, each.node)} for each in tasks]
-        return {"tasks": rows, "silent": [each.name for each in tasks.silent]}
+        return {"tasks": rows, "silent": [each.name for each in tasks.silent], "has_more": tasks.has_more}
 
 
 class TaskShow(ControlRequest, frozen=True, tag="task-show"):

@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
+import json
 import os
+import re
 import signal
 import subprocess
 import sys
+import tomllib
+from contextlib import contextmanager
 from itertools import permutations
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from mesh import Agent, ProvidersBusy
 from mesh.cli.crew import Crew, Member, Role, read_crew
+from mesh.cli.crew_data import Plan, plan
+from mesh.cli.crew_file import node_names
+from mesh.cli.crew_settings import AgentSettings
 from mesh.control.errors import Misused
 from sim import World
+from tests.mesh.cli.nodes import SHOP, Nodes, read_until, until
 from tests.test_docs import environment
 
 WORKER = """
@@ -96,15 +106,80 @@ def test_a_call_that_the_topology_forbids_is_refused_by_name(world: World, topol
     [
         ('center = "boss"', "", "needs a center"),
         ("worker.py", "nobody.py", "there is no nobody.py"),
-        ("config", "confg", "confg"),
-        ('"star"', '"ring"', "topology"),
+        ("config", "confg", "agents.worker.confg is not a setting.*did you mean 'config'"),
+        ('"star"', '"ring"', "topology cannot be 'ring'.*mesh, star, layers"),
+        ("config =", "restart = 'no'\nconfig =", "agents.worker.restart .*on-failure, always, never"),
+        ("config =", "count = 0\nconfig =", "agents.worker.count.*from 1 to 256"),
+        ('file = "worker.py"', "", "agents.worker.file is missing"),
+        ("[agents.worker]", "[agents.worker-2]\nfile = 'boss.py'\n[agents.worker]\ncount = 2", "a node worker-2"),
         ("[agents.boss]", "[agents.boss", "line 4"),
     ],
 )
 def test_a_mistake_is_named(crew, was, now, said) -> None:
     crew.write_text(CREW.replace(was, now, 1))
-    with pytest.raises(Misused, match=said):
+    with pytest.raises(Misused) as refused:
         read_crew(crew)
+    assert re.search(said, f"{refused.value.text} {refused.value.remedy}")
+
+
+def test_every_value_of_toml_reaches_the_agent() -> None:
+    config = tomllib.loads("a = [2026-01-01, 07:30:00, 2026-01-01T07:30:00.5]\nb.c = [2026-01-01T07:30:00+02:00, inf]")
+    settings = AgentSettings("worker", "default", None, config)
+    assert AgentSettings.decode(settings.encode()) == settings
+
+
+@given(st.integers(1, 4), st.sets(st.sampled_from(["w", "w-1", "w-2", "w-3", "w-4", "w-5"])))
+def test_whatever_the_count_was_each_data_directory_is_used_or_handed_over(count: int, stopped: set[str]) -> None:
+    names = node_names("w", Role("x.py", count=count))
+    found = plan({"w": names, "w-9": ["w-9"]}, {*stopped, "w-9", "web", "w-x"})
+    assert sorted([*stopped.intersection(names), *found.renamed.values(), *found.leaving]) == sorted(stopped)
+    assert set(found.renamed) <= set(names) - stopped
+
+
+def test_the_only_node_and_the_first_of_several_are_the_same() -> None:
+    assert plan({"w": ["w-1", "w-2"]}, ["w"]) == Plan({"w-1": "w"}, {})
+    assert plan({"w": ["w"]}, ["w-1", "w-2"]) == Plan({"w": "w-1"}, {"w-2": "w"})
+
+
+@pytest.mark.slow
+def test_tasks_blobs_and_state_survive_each_change_of_count(tmp_path) -> None:
+    file, data = tmp_path / "crew.toml", str(tmp_path / "volume")
+
+    @contextmanager
+    def running(count: int):
+        file.write_text(f"[agents.shop]\nfile = '{SHOP}'\ncount = {count}")
+        process = nodes.spawn("run", str(file), "--no-discovery")
+        try:
+            until(
+                lambda: (
+                    json.loads(nodes.run("status", "--json").stdout or "{}").get("members", {}).get("alive", 0) >= count
+                )
+            )
+            yield process
+        finally:
+            process.terminate()  # a kill would leave its processes behind
+            process.communicate()
+
+    def submit() -> list[str]:
+        return [nodes.json("task", "submit", "confirm")["id"] for _ in range(3)]
+
+    with Nodes(tmp_path) as nodes:
+        nodes.home["GOSSAMER_DATA"] = data
+        with running(1):
+            ids = submit()
+        with running(4):
+            ids += submit()
+            nodes.json("put", "word", "tea", "--data", "shop-4")
+            blob = nodes.json("blob", "put", SHOP, "--copies", "1", "--data", "shop-3")["ref"]
+        with running(1) as process:
+            assert all("handed over;" in read_until(process, "handed over") for _ in range(3))
+        with running(1):
+            assert nodes.json("get", "word") == "tea"
+            assert nodes.run("blob", "get", blob, "-o", str(tmp_path / "copy")).returncode == 0
+            for id in ids:
+                nodes.show_when(id, lambda task: task["questions"])
+                nodes.json("task", "answer", id, "yes")
+            assert [each["name"] for each in nodes.json("members") if each["state"] == "alive"] == ["shop"]
 
 
 async def test_a_line_that_is_too_long_ends_nothing(capsys) -> None:

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import IO, Any, TypeVar
 
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.test_up import gossamer
@@ -30,12 +30,13 @@ class Nodes(ExitStack):
         self.folder, self.ready = folder, dict[str, Any]()
         self.home = {**environment(), "XDG_STATE_HOME": str(folder / "state")}
         self.arguments = json.dumps({"folder": str(folder)})
+        self.errors: IO[str] | None = None  # where `spawn` sends standard error
 
     def spawn(self, *arguments: str, **variables: str) -> subprocess.Popen[str]:
         """A command that continues to run."""
         command = [sys.executable, "-m", "mesh.cli", *arguments]
         process = self.enter_context(
-            subprocess.Popen(command, env=self.home | variables, text=True, stdout=subprocess.PIPE)
+            subprocess.Popen(command, env=self.home | variables, text=True, stdout=subprocess.PIPE, stderr=self.errors)
         )
         self.callback(process.kill)
         return process

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib.util
 import queue
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -28,6 +29,45 @@ def test_a_file_may_have_the_name_of_a_module(tmp_path, monkeypatch) -> None:
     assert sys.modules["queue"] is queue
     found = importlib.util.find_spec("this")
     assert found is not None and not str(found.origin).startswith(str(tmp_path))
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch):
+    """An empty current folder, whose modules are forgotten afterwards."""
+    monkeypatch.setattr(sys, "path", [each for each in sys.path if each])
+    monkeypatch.chdir(tmp_path)
+    before = set(sys.modules)
+    yield tmp_path
+    for name in set(sys.modules) - before:
+        if name.startswith(("bakery", "agent_")):
+            del sys.modules[name]
+
+
+@pytest.mark.parametrize(
+    ("package", "has_init", "typed", "module"),
+    [
+        ("bakery", True, "bakery/ovens/worker.py", "bakery"), ("bakery", True, "bakery.ovens.worker", "bakery"),
+        ("bakery", False, "bakery/ovens/worker.py", "bakery"), ("bakery", False, "bakery.ovens.worker", "bakery"),
+        ("src/bakery", True, "src/bakery/ovens/worker.py", "bakery"),
+        ("json", True, "json/ovens/worker.py", "agent_json"), ("json", False, "json.ovens.worker", "agent_json"),
+    ],
+)  # fmt: skip
+def test_a_module_of_a_package_is_loaded_once(project, package: str, has_init: bool, typed: str, module: str) -> None:
+    (project / package / "ovens").mkdir(parents=True)
+    files = {
+        "settings.py": "NAME = 'baker'",
+        "ovens/worker.py": "from mesh import Agent\nfrom ..settings import NAME\nagent = Agent(NAME)",
+        **({"__init__.py": "", "ovens/__init__.py": ""} if has_init else {}),
+    }
+    for name, text in files.items():
+        (project / package / name).write_text(text)
+    assert agents_in(Path(typed)) == (importlib.import_module(f"{module}.ovens.worker").agent,)
+
+
+def test_an_installed_module_and_a_missing_one(project) -> None:
+    assert [each.name for each in agents_in(Path("tests.mesh.cli.shop"))] == ["shop"]
+    with pytest.raises(ControlError, match=r"no file or module bakery\.worker"):
+        agents_in(Path("bakery.worker"))
 
 
 @pytest.mark.parametrize("name, said", [("a.txt", "not a Python"), ("gone.py", "no file"), ("empty.py", "no agent")])

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.cli.values import ValueUnreadable, escape, escape_lines, parse, plain, show, to_json
+from mesh.cli.values import ValueUnreadable, escape, escape_lines, parse, plain, show, show_lines, to_json
 
 scalars = (
     st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.floats(allow_nan=False) | st.text() | st.binary()
@@ -38,6 +38,13 @@ def test_no_text_can_move_a_cursor(text: str) -> None:
     shown = escape(text)
     assert all(each == " " or unicodedata.category(each)[0] not in "CZ" for each in shown)
     assert len(shown.splitlines()) <= 1
+
+
+@given(st.lists(st.text(st.characters(exclude_characters="\r\n")), min_size=1), st.sampled_from(["\n", "\r\n"]))
+def test_a_text_keeps_its_lines_and_moves_no_cursor(lines: list[str], line_end: str) -> None:
+    shown = show_lines(line_end.join(lines))
+    assert len((shown + "\n").splitlines()) == len(lines)
+    assert all(each in "\n\t\u200c\u200d" or unicodedata.category(each)[0] != "C" for each in shown)
 
 
 @given(st.text())

@@ -1,0 +1,57 @@
+"""What a crew passes to each of its processes, in environment variables."""
+
+from __future__ import annotations
+
+import json
+import os
+import tomllib
+from dataclasses import asdict, dataclass
+from typing import Any
+
+AGENT_VARIABLE = "GOSSAMER_AGENT"
+NODE_VARIABLE = "GOSSAMER_CREW"
+
+_TIME = "$toml"  # marks the dates and times of TOML, which JSON lacks
+
+
+@dataclass(frozen=True, slots=True)
+class AgentSettings:
+    """What the crew's file sets of an agent."""
+
+    name: str
+    namespace: str
+    callers: list[str] | None
+    config: dict[str, Any]
+
+    def encode(self) -> str:
+        return json.dumps(asdict(self), default=lambda time: {_TIME: time.isoformat()})
+
+    @classmethod
+    def decode(cls, text: str) -> AgentSettings:
+        return cls(**json.loads(text, object_hook=_with_time))
+
+
+def _with_time(fields: dict[str, Any]) -> Any:
+    return tomllib.loads(f"time = {fields[_TIME]}")["time"] if fields.keys() == {_TIME} else fields
+
+
+@dataclass(frozen=True, slots=True)
+class NodeSettings:
+    """Where a node finds the rest of its crew.
+
+    ``folder`` has a data directory for each name in ``staying``, and for each in ``leaving``. The latter are left from
+    a higher ``count``, and run only to hand over their data.
+    """
+
+    folder: str
+    staying: list[str]
+    leaving: list[str]
+
+    def encode(self) -> str:
+        return json.dumps(asdict(self))
+
+    @classmethod
+    def take(cls) -> NodeSettings | None:
+        """Those of this process, if it belongs to a crew. Its own children do not inherit them."""
+        text = os.environ.pop(NODE_VARIABLE, None)
+        return None if text is None else cls(**json.loads(text))

@@ -1,0 +1,127 @@
+"""``gossamer task list``: reads its filters, applies them, and prints the table."""
+
+from __future__ import annotations
+
+import re
+import sys
+import time
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, get_args
+
+import click
+
+from mesh.cli.output import Output, complain
+from mesh.cli.spelling import choices, nearest
+from mesh.control.connection import TASK_WAIT_S
+from mesh.tasks.status import State
+
+TERMINAL_ROWS = 50  # about one screen; programs that read a pipe or JSON get all rows
+TERMINAL_ID_CHARS = 10  # commands take the beginning of an id; among a million tasks this one is unique enough
+COLUMNS = ("id", "name", "state", "progress", "node", "submitted", "about")
+OTHER_WORDS = {  # for states, in Celery, Temporal and everyday use
+    "running": "processing", "started": "processing", "active": "processing", "queued": "pending",
+    "waiting": "waiting_input", "sleeping": "scheduled", "done": "completed", "finished": "completed",
+    "success": "completed", "succeeded": "completed", "failure": "failed", "error": "failed", "revoked": "canceled",
+}  # fmt: skip
+UNITS_S = {
+    name: seconds
+    for seconds, names in (
+        (1, "s sec secs second seconds"), (60, "m min mins minute minutes"), (3600, "h hr hrs hour hours"),
+        (86_400, "d day days"), (604_800, "w week weeks"),
+    )
+    for name in names.split()
+}  # fmt: skip
+
+_PART = re.compile(r"([0-9]{1,12}(?:\.[0-9]+)?) *([a-z]+) *")
+
+
+def read_state(typed: str) -> str:
+    """Return the state with this name, in any case. Raises ``BadParameter``."""
+    state = typed.lower().replace("-", "_").replace("cancelled", "canceled")
+    if state in get_args(State):
+        return state
+    remedy = choices(OTHER_WORDS.get(state, state), get_args(State), "states")
+    raise click.BadParameter(f"{typed!r} is no state; {remedy}", param_hint="--state")
+
+
+def read_since(typed: str, now_ms: int | None = None) -> int:
+    """Return the time of an age (90m, 1d12h) or of a date, in milliseconds since 1970. Raises ``BadParameter``."""
+    now_ms = time.time_ns() // 1_000_000 if now_ms is None else now_ms
+    age = typed.strip().removesuffix(" ago")
+    age = age if age.endswith("M") else age.lower()  # which may be meant as months
+    parts = _PART.findall(age)
+    if parts and not _PART.sub("", age) and all(unit in UNITS_S for _, unit in parts):
+        return max(0, now_ms - round(1000 * sum(float(number) * UNITS_S[unit] for number, unit in parts)))
+    with suppress(ValueError, OverflowError, OSError):
+        return max(0, round(datetime.fromisoformat(typed.strip()).timestamp() * 1000))
+    text = f"{typed!r} is no time; write an age (30s, 15m, 2h, 1d, 1w), a date (2026-01-31), or 2026-01-31T14:00"
+    raise click.BadParameter(text, param_hint="--since")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Filters:
+    """Which tasks to list. None means all."""
+
+    state: str | None = None
+    name: str | None = None
+    namespace: str | None = None
+    version: str | None = None
+    since_ms: int | None = None
+    limit: int | None = None
+
+    @property
+    def request(self) -> dict[str, Any]:
+        """The fields of "task-list". A node cannot filter by version, so it must not cut the list before that."""
+        limit = self.limit if self.version is None else None
+        return {
+            "state": self.state, "name": self.name, "namespace": self.namespace, "since_ms": self.since_ms,
+            "limit": limit,
+        }  # fmt: skip
+
+    def apply(self, found: dict[str, Any]) -> tuple[list[dict[str, Any]], bool]:
+        """Return the rows to show, and whether the limit left some out. An older node ignores all filters."""
+        wanted = {"state": self.state, "name": self.name, "namespace": self.namespace, "version": self.version}
+        rows = [
+            row
+            for row in found["tasks"]
+            if all(each in (None, row[field] or "") for field, each in wanted.items())
+            and (self.since_ms is None or row["at_ms"] >= self.since_ms)
+        ]
+        shown = rows[: self.limit]
+        return shown, len(shown) < len(rows) or bool(found.get("has_more"))
+
+
+def print_tasks(client: Any, out: Output, filters: Filters) -> None:
+    """Print the table, and on standard error why it may be incomplete."""
+    found = client.ask("task-list", wait=TASK_WAIT_S, **filters.request)
+    rows, has_more = filters.apply(found)
+    out.table([_cells(row, is_terminal=sys.stdout.isatty()) for row in rows], COLUMNS, full=rows)
+    if has_more:
+        complain(f"the list is incomplete: it has only the newest {len(rows)}", "raise --limit; --limit 0 lists all")
+    if found["silent"]:
+        complain(
+            f"the list may be incomplete: no answer of {', '.join(found['silent'])}",
+            "there may be other tasks that only they know of",
+        )
+    if filters.name is not None and not rows:
+        names = {name for agent in client.ask("agents") for name in agent["tasks"]}
+        if filters.name not in names and (meant := nearest(filters.name, sorted(names))):
+            complain(f"no agent offers the task {filters.name!r}", f"did you mean {meant!r}?")
+
+
+def _cells(row: dict[str, Any], *, is_terminal: bool) -> dict[str, Any]:
+    """A row of the table. Its time is local: short on a terminal, and one word for programs."""
+    try:
+        moment = datetime.fromtimestamp(row["at_ms"] // 1000)
+        submitted = f"{moment:%b %d %H:%M}" if is_terminal else moment.isoformat()
+    except (ValueError, OverflowError, OSError):  # the clock of the submitter was far off
+        submitted = "?"
+    id = row["id"][:TERMINAL_ID_CHARS] if is_terminal else row["id"]
+    return {**row, "id": id, "progress": f"{row['progress']:.0%}", "submitted": submitted, "about": _about(row)}
+
+
+def _about(row: dict[str, Any]) -> str:
+    first, _, rest = str(row["error"] or row["question"] or row["text"]).strip().partition("\n")
+    return f"{first.rstrip()} …" if rest else first
