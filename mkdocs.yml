@@ -77,6 +77,9 @@ nav:
       - Tasks: tasks.md
       - Values of tasks: task-values.md
       - Schedules: schedules.md
+      - Finished tasks: retention.md
+      - Clients: clients.md
+      - Web apps: web-apps.md
       - Messages: messages.md
       - Blobs: blobs.md
       - Private records: store.md

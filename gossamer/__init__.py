@@ -26,6 +26,7 @@ __all__ = [
     "BlobRef",
     "Blobs",
     "BlobsFull",
+    "BlockingClient",
     "BlockingNode",
     "BodyInvalid",
     "BoundExceeded",
@@ -38,6 +39,7 @@ __all__ = [
     "ChainTooLong",
     "ChangeTooLarge",
     "ChildTask",
+    "Client",
     "ClockAhead",
     "Closed",
     "Conversation",
@@ -82,6 +84,7 @@ __all__ = [
     "MembersMissing",
     "MeshBackend",
     "MeshError",
+    "MeshUnreachable",
     "Message",
     "MessageContext",
     "MessageDeadLettered",
@@ -251,7 +254,8 @@ if TYPE_CHECKING:
         ValueRefused,
     )
     from mesh.base.state_config import StateConfig
-    from mesh.blocking_types import BlockingNode
+    from mesh.blocking_types import BlockingClient, BlockingNode
+    from mesh.client import Client
     from mesh.core.config import NodeConfig
     from mesh.core.membership import Member
     from mesh.core.node import CoreNode
@@ -316,6 +320,7 @@ if TYPE_CHECKING:
     from mesh.protocol.swim import SwimConfig
     from mesh.records.errors import NoQuorum
     from mesh.records.events import MajorityOverridden, TaskDuplicated, TasksEvicted
+    from mesh.remote.errors import MeshUnreachable
     from mesh.state.replica.rejected_writes import LostWrite
     from mesh.state.replica.watch import Watch
     from mesh.state.space import Space, Transaction
@@ -365,6 +370,9 @@ else:
         "Bounded": "crdt.Bounded",
         "Capability": "mesh.agents.records.Capability",
         "ChildTask": "mesh.tasks.status.ChildTask",
+        "BlockingClient": "mesh.blocking_types.BlockingClient",
+        "Client": "mesh.client.Client",
+        "MeshUnreachable": "mesh.remote.errors.MeshUnreachable",
         "CoreNode": "mesh.core.node.CoreNode",
         "Counter": "crdt.Counter",
         "Cursor": "crdt.Cursor",

@@ -1,7 +1,15 @@
-"""The type of a node in its blocking form. Type checkers read the generated stub beside this file."""
+"""The types of a node and a client in their blocking form. Type checkers read the generated stub beside this file."""
 
+from mesh.client import Client
 from mesh.core.blocking import blocking_class
 from mesh.node import Node
+
+BlockingClient = blocking_class(Client)
+"""The client that ``with Client(…) as client`` and ``Client(…).blocking()`` give to a program without asyncio.
+
+It has the methods of ``Client``, and each call returns when it is done, as with a ``BlockingNode``. Any thread may use
+it, and so may a process that was forked from this one.
+"""
 
 BlockingNode = blocking_class(Node)
 """The node that ``with Node(…) as node`` gives to a program without asyncio.

@@ -39,7 +39,6 @@ from mesh.gateway.backends.base import Reply
 from mesh.keepers.blobs import BlobRef
 from mesh.keepers.blobs import Data
 from mesh.messaging.calls.hooks import Hook
-from mesh.messaging.calls.requests import Priority
 from mesh.messaging.content.part import Part
 from mesh.messaging.content.trace import Cause
 from mesh.messaging.durable.message import DeadLetter
@@ -52,15 +51,20 @@ from mesh.node import Node
 from mesh.protocol.facts import Fact
 from mesh.state.members.quorum import Level
 from mesh.state.replica.rejected_writes import LostWrite
+from mesh.tasks.entries import Priority
+from mesh.tasks.handle import Result
+from mesh.tasks.handle import T as T_
 from mesh.tasks.listing import TaskList
 from mesh.tasks.status import State
 from mesh.tasks.status import Status
 from mesh.tasks.status import TaskEvent
 from mesh.transport.identity import NodeId
+from mesh.work import T
 from os import PathLike
 from ssl import SSLContext
 from types import TracebackType
 from typing import Any
+from typing import Generic
 from typing import Literal
 from typing import Protocol
 from typing import Self
@@ -71,6 +75,7 @@ __all__ = [
     "BlockingAnswers",
     "BlockingBlobs",
     "BlockingBounded",
+    "BlockingClient",
     "BlockingCounter",
     "BlockingCursor",
     "BlockingFlag",
@@ -115,12 +120,169 @@ class BlockingNode:
 
     For annotations, ``gossamer.blocking`` has the types of the returned objects, such as ``BlockingSpace``.
     """
+    def agents(
+        self,
+        capability: str | None = None,
+        *,
+        type: str | None = None,
+        tag: str | None = None,
+        namespace: str | None = None,
+    ) -> builtins.list[AgentRecord]: ...
+    @overload
+    def call(
+        self,
+        capability: str,
+        arguments: Any = None,
+        *,
+        timeout: float | timedelta | None = ...,
+        retries: int | None = None,
+        stream: Literal[False] = False,
+        version: str | None = None,
+        tags: Sequence[str] = ...,
+        namespace: str = "default",
+        agent: str | None = None,
+        conversation: Conversation | None = None,
+        key: str = "",
+        returns: None = None,
+    ) -> Any: ...
+    @overload
+    def call(
+        self,
+        capability: str,
+        arguments: Any = None,
+        *,
+        timeout: float | timedelta | None = ...,
+        retries: int | None = None,
+        stream: Literal[False] = False,
+        version: str | None = None,
+        tags: Sequence[str] = ...,
+        namespace: str = "default",
+        agent: str | None = None,
+        conversation: Conversation | None = None,
+        key: str = "",
+        returns: type[T],
+    ) -> T: ...
+    @overload
+    def call(
+        self,
+        capability: str,
+        arguments: Any = None,
+        *,
+        timeout: float | timedelta | None = ...,
+        retries: int | None = None,
+        stream: Literal[False] = False,
+        version: str | None = None,
+        tags: Sequence[str] = ...,
+        namespace: str = "default",
+        agent: str | None = None,
+        conversation: Conversation | None = None,
+        key: str = "",
+        returns: Any,
+    ) -> Any: ...
+    @overload
+    def call(
+        self,
+        capability: str,
+        arguments: Any = None,
+        *,
+        timeout: float | timedelta | None = ...,
+        retries: int | None = None,
+        stream: Literal[True],
+        version: str | None = None,
+        tags: Sequence[str] = ...,
+        namespace: str = "default",
+        agent: str | None = None,
+        conversation: Conversation | None = None,
+        key: str = "",
+        returns: Any = None,
+    ) -> BlockingAnswers: ...
+    @overload
+    def submit(
+        self,
+        name: Callable[..., Awaitable[T]],
+        arguments: Any = None,
+        *,
+        key: str | None = None,
+        namespace: str = "default",
+        priority: Priority = "normal",
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        returns: None = None,
+    ) -> BlockingTaskHandle[T]: ...
+    @overload
+    def submit(
+        self,
+        name: Callable[..., T],
+        arguments: Any = None,
+        *,
+        key: str | None = None,
+        namespace: str = "default",
+        priority: Priority = "normal",
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        returns: None = None,
+    ) -> BlockingTaskHandle[T]: ...
+    @overload
+    def submit(
+        self,
+        name: str | Callable[..., Any],
+        arguments: Any = None,
+        *,
+        key: str | None = None,
+        namespace: str = "default",
+        priority: Priority = "normal",
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        returns: type[T],
+    ) -> BlockingTaskHandle[T]: ...
+    @overload
+    def submit(
+        self,
+        name: str | Callable[..., Any],
+        arguments: Any = None,
+        *,
+        key: str | None = None,
+        namespace: str = "default",
+        priority: Priority = "normal",
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        returns: Any = None,
+    ) -> BlockingTaskHandle[Any]: ...
+    @overload
+    def task(self, id: str, *, returns: type[T]) -> BlockingTaskHandle[T]: ...
+    @overload
+    def task(self, id: str, *, returns: Any = None) -> BlockingTaskHandle[Any]: ...
+    def tasks(
+        self,
+        *,
+        state: State | None = None,
+        name: str | None = None,
+        namespace: str | None = None,
+        since: float | timedelta | datetime | None = None,
+        limit: int | None = None,
+    ) -> TaskList: ...
     @property
     def id(self) -> NodeId: ...
     @property
     def is_loopback_only(self) -> bool: ...
     def members(self) -> builtins.list[Member]: ...
-    def wait_for_members(self, count: int, timeout: float | None = None) -> builtins.list[Member]: ...
+    def wait_for_members(self, count: int, timeout: float | timedelta | None = None) -> builtins.list[Member]: ...
     def retire(self, member: NodeId | str) -> None: ...
     def events(self) -> Iterator[Fact]: ...
     def observe(
@@ -133,8 +295,12 @@ class BlockingNode:
     @overload
     def on_message(self, handler: MessageHandlerT) -> MessageHandlerT: ...
     @overload
-    def on_message(self, *, timeout: float | None = None) -> Callable[[MessageHandlerT], MessageHandlerT]: ...
-    def on(self, name: str, *, timeout: float | None = None) -> Callable[[RequestHandlerT], RequestHandlerT]: ...
+    def on_message(
+        self, *, timeout: float | timedelta | None = None
+    ) -> Callable[[MessageHandlerT], MessageHandlerT]: ...
+    def on(
+        self, name: str, *, timeout: float | timedelta | None = None
+    ) -> Callable[[RequestHandlerT], RequestHandlerT]: ...
     def off(self, handler: Callable[[Any], object], name: str | None = None) -> None: ...
     def instrument(self, hook: Hook) -> Callable[[], None]: ...
     def send(
@@ -144,7 +310,7 @@ class BlockingNode:
         *,
         durable: bool = False,
         ack: bool = False,
-        ttl: float | None = None,
+        ttl: float | timedelta | None = None,
         priority: Priority = "normal",
         key: str = "",
         cause: Cause = None,
@@ -163,7 +329,7 @@ class BlockingNode:
         body: Any = None,
         *,
         returns: type[Answer] | None = None,
-        timeout: float | None = 10.0,
+        timeout: float | timedelta | None = 10.0,
         priority: Priority = "normal",
         key: str = "",
         cause: Cause = None,
@@ -202,7 +368,7 @@ class BlockingNode:
     def list(self, key: str) -> BlockingList: ...
     def text(self, key: str) -> BlockingText: ...
     def start(self) -> None: ...
-    def stop(self, grace: float | None = None) -> None: ...
+    def stop(self, grace: float | timedelta | None = None) -> None: ...
     @property
     def name(self) -> str: ...
     def sign_token(self, token: str) -> bytes: ...
@@ -211,53 +377,13 @@ class BlockingNode:
     @property
     def addresses(self) -> tuple[str, ...]: ...
     def add(self, agent: A) -> A: ...
-    def agents(
-        self,
-        capability: str | None = None,
-        *,
-        type: str | None = None,
-        tag: str | None = None,
-        namespace: str | None = None,
-    ) -> builtins.list[AgentRecord]: ...
-    @overload
-    def call(
-        self,
-        capability: str,
-        arguments: Any = None,
-        *,
-        timeout: float | None = ...,
-        retries: int | None = None,
-        stream: Literal[False] = False,
-        version: str | None = None,
-        tags: Sequence[str] = ...,
-        namespace: str = "default",
-        agent: str | None = None,
-        conversation: Conversation | None = None,
-        key: str = "",
-    ) -> Any: ...
-    @overload
-    def call(
-        self,
-        capability: str,
-        arguments: Any = None,
-        *,
-        timeout: float | None = ...,
-        retries: int | None = None,
-        stream: Literal[True],
-        version: str | None = None,
-        tags: Sequence[str] = ...,
-        namespace: str = "default",
-        agent: str | None = None,
-        conversation: Conversation | None = None,
-        key: str = "",
-    ) -> BlockingAnswers: ...
     def call_each(
         self,
         capability: str,
         items: Iterable[Any],
         *,
         batch: int | None = None,
-        timeout: float | None = ...,
+        timeout: float | timedelta | None = ...,
         retries: int = 3,
         namespace: str = "default",
         progress: Callable[[int, int], object] | None = None,
@@ -266,28 +392,6 @@ class BlockingNode:
     def explain_call(
         self, capability: str, *, version: str | None = None, tags: Sequence[str] = ..., namespace: str = "default"
     ) -> builtins.list[dict[str, Any]]: ...
-    def submit(
-        self,
-        name: str,
-        arguments: Any = None,
-        *,
-        key: str | None = None,
-        namespace: str = "default",
-        priority: Priority = "normal",
-        ttl: float | None = None,
-        version: str | int | None = None,
-        about: Any = None,
-    ) -> BlockingTaskHandle: ...
-    def task(self, id: str) -> BlockingTaskHandle: ...
-    def tasks(
-        self,
-        *,
-        state: State | None = None,
-        name: str | None = None,
-        namespace: str | None = None,
-        since: float | timedelta | datetime | None = None,
-        limit: int | None = None,
-    ) -> TaskList: ...
     @property
     def blobs(self) -> BlockingBlobs: ...
     def import_a2a(
@@ -319,6 +423,223 @@ class BlockingNode:
     def run(self, work: Callable[[Node], Awaitable[_T]]) -> _T: ...
     @overload
     def run(self, work: Callable[[Node], _T]) -> _T: ...
+
+class BlockingClient:
+    """The client that ``with Client(…) as client`` and ``Client(…).blocking()`` give to a program without asyncio.
+
+    It has the methods of ``Client``, and each call returns when it is done, as with a ``BlockingNode``. Any thread may use
+    it, and so may a process that was forked from this one.
+    """
+    def agents(
+        self,
+        capability: str | None = None,
+        *,
+        type: str | None = None,
+        tag: str | None = None,
+        namespace: str | None = None,
+    ) -> list[AgentRecord]: ...
+    @overload
+    def call(
+        self,
+        capability: str,
+        arguments: Any = None,
+        *,
+        timeout: float | timedelta | None = ...,
+        retries: int | None = None,
+        stream: Literal[False] = False,
+        version: str | None = None,
+        tags: Sequence[str] = ...,
+        namespace: str = "default",
+        agent: str | None = None,
+        conversation: Conversation | None = None,
+        key: str = "",
+        returns: None = None,
+    ) -> Any: ...
+    @overload
+    def call(
+        self,
+        capability: str,
+        arguments: Any = None,
+        *,
+        timeout: float | timedelta | None = ...,
+        retries: int | None = None,
+        stream: Literal[False] = False,
+        version: str | None = None,
+        tags: Sequence[str] = ...,
+        namespace: str = "default",
+        agent: str | None = None,
+        conversation: Conversation | None = None,
+        key: str = "",
+        returns: type[T],
+    ) -> T: ...
+    @overload
+    def call(
+        self,
+        capability: str,
+        arguments: Any = None,
+        *,
+        timeout: float | timedelta | None = ...,
+        retries: int | None = None,
+        stream: Literal[False] = False,
+        version: str | None = None,
+        tags: Sequence[str] = ...,
+        namespace: str = "default",
+        agent: str | None = None,
+        conversation: Conversation | None = None,
+        key: str = "",
+        returns: Any,
+    ) -> Any: ...
+    @overload
+    def call(
+        self,
+        capability: str,
+        arguments: Any = None,
+        *,
+        timeout: float | timedelta | None = ...,
+        retries: int | None = None,
+        stream: Literal[True],
+        version: str | None = None,
+        tags: Sequence[str] = ...,
+        namespace: str = "default",
+        agent: str | None = None,
+        conversation: Conversation | None = None,
+        key: str = "",
+        returns: Any = None,
+    ) -> BlockingAnswers: ...
+    @overload
+    def submit(
+        self,
+        name: Callable[..., Awaitable[T]],
+        arguments: Any = None,
+        *,
+        key: str | None = None,
+        namespace: str = "default",
+        priority: Priority = "normal",
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        returns: None = None,
+    ) -> BlockingTaskHandle[T]: ...
+    @overload
+    def submit(
+        self,
+        name: Callable[..., T],
+        arguments: Any = None,
+        *,
+        key: str | None = None,
+        namespace: str = "default",
+        priority: Priority = "normal",
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        returns: None = None,
+    ) -> BlockingTaskHandle[T]: ...
+    @overload
+    def submit(
+        self,
+        name: str | Callable[..., Any],
+        arguments: Any = None,
+        *,
+        key: str | None = None,
+        namespace: str = "default",
+        priority: Priority = "normal",
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        returns: type[T],
+    ) -> BlockingTaskHandle[T]: ...
+    @overload
+    def submit(
+        self,
+        name: str | Callable[..., Any],
+        arguments: Any = None,
+        *,
+        key: str | None = None,
+        namespace: str = "default",
+        priority: Priority = "normal",
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        returns: Any = None,
+    ) -> BlockingTaskHandle[Any]: ...
+    @overload
+    def task(self, id: str, *, returns: type[T]) -> BlockingTaskHandle[T]: ...
+    @overload
+    def task(self, id: str, *, returns: Any = None) -> BlockingTaskHandle[Any]: ...
+    def tasks(
+        self,
+        *,
+        state: State | None = None,
+        name: str | None = None,
+        namespace: str | None = None,
+        since: float | timedelta | datetime | None = None,
+        limit: int | None = None,
+    ) -> TaskList: ...
+    def start(self) -> None: ...
+    def stop(self) -> None: ...
+    def members(self) -> list[Member]: ...
+    @property
+    def blobs(self) -> BlockingBlobs: ...
+
+class BlockingAnswers:
+    def __iter__(self) -> BlockingAnswers: ...
+    def __next__(self) -> Any: ...
+    def aclose(self) -> None: ...
+
+class BlockingTaskHandle(Generic[Result]):
+    @property
+    def known(self) -> Status: ...
+    @property
+    def status(self) -> Status: ...
+    @property
+    def state(self) -> State: ...
+    @property
+    def progress(self) -> float: ...
+    @property
+    def text(self) -> str: ...
+    @property
+    def question(self) -> str | None: ...
+    @property
+    def questions(self) -> list[str]: ...
+    @property
+    def about(self) -> Any: ...
+    @property
+    def notes(self) -> Mapping[str, Any]: ...
+    @property
+    def reason(self) -> str: ...
+    def refresh(self) -> Status: ...
+    def read_on(self) -> None: ...
+    @overload
+    def result(self, timeout: float | timedelta | None = None, *, returns: None = None) -> Result: ...
+    @overload
+    def result(self, timeout: float | timedelta | None = None, *, returns: type[T_]) -> T_: ...
+    @overload
+    def result(self, timeout: float | timedelta | None = None, *, returns: Any) -> Any: ...
+    def stored_result(self, *, is_firm: bool = False) -> bytes: ...
+    def events(self, after: int = 0) -> _Generator[TaskEvent]: ...
+    def pause(self, by: str = "") -> None: ...
+    def resume(self, by: str = "") -> None: ...
+    def cancel(self, by: str = "") -> None: ...
+    def retry(self, by: str = "") -> None: ...
+    def resolve(self, step: str, result: Any = None, *, run_again: bool = False, by: str = "") -> None: ...
+    def answer(self, value: Any, by: str = "", *, question: str | None = None) -> None: ...
+    def note(self, name: str, value: Any) -> Any: ...
+    @property
+    def id(self) -> str: ...
+    @property
+    def copies(self) -> int: ...
 
 class BlockingSpace:
     def counter(self, key: str) -> BlockingCounter: ...
@@ -369,7 +690,7 @@ class BlockingSpace:
     def transaction(self) -> BlockingTransaction: ...
     def watch(self, key: str | None = None) -> BlockingWatch: ...
     def flush(self) -> None: ...
-    def confirm(self, level: Level = "quorum", timeout: float | None = 5.0) -> None: ...
+    def confirm(self, level: Level = "quorum", timeout: float | timedelta | None = 5.0) -> None: ...
     def rejected_writes(self) -> builtins.list[LostWrite]: ...
     def clear_rejected_writes(self) -> None: ...
 
@@ -414,6 +735,7 @@ class BlockingStore:
     @property
     def is_empty(self) -> bool: ...
     def scan(self, prefix: str = "") -> BlockingScan: ...
+    def page(self, first: str, end: str, count: int) -> list[tuple[str, Any]]: ...
     @property
     def name(self) -> str: ...
 
@@ -765,11 +1087,6 @@ class BlockingText:
     title = str().title
     upper = str().upper
 
-class BlockingAnswers:
-    def __iter__(self) -> BlockingAnswers: ...
-    def __next__(self) -> Any: ...
-    def aclose(self) -> None: ...
-
 class BlockingNamespace:
     def agents(self, capability: str | None = None) -> list[AgentRecord]: ...
     def pools(self) -> list[Pool]: ...
@@ -777,49 +1094,12 @@ class BlockingNamespace:
     def space(self, name: str = "main") -> BlockingSpace: ...
     def publish(self, topic: str, body: Any, **options: Any) -> None: ...
     def subscribe(self, pattern: str) -> BlockingSubscription: ...
-    def quota(self, name: str, *, per: float | None = None) -> BlockingQuota: ...
+    def quota(self, name: str, *, per: float | timedelta | None = None) -> BlockingQuota: ...
     @property
     def name(self) -> Any: ...
 
-class BlockingTaskHandle:
-    @property
-    def known(self) -> Status: ...
-    @property
-    def status(self) -> Status: ...
-    @property
-    def state(self) -> State: ...
-    @property
-    def progress(self) -> float: ...
-    @property
-    def text(self) -> str: ...
-    @property
-    def question(self) -> str | None: ...
-    @property
-    def questions(self) -> list[str]: ...
-    @property
-    def about(self) -> Any: ...
-    @property
-    def notes(self) -> Mapping[str, Any]: ...
-    @property
-    def reason(self) -> str: ...
-    def refresh(self) -> Status: ...
-    def read_on(self) -> None: ...
-    def result(self, timeout: float | None = None) -> Any: ...
-    def events(self, after: int = 0) -> _Generator[TaskEvent]: ...
-    def pause(self, by: str = "") -> None: ...
-    def resume(self, by: str = "") -> None: ...
-    def cancel(self, by: str = "") -> None: ...
-    def retry(self, by: str = "") -> None: ...
-    def resolve(self, step: str, result: Any = None, *, run_again: bool = False, by: str = "") -> None: ...
-    def answer(self, value: Any, by: str = "", *, question: str | None = None) -> None: ...
-    def note(self, name: str, value: Any) -> Any: ...
-    @property
-    def id(self) -> str: ...
-    @property
-    def copies(self) -> int: ...
-
 class BlockingBlobs:
-    def put(self, data: Data, copies: int = 2, *, keep: float | None = None) -> BlobRef: ...
+    def put(self, data: Data, copies: int = 2, *, keep: float | timedelta | None = None) -> BlobRef: ...
     def delete(self, ref: BlobRef | str) -> bool: ...
     def get(self, ref: BlobRef | str) -> bytes: ...
     def save(self, ref: BlobRef | str, path: str | PathLike[str]) -> int: ...
@@ -872,9 +1152,9 @@ class BlockingQuota:
     @property
     def free(self) -> int: ...
     def grant(self, units: int) -> None: ...
-    def take(self, units: int = 1) -> None: ...
+    def take(self, units: int = 1, *, wait: float | timedelta = 0.0) -> None: ...
     def give_back(self, units: int) -> None: ...
-    def hold(self, units: int = 1) -> AbstractContextManager[None]: ...
+    def hold(self, units: int = 1, *, wait: float | timedelta = 0.0) -> AbstractContextManager[None]: ...
     def share(self, wanted: int, actor: str) -> int: ...
     @property
     def movable(self) -> int: ...

@@ -9,43 +9,39 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
-from datetime import datetime, timedelta
+from datetime import timedelta
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
 from crdt import Map
 from gossamer.moved import warn_renamed
 from mesh.agents.extension import CALL_S, AgentsExtension
 from mesh.agents.quota_service import QuotaExtension
+from mesh.base.durations import to_seconds
+from mesh.control.extension import ClientsExtension
 from mesh.core.node import CoreNode
 from mesh.gateway.extension import GatewayExtension
 from mesh.keepers.extension import KeepersExtension
 from mesh.records.extension import RecordsExtension
 from mesh.tasks.extension import TasksExtension
+from mesh.work import Work
 
 if TYPE_CHECKING:
     from ssl import SSLContext
 
     from mesh.agent_types import Agent
     from mesh.agents.agent import Agent as AnyAgent
-    from mesh.agents.caller import Answers
-    from mesh.agents.conversation import Conversation
     from mesh.agents.namespace import Namespace
-    from mesh.agents.records import AgentRecord
     from mesh.blocking_types import BlockingNode
     from mesh.gateway.backends.base import Backend
     from mesh.gateway.backends.remote import Remote
     from mesh.keepers.blobs import Blobs
-    from mesh.tasks.entries import Priority
-    from mesh.tasks.handle import TaskHandle
-    from mesh.tasks.listing import TaskList
-    from mesh.tasks.status import State
+    from mesh.tasks.engine import Engine
 
 A = TypeVar("A", bound="AnyAgent")
-T = TypeVar("T")
 
 
-class Node(CoreNode):
+class Node(CoreNode, Work):
     """One node of a mesh. It finds the other nodes, proves its identity, and shares state with them.
 
     Run it with ``async with Node(…) as node``, or without asyncio with ``with Node(…) as node``.
@@ -54,6 +50,7 @@ class Node(CoreNode):
     - ``mesh``: the name of the mesh. The default is the mesh that ``data`` belongs to, else "default". The name of an
       existing mesh cannot change.
     - ``secret``: admit all nodes with the same secret. ``data`` continues to work if the secret changes.
+    - ``secret_file``: a file with the secret, as ``gossamer secret`` prints it.
     - ``open``: admit every node. With neither ``secret`` nor ``open``, only nodes on this machine are admitted.
     - ``listen``: "HOST:PORT". By default the node listens on all interfaces if it has a secret or is open, else on
       loopback, at a fixed port or the next free one.
@@ -68,7 +65,14 @@ class Node(CoreNode):
     ``DataOfAnotherMesh``, and ``CannotListen`` (an ``OSError``). After an error, nothing is left running.
     """
 
-    _EXTENSIONS = (QuotaExtension, KeepersExtension, RecordsExtension, AgentsExtension, TasksExtension)
+    _EXTENSIONS = (
+        QuotaExtension,
+        KeepersExtension,
+        RecordsExtension,
+        AgentsExtension,
+        TasksExtension,
+        ClientsExtension,
+    )
 
     def __enter__(self) -> BlockingNode:
         """Start the node in a thread of its own, for programs without asyncio. See ``BlockingNode``."""
@@ -96,78 +100,6 @@ class Node(CoreNode):
         AgentsExtension.of(self).add(agent)
         return agent
 
-    def agents(
-        self, capability: str | None = None, *, type: str | None = None, tag: str | None = None,
-        namespace: str | None = None,
-    ) -> builtins.list[AgentRecord]:  # fmt: skip
-        """Return the agents of all nodes that match the given filters. This reads the local directory, and sends
-        nothing.
-
-        Agents on nodes that do not respond are marked ``stale``, and are left out after ten minutes.
-        """
-        return self._use(AgentsExtension, "node.agents()").list(capability, type=type, tag=tag, namespace=namespace)
-
-    @overload
-    def call(
-        self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
-        stream: Literal[False] = False, version: str | None = None, tags: Sequence[str] = (),
-        namespace: str = "default", agent: str | None = None, conversation: Conversation | None = None, key: str = "",
-        returns: None = None,
-    ) -> Awaitable[Any]: ...  # fmt: skip
-
-    @overload
-    def call(
-        self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
-        stream: Literal[False] = False, version: str | None = None, tags: Sequence[str] = (),
-        namespace: str = "default", agent: str | None = None, conversation: Conversation | None = None, key: str = "",
-        returns: type[T],
-    ) -> Awaitable[T]: ...  # fmt: skip
-
-    @overload
-    def call(
-        self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
-        stream: Literal[False] = False, version: str | None = None, tags: Sequence[str] = (),
-        namespace: str = "default", agent: str | None = None, conversation: Conversation | None = None, key: str = "",
-        returns: Any,
-    ) -> Awaitable[Any]: ...  # fmt: skip
-
-    @overload
-    def call(
-        self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
-        stream: Literal[True], version: str | None = None, tags: Sequence[str] = (), namespace: str = "default",
-        agent: str | None = None, conversation: Conversation | None = None, key: str = "", returns: Any = None,
-    ) -> Answers: ...  # fmt: skip
-
-    def call(
-        self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
-        stream: bool = False, version: str | None = None, tags: Sequence[str] = (), namespace: str = "default",
-        agent: str | None = None, conversation: Conversation | None = None, key: str = "", returns: Any = None,
-    ) -> Any:  # fmt: skip
-        """Call an agent that offers ``capability``, on any node. Await the result.
-
-        A provider that is full, unreachable or not ready is skipped, as long as the function did not run there.
-
-        - ``arguments``: a dict by parameter name.
-        - ``timeout``: the time limit in seconds, or None.
-        - ``retries``: how often a call that may have run is repeated at another provider. The default is 2 if the
-          capability is idempotent, else 0.
-        - ``stream``: return an async iterator over the items that the function yields.
-        - ``version``: call only providers of this version.
-        - ``tags``: prefer the providers that have most of these tags.
-        - ``agent``: call only agents of this name. ``capability`` may then also name a function that was registered
-          with ``@agent.on``.
-        - ``conversation``: make this call a turn of that ``Conversation``.
-        - ``key``: an idempotency key, as in ``request``.
-        - ``returns``: the type of the result, or of each item of a stream. The default is plain values.
-
-        Raises ``NoProvider``, ``ProvidersBusy``, ``BodyInvalid`` (which names the field), ``HandlerFailed``,
-        ``RequestTimeout``, ``AnswerLost`` and ``UnexpectedResult``.
-        """
-        return self._use(AgentsExtension, "node.call()").call(
-            capability, arguments, timeout=timeout, retries=retries, stream=stream, version=version, tags=tags,
-            namespace=namespace, agent=agent, conversation=conversation, key=key, returns=returns,
-        )  # fmt: skip
-
     @overload
     def map(self, key: str) -> Map: ...
 
@@ -194,8 +126,9 @@ class Node(CoreNode):
         )
 
     def call_each(
-        self, capability: str, items: Iterable[Any], *, batch: int | None = None, timeout: float | None = CALL_S,
-        retries: int = 3, namespace: str = "default", progress: Callable[[int, int], object] | None = None,
+        self, capability: str, items: Iterable[Any], *, batch: int | None = None,
+        timeout: float | timedelta | None = CALL_S, retries: int = 3, namespace: str = "default",
+        progress: Callable[[int, int], object] | None = None,
     ) -> Coroutine[Any, Any, builtins.list[Any]]:  # fmt: skip
         """Call ``capability`` for each of ``items``, in parallel on all agents that offer it. Await the result: a list
         in the order of ``items``.
@@ -207,7 +140,13 @@ class Node(CoreNode):
         Raises the same errors as ``call``.
         """
         return self._use(AgentsExtension, "node.call_each()").call_each(
-            capability, items, batch=batch, timeout=timeout, retries=retries, namespace=namespace, progress=progress
+            capability,
+            items,
+            batch=batch,
+            timeout=to_seconds(timeout),
+            retries=retries,
+            namespace=namespace,
+            progress=progress,
         )
 
     def namespace(self, name: str = "default") -> Namespace:
@@ -223,97 +162,18 @@ class Node(CoreNode):
             capability, version=version, tags=tags, namespace=namespace
         )
 
-    # -- tasks and blobs ----------------------------------------------------------------------------------------------
-
-    @overload
-    async def submit(
-        self, name: Callable[..., Awaitable[T]], arguments: Any = None, *, key: str | None = None,
-        namespace: str = "default", priority: Priority = "normal", ttl: float | timedelta | None = None,
-        version: str | int | None = None, about: Any = None, delay: float | timedelta | None = None,
-        at: datetime | None = None, agent: str | None = None, returns: None = None,
-    ) -> TaskHandle[T]: ...  # fmt: skip
-
-    @overload
-    async def submit(
-        self, name: Callable[..., T], arguments: Any = None, *, key: str | None = None,
-        namespace: str = "default", priority: Priority = "normal", ttl: float | timedelta | None = None,
-        version: str | int | None = None, about: Any = None, delay: float | timedelta | None = None,
-        at: datetime | None = None, agent: str | None = None, returns: None = None,
-    ) -> TaskHandle[T]: ...  # fmt: skip
-
-    @overload
-    async def submit(
-        self, name: str | Callable[..., Any], arguments: Any = None, *, key: str | None = None,
-        namespace: str = "default", priority: Priority = "normal", ttl: float | timedelta | None = None,
-        version: str | int | None = None, about: Any = None, delay: float | timedelta | None = None,
-        at: datetime | None = None, agent: str | None = None, returns: type[T],
-    ) -> TaskHandle[T]: ...  # fmt: skip
-
-    @overload
-    async def submit(
-        self, name: str | Callable[..., Any], arguments: Any = None, *, key: str | None = None,
-        namespace: str = "default", priority: Priority = "normal", ttl: float | timedelta | None = None,
-        version: str | int | None = None, about: Any = None, delay: float | timedelta | None = None,
-        at: datetime | None = None, agent: str | None = None, returns: Any = None,
-    ) -> TaskHandle[Any]: ...  # fmt: skip
-
-    async def submit(
-        self, name: str | Callable[..., Any], arguments: Any = None, *, key: str | None = None,
-        namespace: str = "default", priority: Priority = "normal", ttl: float | timedelta | None = None,
-        version: str | int | None = None, about: Any = None, delay: float | timedelta | None = None,
-        at: datetime | None = None, agent: str | None = None, returns: Any = None,
-    ) -> TaskHandle[Any]:  # fmt: skip
-        """Submit the task ``name``, and return its handle.
-
-        When this returns, a majority of the task's keepers has it on disk; ``task.copies`` counts them. A node that has
-        just started first waits for the mesh.
-
-        - ``name``: a name, or a function with ``@agent.task``. A function also gives its namespace, its version and the
-          type of the result, and its arguments are checked at once.
-        - ``arguments``: a dict by parameter name.
-        - ``key``: an idempotency key. Submitting again with the same key, on any node, returns the same task.
-        - ``ttl``: the task fails unless an agent starts it within this many seconds after it may start.
-        - ``version``: run it only on agents with this version.
-        - ``about``: a small value that is stored with the task.
-        - ``delay``, ``at``: it starts after so many seconds, or at this time, which needs a time zone.
-        - ``agent``: run it only on agents of this name.
-        - ``returns``: the type of the result. The default is plain values.
-
-        Raises ``KeyTaken``, ``TasksFull``, ``UnfitValue`` and ``KeepersUnreachable``.
-        """
-        return await self._use(TasksExtension, "node.submit()").engine.submit(
-            name, arguments, key=key, namespace=namespace, priority=priority, ttl=ttl, version=version, about=about,
-            delay=delay, at=at, agent=agent, returns=returns,
-        )  # fmt: skip
-
-    @overload
-    def task(self, id: str, *, returns: type[T]) -> TaskHandle[T]: ...
-
-    @overload
-    def task(self, id: str, *, returns: Any = None) -> TaskHandle[Any]: ...
-
-    def task(self, id: str, *, returns: Any = None) -> TaskHandle[Any]:
-        """Return a handle for the task ``id``, wherever it was submitted or runs. This sends nothing, so its state is
-        "unknown" until ``await task.refresh()``. ``returns`` is the type of the result."""
-        return self._use(TasksExtension, "node.task()").engine.task(id, returns)
-
-    async def tasks(
-        self, *, state: State | None = None, name: str | None = None, namespace: str | None = None,
-        since: float | timedelta | datetime | None = None, limit: int | None = None,
-    ) -> TaskList:  # fmt: skip
-        """Return the tasks of the mesh that match the given filters, the newest first.
-
-        ``since``: only those that were submitted after this time, or within so many seconds. ``limit``: at most so
-        many. The result says whether it is complete.
-        """
-        return await self._use(TasksExtension, "node.tasks()").engine.list(
-            state=state, name=name, namespace=namespace, since=since, limit=limit
-        )
+    # -- blobs --------------------------------------------------------------------------------------------------------
 
     @property
     def blobs(self) -> Blobs:
         """Storage for large data, which a few members keep and all can read: ``ref = await node.blobs.put(data)``."""
         return self._use(KeepersExtension, "node.blobs").archives.blobs
+
+    def _agents(self, method: str) -> AgentsExtension:
+        return self._use(AgentsExtension, f"node.{method}()")
+
+    def _tasks(self, method: str) -> Engine:
+        return self._use(TasksExtension, f"node.{method}()").engine
 
     # -- agents and tools outside of the mesh -------------------------------------------------------------------------
 

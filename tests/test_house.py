@@ -39,7 +39,7 @@ CORES = (
     "mesh/protocol/*",
     "mesh/messaging/calls/idempotency.py", "mesh/messaging/content/metadata.py",
     *(f"mesh/tasks/{each}.py" for each in ("entries", "status", "decisions", "replay", "queue", "wire", "errors")),
-    "mesh/tasks/failures.py",
+    "mesh/tasks/failures.py", "mesh/tasks/timeline.py",
     "mesh/agents/cron.py", "mesh/records/log.py", "mesh/records/wire.py",
     *(f"mesh/keepers/{each}.py" for each in ("base", "wire", "log", "chunks")),
     "mesh/state/base/records.py", "mesh/state/base/early_frames.py", "mesh/state/disk/pieces.py",
@@ -60,7 +60,9 @@ DOORS = (
     "transport/system/__init__.py", "transport/threads.py", "transport/host_names.py", "sim/*",
     "transport/switch_interval.py", "mesh/agents/threads.py",
     "mesh/core/reserved_loop.py",  # for threads of the program, which the simulator does not have
+    "mesh/client.py", "mesh/remote/background.py",  # the same
     "mesh/cli/stopping.py",  # the time between two signals, also while the loop is blocked
+    "mesh/cli/times.py",  # what `--since 1d` means now
     "mesh/gateway/http/tls.py",  # whether a certificate has expired
     "mesh/tasks/values.py", "mesh/tasks/failures.py",  # import the class UUID, and generate none
 )  # fmt: skip
@@ -320,6 +322,7 @@ def test_every_package_says_what_it_is_for() -> None:
 
 
 PLAIN_ENGLISH = (
+    "mesh/remote/*",
     "mesh/agents/*",
     "mesh/cli/*",
     "mesh/control/*",

@@ -51,6 +51,7 @@ class Conduit(Protocol):
 
     remote: str  # the address of the other end, for people
     is_far: bool  # whether it leaves the local network: each byte then costs more time than to compress it
+    is_client: bool  # set by its link: a client has proven the secret, so it does not count as a stranger or member
     binding: bytes  # 32 bytes both ends compute alike and no man in the middle can: the hash of the TLS certificate
     on_message: Callable[[bytes], None]
     on_drained: Callable[[], None]  # backlog fell to what the wire takes at once; more may be sent

@@ -46,6 +46,7 @@ class WebSocketConduit:
         on_opened: Callable[[], None] | None = None,
     ) -> None:  # fmt: skip
         self.remote, self.binding = remote, binding
+        self.is_client = False
         self.is_far = is_public(transport.get_extra_info("peername"))
         self.on_message, self.on_drained, self.on_close = _ignore, _ignore, _ignore
         self._socket = socket
@@ -145,6 +146,8 @@ class WebSocketConduit:
                 task.add_done_callback(report_bug)
                 task.cancel()
             self._transport.abort()  # after an orderly end nothing is left to lose
+            if (response := getattr(self._socket, "_response", None)) is not None:  # else aiohttp warns of a leak
+                response.close()
             self.on_close(self._reason or _words_of(reader))
             self.on_message, self.on_drained, self.on_close = _ignore, _ignore, _ignore
 

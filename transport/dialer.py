@@ -22,7 +22,7 @@ from .config import DialerConfig
 from .dial_attempts import Attempt, Round, Rounds
 from .errors import HandshakeCut, KeyCopied, Selfie, WrongMesh, WrongSecret, WrongVersion
 from .halfopen import HalfOpen
-from .handshake import BOOT_BYTES, Proven
+from .handshake import BOOT_BYTES, CLIENT_VERSION, Proven
 from .identity import Identity, Mesh, NodeId
 from .link import EstablishedLink
 from .opening import Opening, Refusal
@@ -47,6 +47,7 @@ class Dialer:
     ``on_lost(link, "replaced")`` is followed at once by ``on_link`` of the new one: the peer was never gone.
     ``on_unreached(member, refused)`` after each round over all addresses of a known node; ``refused``: every host
     answered that nobody listens there. ``on_refused`` once for each host, reason and peer in ``report_again_s``.
+    ``on_client`` gets the links of clients, which are then its own; while it is None they are declined.
     ``is_served(member)``: whoever decides on links knows this one and asks for a link when there should be one, so that
     a mere hint dials it no more. Else every node of a large mesh would dial each newcomer, to be let go of again.
     """
@@ -58,6 +59,7 @@ class Dialer:
         is_served: Callable[[NodeId], bool] = lambda member: False,
     ) -> None:  # fmt: skip
         self._is_served = is_served
+        self.on_client: Callable[[EstablishedLink], None] | None = None
         self._env, self._id = env, identity.id
         self._config = config or DialerConfig()
         self._on_link, self._on_lost = on_link, on_lost
@@ -101,7 +103,10 @@ class Dialer:
         def begin(leave: Callable[[], None]) -> Opening:
             def on_link(link: EstablishedLink) -> None:
                 leave()
-                self._up(link, None)
+                if link.is_client and self.on_client is not None:
+                    self.on_client(link)
+                else:
+                    self._up(link, None)
 
             def on_refused(refusal: Refusal) -> None:
                 leave()
@@ -298,6 +303,8 @@ class Dialer:
             return ""
         if self._is_closed:
             return "closing"
+        if proven.version == CLIENT_VERSION:
+            return "busy" if self.on_client is None else None
         link = self._links.get(peer)
         ours_wins = self._id < peer and not proven.insist
         if link is not None:
@@ -336,6 +343,8 @@ class Dialer:
         self._on_link(link)
 
     def _ended(self, link: EstablishedLink, cause: str) -> None:
+        if link.is_client:
+            return
         peer, now = link.peer, self._env.mono()
         if self._links.get(peer) is link:
             del self._links[peer]

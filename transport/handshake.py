@@ -45,6 +45,7 @@ from .errors import (
 from .identity import Identity, Mesh, NodeId, verify
 
 VERSIONS: tuple[int, ...] = (1, 2)  # of the link protocol, that this code speaks
+CLIENT_VERSION = 1001  # a client offers only this one: its link carries requests, and does not make it a member
 PACKED_SINCE = 2  # the version that knows compressed frames
 MESSAGE_BYTES_MAX = 1024  # of one handshake message; checked before anything is decoded
 NONCE_BYTES = 32
@@ -236,6 +237,8 @@ class Handshake:
 
     def _on_hello(self, raw: bytes, hello: Hello) -> bytes:
         self._hello, self.claimed = raw, NodeId(hello.key)
+        if hello.versions == [CLIENT_VERSION]:
+            self._versions = hello.versions
         common = set(hello.versions) & set(self._versions)
         if not common:
             raise WrongVersion(self.claimed, f"it supports {_list(hello.versions)}, this node {_list(self._versions)}")

@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from .base import MILLISECOND, Conduit, Env, Lane, Timer
 from .errors import PeerFault
-from .handshake import PACKED_SINCE, Proven
+from .handshake import CLIENT_VERSION, PACKED_SINCE, Proven
 from .lanes import Lanes, LanesConfig
 
 CONDUIT_BYTES_MAX = 64 << 10  # kept in the conduit at most, that control cannot overtake: 64 ms on a poor radio link
@@ -28,8 +28,8 @@ class EstablishedLink:
     """``transport.base.Link`` over a conduit. Made by an ``Opening`` only."""
 
     __slots__ = ("_closing", "_conduit", "_env", "_flush_timer", "_is_blocked", "_is_open", "_lanes", "_on_end",
-                 "_quiet_at", "boot", "dialed", "fault", "on_close", "on_frame", "on_writable", "peer", "remote",
-                 "rtt_ns")  # fmt: skip
+                 "_quiet_at", "boot", "dialed", "fault", "is_client", "on_close", "on_frame", "on_writable", "peer",
+                 "remote", "rtt_ns")  # fmt: skip
 
     def __init__(
         self, env: Env, conduit: Conduit, proven: Proven, *, dialed: bool, rtt_ns: int, lanes: LanesConfig,
@@ -39,6 +39,9 @@ class EstablishedLink:
         packs = conduit.is_far if lanes.compress is None else lanes.compress
         self._lanes = Lanes(proven.peer, lanes, packs=packs and proven.version >= PACKED_SINCE)
         self.peer, self.boot, self.dialed = proven.peer, proven.boot, dialed
+        self.is_client = proven.version == CLIENT_VERSION  # one of its ends is no member
+        if self.is_client:
+            conduit.is_client = True
         self.remote, self.rtt_ns = conduit.remote, rtt_ns
         self.on_frame: Callable[[Lane, bytes], None] = ignore
         self.on_writable: Callable[[Lane], None] = ignore

@@ -20,6 +20,7 @@ from .sockets import clamp_window
 
 PATH = "/gossamer/1"
 CONDUITS_MAX = 96  # accepted ones: links (16), strangers in the handshake (64), and those that are just ending
+# Links of clients do not count here: the node limits them.
 OPENING_BYTES = 64 << 10  # taken from a stranger before the handshake is over; what it sends beyond waits in its kernel
 _EVERYWHERE = {"0.0.0.0": 4, "::": 6}
 WINDOW_BYTES = 4 << 20  # the receive window of who is proven: 1 Gbit/s over 30 ms
@@ -39,7 +40,7 @@ class WebSocketListener:
         self._binding, self._interfaces = binding, interfaces
         self._known: Sequence[Interface] = ()
         self._serve_conduit, self._make_room = serve, make_room
-        self._open = 0
+        self._open: set[WebSocketConduit] = set()
         self._server = server = _Server(
             self._serve,
             access_log=None,
@@ -74,7 +75,7 @@ class WebSocketListener:
 
     def explain(self) -> Mapping[str, int]:
         """What came to this door: sockets accepted, and those cut before they were WebSockets, by reason."""
-        return {**self._door.counts, "pending": self._door.pending, "open": self._open}
+        return {**self._door.counts, "pending": self._door.pending, "open": len(self._open)}
 
     async def close(self) -> None:
         """Accept no more. Conduits that are open live on."""
@@ -94,7 +95,7 @@ class WebSocketListener:
         if request.path != PATH or "Origin" in request.headers or not upgrade.can_prepare(request).ok:
             self._door.counts["http"] += 1
             return _refusal(404)
-        if self._open >= CONDUITS_MAX and not self._make_room():
+        if sum(not each.is_client for each in self._open) >= CONDUITS_MAX and not self._make_room():
             self._door.counts["full"] += 1
             return _refusal(503)
         transport = request.transport
@@ -107,11 +108,11 @@ class WebSocketListener:
             upgrade, transport, remote=_address_text(peer), binding=self._binding,
             on_opened=request.protocol.open_up,
         )  # fmt: skip
-        self._open += 1
+        self._open.add(conduit)
         try:
             await self._serve_conduit(conduit)
         finally:
-            self._open -= 1
+            self._open.remove(conduit)
         return upgrade
 
 

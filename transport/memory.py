@@ -31,7 +31,7 @@ def _nothing(*_: object) -> None:
 class MemoryConduit:
     """One end of a pair. See ``transport.base.Conduit``."""
 
-    is_far = False
+    is_far = is_client = False
 
     def __init__(self, network: MemoryNetwork, host: str, remote: str, binding: bytes) -> None:
         self.remote, self.binding = remote, binding

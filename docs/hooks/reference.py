@@ -34,6 +34,7 @@ PAGES = {
     "messages": ("Messages", "Message"),
     "agents": ("Agents", "Agent"),
     "tasks": ("Tasks", "TaskContext"),
+    "client": ("Client", "Client"),
     "blobs": ("Blobs", "Blobs"),
     "events": ("Events", "Fact"),
     "sim": ("gossamer.sim", "World"),
@@ -50,6 +51,7 @@ PAGE_OF_PACKAGE = {
     "gateway": "agents",
     "tasks": "tasks",
     "keepers": "blobs",
+    "client": "client",
     "reasons": "events",
 }
 

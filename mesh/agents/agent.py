@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
@@ -14,6 +15,7 @@ from mesh.agents.parameters import Parameters
 from mesh.agents.records import Capability, check_word
 from mesh.agents.task_function import RETRIES, TaskFunction, declare
 from mesh.base.durations import to_seconds
+from mesh.core.blocking import live_object
 from mesh.core.node import CoreNode
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -87,9 +89,11 @@ class Agent:
     def node(self) -> Any:
         """The node that runs the current function of this agent. Raises ``RuntimeError`` outside of its functions."""
         try:
-            return HERE.get()
+            node = HERE.get()
         except LookupError:
             raise RuntimeError("agent.node is known inside the agent's own functions, while they run") from None
+        # In earlier releases it did not block, so a plain function passed its coroutines to the event loop.
+        return live_object(node) if "run_coroutine_threadsafe" in sys._getframe(1).f_code.co_names else node
 
     def on(self, name: str, *, timeout: float | timedelta = TIMEOUT_S) -> Callable[[F], F]:
         """Decorator: register a function that is called by agent name: ``node.call("ping", agent="translator")``."""

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Generator, Sequence
+from collections.abc import AsyncGenerator, Generator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from heapq import nlargest
-from random import Random
 from typing import Any
 
 import msgspec
@@ -31,12 +30,13 @@ from mesh.base.errors import (
     RequestTimeout,
     UnknownMember,
 )
-from mesh.core.node import CoreNode
+from mesh.core.extension import Context
 from mesh.transport.identity import NodeId
 
 ASKED_MAX = 8  # providers that one call asks, refusals included
 COMPARED_MAX = 16  # providers whose scores one call compares, so that it costs the same however many there are
 WAIT_S, WAIT_MAX_S = 0.05, 1.0  # before providers that were full are retried; doubled each time
+DIRECTORY_S, DIRECTORY_LOOK_S = 2.0, 0.01  # the list of agents arrives within this time after the first member
 RETRIES = 2  # of a call whose answer was lost, when running it twice does no harm
 SAFE = (NotReached, Busy, NoHandler, UnknownMember)  # the function did not run
 
@@ -77,8 +77,9 @@ class _Attempts:
 class Caller:
     """Sends the calls of one node. ``provider_choice`` scores the providers by the results of these calls."""
 
-    def __init__(self, node: CoreNode, directory: Directory, rng: Random, clock: Callable[[], float]) -> None:
-        self._node, self._directory, self._rng, self._clock = node, directory, rng, clock
+    def __init__(self, context: Context, directory: Directory) -> None:
+        self._context, self._node, self._directory = context, context.node, directory
+        self._rng, self._clock = context.rng("agents"), context.clock
         self.scheduler = Scheduler[Key]()
 
     async def call(
@@ -91,6 +92,8 @@ class Caller:
         """
         deadline = None if timeout is None else self._clock() + timeout
         tries, wait = _Attempts(), WAIT_S
+        if self._is_new:
+            await self._wait_for_directory(selector, timeout)
         while True:
             try:
                 offer = self._next(selector, tries)
@@ -127,6 +130,21 @@ class Caller:
                     tries.refusals.append(str(answer.value))
                     continue
                 return as_type(self._value(offer, selector, answer), returns, f"the call of {selector.capability!r}")
+
+    async def _wait_for_directory(self, selector: Selector, timeout: float | None) -> None:
+        """A node that has just started may not have met the others, or not have their agents yet."""
+
+        def is_offered() -> bool:
+            return bool(self._directory.offers(selector.namespace, selector.capability, selector.agent))
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                while not is_offered() and self._is_new:  # noqa: ASYNC110 - for seconds, once after a start
+                    await asyncio.sleep(DIRECTORY_LOOK_S)
+
+    @property
+    def _is_new(self) -> bool:
+        return self._context.is_joining(DIRECTORY_S)
 
     def stream(self, selector: Selector, arguments: Any, returns: Any = None) -> Answers:
         """Return the items that one provider yields."""
@@ -333,6 +351,7 @@ class Answers:
         """Wait until a provider accepts or refuses the call. Raises an error if no other one may be tried."""
         caller, tries = self._caller, self._tries
         if self._items is None:
+            await caller._wait_for_directory(self._selector, None)
             self._offer = node, entry, capability = caller._next(self._selector, tries)
             name = handler_name(entry.namespace, entry.name, capability.name)
             self._items = caller._node.stream(node, name, caller._body(self._selector, self._arguments))

@@ -19,6 +19,8 @@ from mesh.core.node import CoreNode
 class Agents(ControlRequest, frozen=True, tag="agents"):
     """The agents of all nodes. Each field is a filter, except ``all_versions``, which adds "task_versions"."""
 
+    for_clients = True
+
     capability: Name | None = None
     type: Name | None = None
     tag: Name | None = None
@@ -38,6 +40,8 @@ class Agents(ControlRequest, frozen=True, tag="agents"):
 class Pools(ControlRequest, frozen=True, tag="pools"):
     """The capabilities of a namespace, with how many agents offer each and how busy they are."""
 
+    for_clients = True
+
     namespace: Name = "default"
 
     async def answer(self, node: CoreNode) -> Any:
@@ -46,6 +50,8 @@ class Pools(ControlRequest, frozen=True, tag="pools"):
 
 class Wanted(ControlRequest, frozen=True):
     """The base class of calls: the function of an agent, and its arguments."""
+
+    for_clients = delays_stop = True
 
     capability: Name
     arguments: Any = None

@@ -16,6 +16,7 @@ from contextlib import suppress
 import msgspec
 
 from mesh.agents.records import AgentRecord, Capability, Entry, State, decode, encode
+from mesh.base.callbacks import Callbacks
 from mesh.base.errors import MeshError
 from mesh.core.membership import Member
 from mesh.protocol.facts import Fact
@@ -47,6 +48,7 @@ class Directory:
         self._members: dict[NodeId, Member] | None = None
         self._alive_at: dict[NodeId, float] = {}  # when each unresponsive node was last known to be alive
         self.on_change: Callable[[], object] = lambda: None  # an agent was added, removed or changed
+        self.watchers = Callbacks[Callable[[], object]]()  # the same, for clients
         self._changes = space.watch()
         for key in space.live_keys():
             self._read(key)
@@ -106,6 +108,7 @@ class Directory:
         self._entries.pop(node, None)
         self._offers = None
         self.on_change()
+        self.watchers()
         record = self._space.register(key)
         if (author := record.author) is None or not author.startswith(key):
             return

@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any
 
 from mesh.agents.quota_service import QuotaExtension
+from mesh.base.durations import to_seconds
 from mesh.core.extension import Context, Extension
 
 if TYPE_CHECKING:
@@ -22,7 +23,7 @@ CALL_S = 30.0
 class AgentsExtension(Extension):
     """``Node`` describes the methods. The extension for tasks sets ``task_runner``."""
 
-    control = "mesh.agents.control"
+    control = ("mesh.agents.control", "mesh.agents.client_requests")
     task_runner: Callable[[], TaskRunner]
 
     def __init__(self) -> None:
@@ -63,21 +64,14 @@ class AgentsExtension(Extension):
         self, capability: str | None = None, *, type: str | None = None, tag: str | None = None,
         namespace: str | None = None,
     ) -> builtins.list[AgentRecord]:  # fmt: skip
-        return [
-            each
-            for each in self.host.directory.records()
-            if (capability is None or capability in each.capabilities)
-            and (type is None or each.type == type)
-            and (tag is None or tag in each.tags or any(tag in offer.tags for offer in each.capabilities.values()))
-            and (namespace is None or each.namespace == namespace)
-        ]
+        return matching(self.host.directory.records(), capability, type=type, tag=tag, namespace=namespace)
 
     def call(
         self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
         stream: bool = False, key: str = "", returns: Any = None, **selected: Any,
     ) -> Any:  # fmt: skip
         """``selected``: the fields of a ``Selector``."""
-        caller, selector = self.host.caller, _selector(capability, **selected)
+        caller, selector, timeout = self.host.caller, _selector(capability, **selected), to_seconds(timeout)
         self._calls.add()
         if stream:
             return caller.stream(selector, arguments, returns)
@@ -98,6 +92,20 @@ class AgentsExtension(Extension):
 
         node = self.context.node
         return Namespace(node, name, QuotaExtension.of(node).quotas)
+
+
+def matching(
+    agents: Iterable[AgentRecord], capability: str | None, *, type: str | None, tag: str | None, namespace: str | None
+) -> builtins.list[AgentRecord]:
+    """Those of ``agents`` that pass all filters."""
+    return [
+        each
+        for each in agents
+        if (capability is None or capability in each.capabilities)
+        and (type is None or each.type == type)
+        and (tag is None or tag in each.tags or any(tag in offer.tags for offer in each.capabilities.values()))
+        and (namespace is None or each.namespace == namespace)
+    ]
 
 
 def _selector(capability: str, **selected: Any) -> Selector:

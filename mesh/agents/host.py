@@ -35,7 +35,7 @@ class Host:
         node = self._node = context.node
         self._task_runner = tasks
         self.directory = Directory(node.id, context.space(SPACE), node.members, context.clock)
-        self.caller = Caller(node, self.directory, context.rng("agents"), context.clock)
+        self.caller = Caller(context, self.directory)
         self.runners: dict[Agent, Runner] = {}
         node.observe(self.directory.on_fact)
         context.serve(DRAIN, self._drain, timeout=DRAIN_S)

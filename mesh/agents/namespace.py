@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable
+from datetime import timedelta
 from typing import Any
 
 from mesh.agents.extension import AgentsExtension
 from mesh.agents.pools import Pool, pools
 from mesh.agents.quota import Quota, Quotas
 from mesh.agents.records import AgentRecord, check_word
+from mesh.base.durations import to_seconds
 from mesh.core.node import CoreNode
 from mesh.messaging.topics.subscription import Subscription
 from mesh.state.space import Space
@@ -48,6 +50,6 @@ class Namespace:
         """Like ``Node.subscribe``, for the topics of this namespace. ``message.topic`` begins with its name."""
         return self._node.subscribe(f"{self.name}.{pattern}")
 
-    def quota(self, name: str, *, per: float | None = None) -> Quota:
+    def quota(self, name: str, *, per: float | timedelta | None = None) -> Quota:
         """Return the quota ``name``: a limit that all nodes share. With ``per`` seconds, it is a rate limit."""
-        return self._quotas.quota(f"{self.name}/{check_word('quota', name)}", per)
+        return self._quotas.quota(f"{self.name}/{check_word('quota', name)}", to_seconds(per))

@@ -109,7 +109,8 @@ def _needs_loop(function: Callable[..., Any]) -> bool:
     if not isinstance(function, MethodType) or isinstance(function.__self__, Blocking):
         return False
     is_ours = str(getattr(function, "__module__", "")).partition(".")[0] in ("crdt", "mesh")
-    return is_ours and is_loop_bound(function.__self__.__class__)
+    owner: type = function.__self__.__class__
+    return is_ours and is_loop_bound(owner)
 
 
 def as_runtime_error(error: BaseException) -> RuntimeError:

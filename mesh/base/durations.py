@@ -5,6 +5,8 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import overload
 
+SECONDS_MAX = 1e11  # 3,000 years: a longer time is as long
+
 
 @overload
 def to_seconds(duration: float | timedelta) -> float: ...
@@ -17,3 +19,18 @@ def to_seconds(duration: float | timedelta | None) -> float | None: ...
 def to_seconds(duration: float | timedelta | None) -> float | None:
     """The seconds of a ``timedelta``. Any other value is returned as it is, so the caller checks its type and range."""
     return duration.total_seconds() if isinstance(duration, timedelta) else duration
+
+
+def seconds(what: str, given: float | timedelta) -> float:
+    """A duration in seconds; a negative one is 0. Raises ``TypeError``, which names it as ``what``."""
+    found = to_seconds(given)
+    if not isinstance(found, int | float) or found != found:
+        raise TypeError(f"{what} is a number of seconds or a timedelta, not {given!r:.80}")
+    return min(max(0.0, found), SECONDS_MAX)
+
+
+def positive_seconds(what: str, given: float | timedelta) -> float:
+    """The same for a duration above 0. Raises also ``ValueError``."""
+    if given != given or not (found := seconds(what, given)):
+        raise ValueError(f"{what} is a number of seconds above 0, or None, not {given!r}")
+    return found

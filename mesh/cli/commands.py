@@ -6,6 +6,7 @@ import click
 
 from mesh.cli import agent_commands, blob_commands, message_commands, node_commands, state_commands, task_commands
 from mesh.cli.group import Group, Lazy
+from mesh.cli.options import ANY_MEMBER, join_options
 from mesh.cli.output import Output
 
 gossamer = Group(
@@ -69,6 +70,10 @@ for _module in (node_commands, state_commands, message_commands, agent_commands)
             gossamer.add_command(_each)
 gossamer.add_command(task_commands.task)  # groups: their commands are below them
 gossamer.add_command(blob_commands.blob)
+for _name in ANY_MEMBER & gossamer.commands.keys():
+    _each = gossamer.commands[_name]
+    for _leaf in _each.commands.values() if isinstance(_each, click.Group) else (_each,):
+        _leaf.params += join_options()
 
 
 @gossamer.command()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 from mesh.cli.values import escape
 from mesh.control.connection import Client
@@ -15,13 +15,14 @@ class Names:
     """The names of the members, by id. They are fetched from the node when an unknown id appears."""
 
     def __init__(self, client: Client) -> None:
-        self._data = client.data
+        self._client = client
         self._known: dict[str, str] = {}
 
     def of(self, who: str) -> str:
         """Return the escaped name for a node id or an actor, or the first letters of an id that is not a member's."""
         node = who[:ID_LETTERS]
         if node not in self._known:
-            with suppress(ControlError), Client(self._data) as client:
+            data = self._client.data  # a control socket carries nothing beside a stream
+            with suppress(ControlError), nullcontext(self._client) if data is None else Client(data) as client:
                 self._known |= {each["id"][:ID_LETTERS]: each["name"] for each in client.ask("members", wait=5.0)}
         return escape(self._known.setdefault(node, node[:8]))

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import click
+from click.core import ParameterSource
 
 from mesh.cli.group import Command
 
@@ -17,6 +18,12 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 GRACE_S = 10.0  # as ``NodeConfig.grace_s``, which help must not import
 GRACE_VARIABLE = "GOSSAMER_GRACE"
+
+# Commands that only need some member. A client on another machine may give the first ones.
+ANY_MEMBER = frozenset({
+    "members", "get", "dump", "watch", "subscribe", "agents", "pool", "call", "task", "top", "blob",
+})  # fmt: skip
+ANY_NODE = ANY_MEMBER | {"put", "incr", "decr", "add", "remove", "edit", "delete", "drop-space", "publish", "request"}
 
 command = partial(click.command, cls=Command)
 
@@ -80,10 +87,43 @@ def write_options(function: F) -> F:
     return space_option(node_options(function))
 
 
+def join_options() -> list[click.Option]:
+    """The options with which a command uses a member on another machine. ``client_of`` reads them."""
+
+    def keep(ctx: click.Context, option: click.Parameter, value: Any) -> None:
+        ctx.meta[f"gossamer.{option.name}"] = value
+
+    return [
+        click.Option(
+            ["--join"], metavar="HOST:PORT", multiple=True, expose_value=False, callback=keep,
+            help="Use this member, and no node of this machine. May be repeated.",
+        ),
+        click.Option(
+            ["--secret-file"], type=PathName(dir_okay=False), envvar="GOSSAMER_SECRET_FILE", expose_value=False,
+            callback=keep, help="With --join: the file with the secret of the mesh.",
+        ),
+    ]  # fmt: skip
+
+
+def join_arguments() -> list[str]:
+    """These options as they were given."""
+    meta = click.get_current_context().meta
+    words = [word for each in meta.get("gossamer.join", ()) for word in ("--join", each)]
+    return [*words, "--secret-file", str(file)] if words and (file := meta["gossamer.secret_file"]) else words
+
+
 def client_of(data: Path | None, mesh: str | None) -> Any:
+    """The connection of the current command: to the member of ``--join``, or to a node on this machine."""
+    ctx = click.get_current_context(silent=True)
+    if ctx is not None and (join := ctx.meta.get("gossamer.join")):
+        from mesh.remote.control import RemoteControl
+
+        if ctx.get_parameter_source("data") is ParameterSource.COMMANDLINE:
+            raise click.UsageError("--join and --data cannot be combined")
+        return RemoteControl(join, mesh or "default", ctx.meta["gossamer.secret_file"])
     from mesh.control.connection import connect
 
-    return connect(data, mesh)
+    return connect(data, mesh, is_any=ctx is not None and ctx.find_root().invoked_subcommand in ANY_NODE)
 
 
 def complete_key(ctx: click.Context, _: click.Parameter, incomplete: str) -> list[str]:

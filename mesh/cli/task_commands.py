@@ -11,7 +11,7 @@ import click
 
 from mesh.cli.group import Group
 from mesh.cli.input_files import read_input, value_parameters
-from mesh.cli.options import client_of, node_options
+from mesh.cli.options import client_of, join_arguments, node_options
 from mesh.cli.output import Output, complain
 
 ENDS = {"completed": 0, "failed": 1, "canceled": 1, "rejected": 1}  # exit codes of a watcher
@@ -39,13 +39,16 @@ def _ask(client: Any, do: str, /, **fields: Any) -> Any:
 @click.option("--key", default=None, help="Submitted again under the same key, it is the same task.")
 @click.option("--priority", type=click.Choice(("high", "normal", "low")), default="normal", show_default=True)
 @click.option("--ttl", type=click.FloatRange(min=0.001), default=None, help="Seconds in which it has to begin.")
+@click.option("--at", "--delay", "start", metavar="TIME", help="Begin not before: 90s, 2h, or 2026-01-31T14:00.")
 @click.option("--version", default=None, help="Only agents with this version of it.")
+@click.option("--agent", default=None, help="Only agents with this name.")
 @click.option("--namespace", default="default", show_default=True, help="Of which agents.")
 @click.option("--watch", "is_watched", is_flag=True, help="Show what happens, until it ends.")
 @node_options
 def submit(
     name: str, words: tuple[str, ...], files: tuple[str, ...], key: str | None, priority: str, ttl: float | None,
-    version: str | None, namespace: str, is_watched: bool, data: Path | None, mesh: str | None, as_json: bool,
+    start: str | None, version: str | None, agent: str | None, namespace: str, is_watched: bool, data: Path | None,
+    mesh: str | None, as_json: bool,
 ) -> int:  # fmt: skip
     """Have the task NAME done by an agent that offers it, and print its id.
 
@@ -59,16 +62,17 @@ def submit(
     A task that no agent offers yet is submitted with a warning, and waits for one.
     """
     from mesh.cli.offers import Offers
+    from mesh.cli.times import read_start
     from mesh.cli.values import to_json
 
-    out, given = Output(json=as_json), read_input(words, files)
+    out, given, later = Output(json=as_json), read_input(words, files), {} if start is None else read_start(start)
     with client_of(data, mesh) as client:
         offers = Offers.ask(client, "tasks", namespace)
         expected = offers.expected(name, version)
         arguments = given.as_arguments(expected, f"the task {name!r}")
         found = _ask(
-            client, "task-submit", name=name, arguments=arguments.value, key=key, priority=priority, ttl=ttl,
-            version=version, namespace=namespace,
+            client, "task-submit-2" if later or agent else "task-submit", name=name, arguments=arguments.value, key=key,
+            priority=priority, ttl=ttl, version=version, namespace=namespace, agent=agent, **later,
         )  # fmt: skip
         out.value(found, found["id"])
         for warning in arguments.warnings:
@@ -102,6 +106,7 @@ def list_(
 ) -> None:  # fmt: skip
     """List tasks of all nodes, the newest first."""
     from mesh.cli import task_list
+    from mesh.cli.times import read_since
 
     if limit is None and not as_json and sys.stdout.isatty():
         limit = task_list.TERMINAL_ROWS
@@ -110,7 +115,7 @@ def list_(
         name=name,
         namespace=namespace,
         version=version,
-        since_ms=None if since is None else task_list.read_since(since),
+        since_ms=None if since is None else read_since(since),
         limit=limit or None,
     )
     with client_of(data, mesh) as client:
@@ -121,12 +126,12 @@ def list_(
 @_id
 @node_options
 def show(id: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """Show all that is known of a task: why it waits, what failed, what came out."""
+    """Show all that is known of a task: why it waits, its timeline and children, what failed, what came out."""
     from mesh.cli.task_details import print_details
 
     out = Output(json=as_json)
     with client_of(data, mesh) as client:
-        found = _ask(client, "task-show", id=id)
+        found = _ask(client, "task-show", id=id, history=True)
     if as_json:
         out.value(found)
     else:
@@ -135,7 +140,9 @@ def show(id: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
 
 def _node_arguments(data: Path | None, mesh: str | None) -> list[str]:
     """The options with which a suggested command reaches the same node."""
-    return [word for name, each in (("--data", data), ("--mesh", mesh)) if each for word in (name, str(each))]
+    return [
+        word for name, each in (("--data", data), ("--mesh", mesh)) if each for word in (name, str(each))
+    ] + join_arguments()
 
 
 @task.command()

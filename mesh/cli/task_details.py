@@ -6,6 +6,7 @@ import shlex
 from typing import Any
 
 from mesh.cli.output import Output
+from mesh.cli.task_history import print_history
 from mesh.cli.values import escape, show_lines
 
 PROVISIONAL = "only a minority of the task's keepers has this end; it may change when the others are reached"
@@ -13,7 +14,7 @@ VALUE_CHARS_MAX = 2000  # of a value: about one screen
 INDENT = 11
 
 _VALUES = ("arguments", "data", "result")
-_SHOWN_APART = ("question", "data", "questions", "provisional", "unresolved")
+_SHOWN_APART = ("question", "data", "questions", "provisional", "unresolved", "timeline", "children")
 
 
 def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None:
@@ -26,6 +27,8 @@ def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None
         elif field == "state" and task.get("provisional"):
             value = f"{value} (provisional: {PROVISIONAL})"
         _print_field(out, field, value)
+
+    print_history(out, task)
 
     def suggest(verb: str, *words: str) -> None:
         out.note(" " * INDENT + escape(shlex.join(["gossamer", "task", verb, task["id"], *words, *options])))

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import re
 import sys
-import time
-from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, get_args
@@ -25,16 +22,6 @@ OTHER_WORDS = {  # for states, in Celery, Temporal and everyday use
     "waiting": "waiting_input", "sleeping": "scheduled", "done": "completed", "finished": "completed",
     "success": "completed", "succeeded": "completed", "failure": "failed", "error": "failed", "revoked": "canceled",
 }  # fmt: skip
-UNITS_S = {
-    name: seconds
-    for seconds, names in (
-        (1, "s sec secs second seconds"), (60, "m min mins minute minutes"), (3600, "h hr hrs hour hours"),
-        (86_400, "d day days"), (604_800, "w week weeks"),
-    )
-    for name in names.split()
-}  # fmt: skip
-
-_PART = re.compile(r"([0-9]{1,12}(?:\.[0-9]+)?) *([a-z]+) *")
 
 
 def read_state(typed: str) -> str:
@@ -44,20 +31,6 @@ def read_state(typed: str) -> str:
         return state
     remedy = choices(OTHER_WORDS.get(state, state), get_args(State), "states")
     raise click.BadParameter(f"{typed!r} is no state; {remedy}", param_hint="--state")
-
-
-def read_since(typed: str, now_ms: int | None = None) -> int:
-    """Return the time of an age (90m, 1d12h) or of a date, in milliseconds since 1970. Raises ``BadParameter``."""
-    now_ms = time.time_ns() // 1_000_000 if now_ms is None else now_ms
-    age = typed.strip().removesuffix(" ago")
-    age = age if age.endswith("M") else age.lower()  # which may be meant as months
-    parts = _PART.findall(age)
-    if parts and not _PART.sub("", age) and all(unit in UNITS_S for _, unit in parts):
-        return max(0, now_ms - round(1000 * sum(float(number) * UNITS_S[unit] for number, unit in parts)))
-    with suppress(ValueError, OverflowError, OSError):
-        return max(0, round(datetime.fromisoformat(typed.strip()).timestamp() * 1000))
-    text = f"{typed!r} is no time; write an age (30s, 15m, 2h, 1d, 1w), a date (2026-01-31), or 2026-01-31T14:00"
-    raise click.BadParameter(text, param_hint="--since")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,13 +11,15 @@ from typing import Any
 
 import click
 
-from mesh.cli.options import client_of, command, node_options
+from mesh.cli.options import client_of, command, join_options, node_options
 from mesh.cli.output import Output
+from mesh.cli.times import read_since
 
+RECENT = "1h"  # of the tasks that have ended, only those count that were submitted within this time
 ACTIVE = ("initializing", "processing", "checkpointing")
 
 
-@command()
+@command(params=join_options())
 @click.option("--every", type=click.FloatRange(min=0.2, max=3600), default=2.0, show_default=True, help="Seconds.")
 @click.option("--once", is_flag=True, help="Print it once, and end.")
 @node_options
@@ -37,7 +39,9 @@ def views(client: Any, every: float) -> Iterator[dict[str, Any]]:
     """Yield a snapshot every ``every`` seconds. ``ended_per_s`` is the rate of tasks that ended since the last one."""
     ended: set[str] | None = None
     while True:
-        members, agents, tasks = client.ask("members"), client.ask("agents"), client.ask("task-list")["tasks"]
+        members, agents = client.ask("members"), client.ask("agents")
+        lists = client.ask("task-list", is_open=True), client.ask("task-list", since_ms=read_since(RECENT))
+        tasks = {each["id"]: each for found in lists for each in found["tasks"]}.values()
         over = {each["id"] for each in tasks if each["state"] in ("completed", "failed", "canceled", "rejected")}
         active = Counter(each["node"] for each in tasks if each["state"] in ACTIVE)
         yield {

@@ -16,10 +16,11 @@ from __future__ import annotations
 import errno
 import os
 import re
+import select
 import socket
 import struct
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
@@ -41,6 +42,7 @@ READS = frozenset((
     "pending-letters", "agents", "pools", "explain-call", "task-list", "task-show",
 ))  # fmt: skip
 """Read-only requests. They are retried on a new connection if the first one ended before the answer."""
+MEET_LOOKS, MEET_LOOK_S = 10, 0.1  # nodes that have just started need a moment to find each other
 ANSWER_WAIT_S = 30.0  # enough for a busy node; after it, the command reports that the node hangs
 # The node itself waits for members first: 10 s after its start, 10 s for a command, and up to three times 15 s for a
 # new task. Its error names the members that are missing, so it has to come first.
@@ -112,14 +114,15 @@ class Client:
     """
 
     def __init__(self, data: Path, *, timeout: float = ANSWER_WAIT_S) -> None:
-        self.data = data
+        self.data: Path | None = data
+        self._data = data
         self._socket = self._connected()
         self._socket.settimeout(timeout)
 
     def _connected(self) -> socket.socket:
         new = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:
-            new.connect(os.fspath(data_directories.socket_of(self.data)))  # waits while the node's backlog is full
+            new.connect(os.fspath(data_directories.socket_of(self._data)))  # waits while the node's backlog is full
         except OSError as failed:
             new.close()
             if failed.errno == errno.EACCES:
@@ -266,8 +269,11 @@ def running(mesh: str | None = None) -> list[dict[str, Any]]:
     return found
 
 
-def connect(node: Path | None, mesh: str | None = None) -> Client:
-    """Connect to the node with this data directory or name, or else to the only running one. Raises ``NoNode``."""
+def connect(node: Path | None, mesh: str | None = None, *, is_any: bool = False) -> Client:
+    """Connect to the node with this data directory or name, or else to the only running one. Raises ``NoNode``.
+
+    ``is_any``: if several run here and all are members of one mesh, the first one will do.
+    """
     if node is not None:
         try:
             return Client(node)
@@ -280,6 +286,20 @@ def connect(node: Path | None, mesh: str | None = None) -> Client:
     if not found:
         of, how = ("", "") if mesh is None else (f" of the mesh {mesh!r}", f" --mesh {mesh}")
         raise NoNode(f"no node{of} runs here", f"start one: gossamer up{how}")
+    if is_any and len(found) > 1 and len({each["mesh"] for each in found}) == 1:
+        return _any(found)
+    return _only(found)
+
+
+def _any(found: list[dict[str, Any]]) -> Client:
+    """Nodes of a mesh with one name may still be apart, such as those with different secrets."""
+    with ExitStack() as closing:
+        client = closing.enter_context(Client(Path(found[0]["data"])))
+        for _ in range(MEET_LOOKS):
+            if {each["id"] for each in found} <= {each["id"] for each in client.ask("members", wait=5.0)}:
+                closing.pop_all()
+                return client
+            select.select([], [], [], MEET_LOOK_S)
     return _only(found)
 
 

@@ -60,6 +60,8 @@ class Publish(ControlRequest, frozen=True, tag="publish"):
 class Subscribe(ControlStream, frozen=True, tag="subscribe"):
     """Messages on topics from now on: a stream, in which ``{"dropped": n}`` counts what did not arrive."""
 
+    for_clients = True
+
     pattern: Name
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:

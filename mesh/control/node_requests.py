@@ -60,6 +60,8 @@ async def diagnosis(node: CoreNode) -> list[Finding]:
 class Status(ControlRequest, frozen=True, tag="status"):
     """The identity and state of the node."""
 
+    for_clients = True
+
     async def answer(self, node: CoreNode) -> Any:
         process, members = Process.of(node), node.members()
         states = {state: sum(each.state == state for each in members) for state in ("alive", "suspect", "down", "left")}
@@ -73,12 +75,16 @@ class Status(ControlRequest, frozen=True, tag="status"):
 class Members(ControlRequest, frozen=True, tag="members"):
     """All members that the node knows, itself included."""
 
+    for_clients = True
+
     async def answer(self, node: CoreNode) -> Any:
         return [each.as_dict() for each in node.members()]
 
 
 class Explain(ControlRequest, frozen=True, tag="explain"):
     """Why the node did or did not reach each peer."""
+
+    for_clients = True
 
     async def answer(self, node: CoreNode) -> Any:
         return [*node.explain(), *Process.of(node).noticed]
@@ -94,6 +100,15 @@ class Invite(ControlRequest, frozen=True, tag="invite"):
             "addresses": list(node.addresses),
             **Process.of(node).invitation,
         }
+
+
+class Admission(ControlRequest, frozen=True, tag="admission"):
+    """What a client of this user needs to connect to this node, and to others if it fails."""
+
+    async def answer(self, node: CoreNode) -> Any:
+        mesh = Process.of(node).context.mesh
+        keys = {"name": mesh.name, "tag": mesh.tag, "id": mesh.id, "proof_key": mesh.proof_key}
+        return {"mesh": keys, "addresses": list(node.addresses)}
 
 
 class Leave(ControlRequest, frozen=True, tag="leave"):

@@ -23,6 +23,8 @@ _NOTHING = object()  # not a value: None is one
 class Get(ControlRequest, frozen=True, tag="get"):
     """The value under ``key``."""
 
+    for_clients = True
+
     key: Key
     space: Name = "main"
 
@@ -36,6 +38,8 @@ class Get(ControlRequest, frozen=True, tag="get"):
 class Keys(ControlRequest, frozen=True, tag="keys"):
     """The keys of a space that begin with ``prefix``, at most a thousand, for shell completion."""
 
+    for_clients = True
+
     prefix: Annotated[str, Meta(max_length=512)] = ""
     space: Name = "main"
 
@@ -45,6 +49,8 @@ class Keys(ControlRequest, frozen=True, tag="keys"):
 
 class Text(ControlRequest, frozen=True, tag="text"):
     """The text under ``key``, "" if nothing is there."""
+
+    for_clients = True
 
     key: Key
     space: Name = "main"
@@ -56,6 +62,8 @@ class Text(ControlRequest, frozen=True, tag="text"):
 class Dump(ControlRequest, frozen=True, tag="dump"):
     """All of a space: value, clock and digest."""
 
+    for_clients = True
+
     space: Name = "main"
 
     async def answer(self, node: CoreNode) -> Any:
@@ -66,6 +74,8 @@ class Dump(ControlRequest, frozen=True, tag="dump"):
 class Digest(ControlRequest, frozen=True, tag="digest"):
     """The digest of a space."""
 
+    for_clients = True
+
     space: Name = "main"
 
     async def answer(self, node: CoreNode) -> Any:
@@ -74,6 +84,8 @@ class Digest(ControlRequest, frozen=True, tag="digest"):
 
 class Watch(ControlStream, frozen=True, tag="watch"):
     """Changes from now on: a stream."""
+
+    for_clients = True
 
     key: Key | None = None
     space: Name = "main"

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import suppress
-from typing import Annotated, Any, Literal, TypeAlias
+from typing import Annotated, Any, ClassVar, Literal, TypeAlias
 
 import msgspec
 from msgspec import Meta
@@ -22,7 +22,14 @@ class NotSo(Exception):
 
 
 class ControlRequest(msgspec.Struct, frozen=True, tag_field="do", kw_only=True):
-    """A request with one answer. Its ``tag`` is its name on the wire; a class without one is a base class."""
+    """A request with one answer. Its ``tag`` is its name on the wire; a class without one is a base class.
+
+    ``for_clients``: a client on another machine may ask it too. It must not use this machine's files, or write under
+    this node's key. ``delays_stop``: a node that stops lets it finish, since a client cannot repeat it elsewhere.
+    """
+
+    for_clients: ClassVar[bool] = False
+    delays_stop: ClassVar[bool] = False
 
     async def answer(self, node: CoreNode) -> Any:
         """The answer, as plain values. Raises the node's errors, and ``NotSo``."""
@@ -34,6 +41,14 @@ class ControlStream(ControlRequest, frozen=True):
 
     def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         """The answers, as plain values. Nothing happens before the first step of the iteration."""
+        raise NotImplementedError
+
+
+class ControlUpload(ControlRequest, frozen=True):
+    """A request of a client that any number of items follow."""
+
+    async def receive(self, node: CoreNode, items: AsyncIterator[Any]) -> Any:
+        """The answer, as plain values."""
         raise NotImplementedError
 
 

@@ -24,8 +24,8 @@ from mesh.protocol.members import MemberState
 from mesh.protocol.record import PROTOCOL_VERSION, Status
 from mesh.state.space import Space
 from mesh.state.store import Store
-from mesh.transport.base import MILLISECOND, SECOND
-from mesh.transport.identity import NodeId
+from mesh.transport.base import MILLISECOND, SECOND, Link
+from mesh.transport.identity import Mesh, NodeId
 from mesh.transport.offload import offloaded
 
 if TYPE_CHECKING:
@@ -71,10 +71,10 @@ class Extension:
 
     Nodes import all their extensions when they start, so an extension imports its heavy parts when they are first used.
 
-    ``control``: the name of a module whose ``ControlRequest`` classes the node answers for commands.
+    ``control``: the modules whose ``ControlRequest`` classes the node answers for commands and clients.
     """
 
-    control: ClassVar[str] = ""
+    control: ClassVar[tuple[str, ...]] = ()
     _context: Context | None = None
 
     @classmethod
@@ -85,7 +85,7 @@ class Extension:
     @staticmethod
     def control_of(node: CoreNode) -> tuple[str, ...]:
         """The modules with the control requests of all extensions of ``node``."""
-        return tuple(each.control for each in node._extensions if each.control)
+        return tuple(module for each in node._extensions for module in each.control)
 
     @property
     def context(self) -> Context:
@@ -132,7 +132,9 @@ class Context:
         self._alone_at = self.began + (JOIN_S if joins else DISCOVERY_S if discovers or remembers else 0.0)
         self._peers: dict[NodeId, Peer] | None = None
         self._has_older: bool | None = None
+        self._met_at: float | None = None
         runtime.on_members.add(self._forget_peers)
+        self._forget_peers()
 
     def clock(self) -> float:
         """Monotonic time in seconds."""
@@ -176,6 +178,15 @@ class Context:
         """Ask what ``serve`` has registered on a member. Raises what ``node.request`` raises."""
         return self.node.request(to, _own(name, OWN), body, timeout=timeout)
 
+    def accept_clients(self, on_link: Callable[[Link], None]) -> None:
+        """Pass the link of each client that has proven the secret to ``on_link``, which has to close it."""
+        self._runtime.dialer.on_client = on_link
+
+    @property
+    def mesh(self) -> Mesh:
+        """The name and the keys of the mesh."""
+        return self._runtime.mesh
+
     # -- members -----------------------------------------------------------------------------------------------------
 
     @property
@@ -209,6 +220,8 @@ class Context:
 
     def _forget_peers(self) -> None:
         self._peers = self._has_older = None
+        if self._met_at is None and len(self.peers) > 1:
+            self._met_at = self.clock()
 
     def is_present(self, member: NodeId) -> bool:
         """Whether ``member`` is alive, or only suspected."""
@@ -235,6 +248,10 @@ class Context:
         """Show ``status`` to all members, in ``Peer.status``. A node that is stopping stays so."""
         if self.peers[self.id].status != "stopping":
             self._runtime.feed(Announce(status))
+
+    def is_joining(self, settle_s: float) -> bool:
+        """Whether ``wait_for_mesh`` would wait, or this node met its first member less than ``settle_s`` ago."""
+        return self.clock() < (self._alone_at if self._met_at is None else self._met_at + settle_s)
 
     async def wait_for_mesh(self) -> None:
         """Return when this node has met another member since it started, or has looked for one long enough:

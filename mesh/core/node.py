@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import errno
 from collections.abc import Iterable
+from datetime import timedelta
 from functools import partial
 from itertools import islice
 from os import PathLike
@@ -13,8 +14,10 @@ from pathlib import Path
 from types import TracebackType
 from typing import ClassVar, Self, TypeVar, cast
 
+from mesh.base.durations import to_seconds
 from mesh.base.errors import AnotherLoop, Closed
 from mesh.base.own_loop import check_home
+from mesh.base.secret_file import given_secret
 from mesh.core.config import DEFAULT, NodeConfig
 from mesh.core.extension import Context, Extension
 from mesh.core.handles import SharedState
@@ -61,7 +64,9 @@ class CoreNode(SharedState, Messenger, Membership):
         data: str | PathLike[str] | None = None,
         config: NodeConfig | None = None,
         env: Env | None = None,
+        secret_file: str | PathLike[str] | None = None,
     ) -> None:
+        secret = given_secret(secret, secret_file)
         for what, given, kinds in (
             ("name", name, (str,)), ("mesh", mesh, (str,)), ("secret", secret, (str, bytes)),
             ("listen", listen, (str,)), ("data", data, (str, PathLike)), ("config", config, (NodeConfig,)),
@@ -128,7 +133,7 @@ class CoreNode(SharedState, Messenger, Membership):
             await self._under_way.wait()
         if self._env is not None:
             raise RuntimeError("this node is already running")
-        self._env = env = self._given_env or _system_env(self._config)
+        self._env = env = self._given_env or system_env(tune_interpreter=self._config.tune_interpreter)
         self._under_way, self._starting = asyncio.Event(), asyncio.timeout(None)
         try:
             async with self._starting as called_off, contextlib.AsyncExitStack() as opened:
@@ -208,7 +213,7 @@ class CoreNode(SharedState, Messenger, Membership):
         self._runtime = self._listener = self._context = None
         self._end_readers()
 
-    async def stop(self, grace: float | None = None) -> None:
+    async def stop(self, grace: float | timedelta | None = None) -> None:
         """Leave the mesh: other members see ``left``, all writes are on disk, and links, port and data directory are
         released.
 
@@ -241,7 +246,7 @@ class CoreNode(SharedState, Messenger, Membership):
         self._under_way = asyncio.Event()
         try:
             async with opened:
-                await self._hand_over(self._config.grace_s if grace is None else grace)
+                await self._hand_over(self._config.grace_s if grace is None else to_seconds(grace))
         finally:
             self._settle()
 
@@ -362,7 +367,7 @@ class CoreNode(SharedState, Messenger, Membership):
     def name(self) -> str:
         """The name of this node."""
         if self._given_name is None:
-            from mesh.transport.system import host_name  # late, as the whole system is (``_system_env``)
+            from mesh.transport.system import host_name  # late, as the whole system is (``system_env``)
 
             self._given_name = host_name()
         return self._given_name
@@ -393,8 +398,8 @@ class CoreNode(SharedState, Messenger, Membership):
         return self._listener.addresses
 
 
-def _system_env(config: NodeConfig) -> Env:
+def system_env(*, tune_interpreter: bool = False) -> Env:
     """The real world, imported when first used: it brings aiohttp."""
     from mesh.transport.system import SystemEnv
 
-    return SystemEnv(open_storage, tune_interpreter=config.tune_interpreter)
+    return SystemEnv(open_storage, tune_interpreter=tune_interpreter)

@@ -21,7 +21,7 @@ from mesh.keepers.download import Download
 from mesh.keepers.errors import BlobDamaged, BlobNotDeleted, KeepersUnreachable
 from mesh.keepers.log import BLOB, FIRST, FOREVER_MS, is_tombstone
 from mesh.keepers.lookup import Lookup, locate
-from mesh.keepers.sources import Bytes, File, Source, Staged, evenly
+from mesh.keepers.sources import Bytes, File, Source, Staged, Work, evenly
 from mesh.keepers.temporary import open_beside
 from mesh.keepers.upload import Upload
 from mesh.keepers.wire import DONE, Extend, Header
@@ -56,6 +56,7 @@ class Blobs:
 
     def __init__(self, node: CoreNode, archive: Archive) -> None:
         self._node, self._archive, self._context = node, archive, archive.context
+        self._offload: Work = archive.context.offload
         self._staged = 0
 
     async def _wait_for_mesh(self) -> None:
@@ -78,10 +79,13 @@ class Blobs:
             raise ValueError(f"copies is a number from 1 to {COPIES_MAX}, not {copies!r}")
         if (keep := to_seconds(keep)) is not None and not keep > 0:
             raise ValueError(f"keep is a number of seconds above 0, or None, not {keep!r}")
+        return await self._put(data, copies, keep)
+
+    async def _put(self, data: Data, copies: int, keep: float | None) -> BlobRef:
         keep_ms = FOREVER_MS if keep is None else round(min(keep * 1000, FOREVER_MS))
         if isinstance(data, AsyncIterable):
             return await self._put_staged(data, copies, keep_ms)
-        source: Source = File(data, self._context.offload) if isinstance(data, str | os.PathLike) else Bytes(data)
+        source: Source = File(data, self._offload) if isinstance(data, str | os.PathLike) else Bytes(data)
         name = Fingerprint()
         async for part in source.parts():
             name.add(part)
@@ -112,7 +116,7 @@ class Blobs:
         A keeper that is offline removes its copy when it returns. The same data can be put again. Raises
         ``KeepersUnreachable`` and ``BlobNotDeleted``.
         """
-        id = _name_of(ref)
+        id = name_of(ref)
         await self._wait_for_mesh()
         archive, placement = self._archive, self._archive.placement
         placement.require_members(id)
@@ -159,7 +163,7 @@ class Blobs:
 
         The file appears only when it is complete. If several calls write to one path, the last to finish wins.
         """
-        target, size, offload = Path(path), 0, self._context.offload
+        target, size, offload = Path(path), 0, self._offload
         file = open_beside(target)
         unfinished = target.with_name(Path(file.name).name)
         try:
@@ -177,7 +181,7 @@ class Blobs:
 
     async def read(self, ref: BlobRef | str) -> AsyncGenerator[bytes, None]:
         """Yield the parts of a blob in order. A part that is damaged on one keeper is read from another."""
-        id, name = _name_of(ref), Fingerprint()
+        id, name = name_of(ref), Fingerprint()
         await self._wait_for_mesh()
         async with aclosing(Download(self._archive, await locate(self._archive, id)).parts()) as parts:
             async for data in parts:
@@ -195,7 +199,8 @@ class Blobs:
                 yield BlobRef(each.id, each.head["size"], 0)
 
 
-def _name_of(ref: BlobRef | str) -> str:
+def name_of(ref: BlobRef | str) -> str:
+    """The text form of ``ref``. Raises ``ValueError``."""
     id = str(ref)
     if not is_name(id):
         raise ValueError(f"the text of a blob is like {Fingerprint()}, not {id!r:.80}")

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, AsyncIterator
 from pathlib import Path
 from typing import Annotated, Any
 
 from msgspec import Meta
 
-from mesh.core.control_request import ControlRequest, ControlStream, Name
+from mesh.core.control_request import ControlRequest, ControlStream, ControlUpload, Name
 from mesh.core.node import CoreNode
 from mesh.keepers.extension import KeepersExtension
 
@@ -28,6 +28,8 @@ class BlobPut(ControlRequest, frozen=True, tag="blob-put"):
 class BlobGet(ControlStream, frozen=True, tag="blob-get"):
     """The content of a blob: a stream of bytes."""
 
+    for_clients = True
+
     ref: Name
 
     def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
@@ -37,7 +39,32 @@ class BlobGet(ControlStream, frozen=True, tag="blob-get"):
 class BlobDelete(ControlRequest, frozen=True, tag="blob-delete"):
     """Remove a blob from all members; answered with whether there was one."""
 
+    for_clients = True
+
     ref: Name
 
     async def answer(self, node: CoreNode) -> Any:
         return await KeepersExtension.of(node).archives.blobs.delete(self.ref)
+
+
+class BlobUpload(ControlUpload, frozen=True, tag="blob-upload"):
+    """Store the bytes that follow; answered as ``BlobPut`` is."""
+
+    for_clients = delays_stop = True
+
+    copies: int = 2
+    keep: float | None = None
+
+    async def receive(self, node: CoreNode, items: AsyncIterator[Any]) -> Any:
+        ref = await KeepersExtension.of(node).archives.blobs.put(items, self.copies, keep=self.keep)
+        return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
+
+
+class BlobList(ControlStream, frozen=True, tag="blob-list"):
+    """The name and the size of each blob."""
+
+    for_clients = True
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        async for each in KeepersExtension.of(node).archives.blobs:
+            yield each.name, each.size

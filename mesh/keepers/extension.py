@@ -19,7 +19,7 @@ ARCHIVES = ("records", "blobs")
 class KeepersExtension(Extension):
     """Creates the archives at first use, at the first request, or at the start if this node has stored some."""
 
-    control = "mesh.keepers.control"
+    control = ("mesh.keepers.control",)
 
     def __init__(self) -> None:
         self._archives: Archives | None = None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncGenerator, AsyncIterable, Callable, Coroutine
 from functools import partial
 from typing import Any, TypeAlias
 
@@ -71,7 +71,7 @@ class Staged(Source):
         await self._store.update({}, [f"{self._prefix}{at}" for at in range(self._count)])
 
 
-async def evenly(data: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
+async def evenly(data: AsyncIterable[bytes]) -> AsyncGenerator[bytes, None]:
     """Yield the bytes of ``data`` in parts of ``CHUNK_BYTES``."""
     held = bytearray()
     async for each in data:

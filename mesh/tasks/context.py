@@ -12,6 +12,7 @@ from typing import Any, ParamSpec, TypeVar, cast, overload
 
 from mesh.agents import threads
 from mesh.agents.task_function import BaseTaskContext
+from mesh.base import durations
 from mesh.core.blocking import Blocking
 from mesh.tasks import operations, submission, values
 from mesh.tasks.attempt import STEP, Attempt
@@ -222,7 +223,7 @@ class TaskContext(BaseTaskContext):
         A sleep without a ``name`` is identified by its enclosing step, its duration, and its position among equal
         sleeps since the last checkpoint.
         """
-        duration, attempt, caller = submission.seconds("a sleep", seconds), self._attempt, sys._getframe(1)
+        duration, attempt, caller = durations.seconds("a sleep", seconds), self._attempt, sys._getframe(1)
         place = "" if name is not None else f"{caller.f_code.co_name}:{caller.f_lineno - caller.f_code.co_firstlineno}"
 
         def naming() -> str:
@@ -271,7 +272,7 @@ class TaskContext(BaseTaskContext):
         By default there is no time limit. Raises ``TimeoutError`` after ``timeout`` seconds without an answer, and a
         later answer is rejected.
         """
-        seconds = None if timeout is None else submission.seconds("a timeout", timeout)
+        seconds = None if timeout is None else durations.seconds("a timeout", timeout)
         found = self._operate(
             name or question, lambda it: operations.ask(self._attempt, it, question, data, returns, seconds)
         )

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
+from dataclasses import asdict
 from datetime import UTC, datetime
 from typing import Annotated, Any, Literal, TypeAlias
 
 from msgspec import Meta
 
+from mesh.base.errors import MeshError
 from mesh.core.control_request import ControlRequest, ControlStream, Name, Priority
 from mesh.core.node import CoreNode
 from mesh.tasks.errors import UnknownTask
@@ -20,11 +22,14 @@ from mesh.tasks.status import State, TaskEvent
 TaskId: TypeAlias = Annotated[str, Meta(min_length=1, max_length=256)]
 
 ID_CHARS = 20  # of a whole id; a unique prefix is enough
+TREE_MAX = 200  # descendants that are read for one answer
 REASON_S = 2.0  # a watcher receives the reason why a task waits after this long without an event
 
 
 class TaskSubmit(ControlRequest, frozen=True, tag="task-submit"):
     """Submit a task; answered once it is on disk."""
+
+    for_clients = True
 
     name: Name
     arguments: Any = None
@@ -37,43 +42,74 @@ class TaskSubmit(ControlRequest, frozen=True, tag="task-submit"):
     async def answer(self, node: CoreNode) -> Any:
         task = await TasksExtension.of(node).engine.submit(
             self.name, self.arguments, key=self.key, namespace=self.namespace, priority=self.priority, ttl=self.ttl,
-            version=self.version,
+            version=self.version, **self.options(),
         )  # fmt: skip
         return {**task_fields(node, task), "copies": task.copies}
+
+    def options(self) -> dict[str, Any]:
+        return {}
+
+
+class TaskSubmitWithOptions(TaskSubmit, frozen=True, tag="task-submit-2"):
+    """The same with options that an older node would ignore. It refuses this request."""
+
+    delay: Annotated[float, Meta(ge=0)] | None = None
+    at_ms: Annotated[int, Meta(ge=0)] | None = None
+    agent: Name | None = None
+
+    def options(self) -> dict[str, Any]:
+        return {"delay": self.delay, "at": _time(self.at_ms), "agent": self.agent}
 
 
 class TaskList(ControlRequest, frozen=True, tag="task-list"):
     """The newest ``limit`` tasks that match, whether there are more, and the members that did not answer.
 
-    ``since_ms`` is the earliest time of submission, in milliseconds since 1970.
+    ``since_ms`` is the earliest time of submission, in milliseconds since 1970. ``is_open``: only those that have
+    not ended.
     """
+
+    for_clients = True
 
     state: State | None = None
     name: str | None = None
     namespace: str | None = None
     since_ms: Annotated[int, Meta(ge=0)] | None = None
     limit: Annotated[int, Meta(ge=1)] | None = None
+    is_open: bool = False
 
     async def answer(self, node: CoreNode) -> Any:
-        since = None if self.since_ms is None else datetime.fromtimestamp(self.since_ms / 1000, UTC)
         tasks = await TasksExtension.of(node).engine.list(
-            state=self.state, name=self.name, namespace=self.namespace, since=since, limit=self.limit
+            state=self.state,
+            name=self.name,
+            namespace=self.namespace,
+            since=_time(self.since_ms),
+            limit=self.limit,
+            is_open=self.is_open,
         )
         rows = [{**each.as_dict(), "node": _name(node, each.node)} for each in tasks]
         return {"tasks": rows, "silent": [each.name for each in tasks.silent], "has_more": tasks.has_more}
 
 
 class TaskShow(ControlRequest, frozen=True, tag="task-show"):
-    """All that is known of one task."""
+    """All that is known of one task. ``history``: also its timeline, and the tree of its children."""
+
+    for_clients = True
 
     id: TaskId
+    history: bool = False
 
     async def answer(self, node: CoreNode) -> Any:
-        return task_fields(node, await _found(node, self.id))
+        task = await _found(node, self.id)
+        if not self.history:
+            return task_fields(node, task)
+        timeline = [{**each.as_dict(), "node": _name(node, each.node)} for each in task.known.timeline]
+        return {**task_fields(node, task), "timeline": timeline, "children": await _tree(node, task)}
 
 
 class TaskCommand(ControlRequest, frozen=True, tag="task-wish"):
     """Pause, resume, cancel or retry a task."""
+
+    for_clients = True
 
     id: TaskId
     want: Literal["pause", "resume", "cancel", "retry"]
@@ -87,6 +123,8 @@ class TaskCommand(ControlRequest, frozen=True, tag="task-wish"):
 
 class TaskAnswer(ControlRequest, frozen=True, tag="task-answer"):
     """Answer a question of a task."""
+
+    for_clients = True
 
     id: TaskId
     value: Any
@@ -102,6 +140,8 @@ class TaskAnswer(ControlRequest, frozen=True, tag="task-answer"):
 
 class TaskResolve(ControlRequest, frozen=True, tag="task-resolve"):
     """Settle a ``once`` of a failed task: it continues with ``result``, or runs the step again."""
+
+    for_clients = True
 
     id: TaskId
     step: str
@@ -120,6 +160,8 @@ class TaskWatch(ControlStream, frozen=True, tag="task-watch"):
 
     With ``reasons``, items ``{"reason": TEXT}`` between them explain why it waits.
     """
+
+    for_clients = True
 
     id: TaskId
     after: Annotated[int, Meta(ge=0)] = 0
@@ -159,6 +201,31 @@ def _event_fields(node: CoreNode, task: TaskHandle, event: TaskEvent) -> dict[st
     }
 
 
+async def _tree(node: CoreNode, root: TaskHandle) -> list[dict[str, Any]]:
+    """The children of a task, each with its own. Beyond ``TREE_MAX`` tasks, and for one that cannot be read, ``state``
+    is what its parent has recorded, and ``children`` is None."""
+    engine, left = TasksExtension.of(node).engine, TREE_MAX
+
+    def rows_of(task: TaskHandle) -> list[dict[str, Any]]:
+        return [{**asdict(each), "children": None} for each in task.known.children]
+
+    async def read(row: dict[str, Any]) -> None:
+        with suppress(MeshError):
+            status = await (task := engine.task(row["id"])).refresh()
+            row.update(state=engine.state_of(status), children=rows_of(task))
+
+    level = found = rows_of(root)
+    while level := level[:left]:
+        left -= len(level)
+        await asyncio.gather(*map(read, level))
+        level = [child for row in level for child in row["children"] or ()]
+    return found
+
+
+def _time(ms: int | None) -> datetime | None:
+    return None if ms is None else datetime.fromtimestamp(ms / 1000, UTC)
+
+
 async def _found(node: CoreNode, id: str) -> TaskHandle:
     """Return the task with this id or prefix. Raises ``UnknownTask``."""
     if len(id) < ID_CHARS:
@@ -179,7 +246,11 @@ def task_fields(node: CoreNode, task: TaskHandle) -> dict[str, Any]:
         "id": task.id, "name": status.task.name, "namespace": status.task.namespace, "state": task.state,
         "progress": status.progress, "text": status.text, "question": task.question,
         "data": status.question and status.question.data, "reason": task.reason, "result": status.result,
-        "error": status.error, "attempts": [{"error": each.error, "at_ms": each.at_ms} for each in status.attempts],
+        "error": status.error, "parent": status.parent,
+        "attempts": [
+            {"error": each.error, "at_ms": each.at_ms, "step": each.step, "traceback": each.traceback}
+            for each in status.attempts
+        ],
         "steps": steps, "arguments": status.task.arguments, "version": status.version,
         "by": status.task.by, "submitted_ms": status.task.at_ms, "began_ms": status.began_ms,
         "ended_ms": status.ended_ms, "events": status.seq, "epoch": status.epoch[0],

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Callable
-from datetime import UTC, datetime
 from typing import Any
 
 from msgspec import Raw
@@ -18,25 +17,23 @@ from mesh.keepers.base import Records as Format2Records
 from mesh.records.records import Records
 from mesh.records.wire import Config
 from mesh.tasks import values
-from mesh.tasks.assigner import Assigner, node_id
+from mesh.tasks.assigner import Assigner
 from mesh.tasks.children import cancel_children
 from mesh.tasks.entries import Submitted
 from mesh.tasks.errors import KeyTaken
 from mesh.tasks.handle import TaskHandle
 from mesh.tasks.listing import TaskList, list_tasks
 from mesh.tasks.pending_count import PendingCount
+from mesh.tasks.reasons import Reasons
 from mesh.tasks.schedule import Schedule
-from mesh.tasks.status import ENDED, State, Status
+from mesh.tasks.status import Status
 from mesh.tasks.store import TaskStore
 from mesh.tasks.submission import Submission, prepare
 from mesh.tasks.wire import id_of
 from mesh.tasks.worker import Worker
 
-NAMES_SHOWN = 5
-LAST_S = 253_402_300_799  # the end of the year 9999, which is the last one of a datetime
 
-
-class Engine:
+class Engine(Reasons):
     """``old`` returns the records of format 2."""
 
     def __init__(
@@ -47,7 +44,9 @@ class Engine:
         directory: Directory,
         old: Callable[[], Format2Records],
     ) -> None:
-        self._node, self._context, self._directory = node, context, directory
+        super().__init__(context.is_present, directory.records, context.now_ms)
+        self._node, self._context = node, context
+        self.readers: dict[str, Any] = {}  # of clients: see ``client_requests``
         self.spawn, self.name, self.now_ms = context.spawn, node.name, records.clock.now_ms
         self.is_running = True
         self._rng = context.rng("tasks")
@@ -184,73 +183,3 @@ class Engine:
     async def list(self, **filters: Any) -> TaskList:
         """The tasks that match, the newest first."""
         return await list_tasks(self.store, self._node.members, self._state, **filters)
-
-    # -- in words ----------------------------------------------------------------------------------------------------
-
-    def state_of(self, status: Status) -> State:
-        """Its state, with what this node knows of its owner."""
-        return self._state(status.state, status.epoch[1], status.state == "pending")
-
-    def _state(self, state: State, owner: str, is_released: bool) -> State:
-        if not owner or state in ENDED or is_released or state == "paused" or self._context.is_present(node_id(owner)):
-            return state
-        return "recovering"
-
-    def reason_of(self, status: Status, missing: builtins.list[str]) -> str:
-        """Why it makes no progress now. ``missing``: the keepers that it needs for a majority."""
-        reason = self._reason(status)
-        if not missing or (status.is_over and not status.is_provisional):
-            return reason
-        what = (
-            "its end is provisional until it reaches" if status.is_over else "a `once`, an answer or a cancel waits for"
-        )
-        return "; ".join(filter(None, (reason, f"{what} a majority of its keepers: {', '.join(missing)}")))
-
-    def _reason(self, status: Status) -> str:
-        request = status.request
-        match state := self.state_of(status):
-            case "unknown":
-                return "its keepers were not asked yet"
-            case "processing" if status.is_joining and not status.is_busy:
-                names = [name for name, each in status.child_records.items() if each.end is None]
-                more = f" and {len(names) - NAMES_SHOWN} more" if names[NAMES_SHOWN:] else ""
-                shown = ", ".join(f"{each!r:.80}" for each in names[:NAMES_SHOWN])
-                return f"it waits for a child; open are {shown}{more}" if names else ""
-            case "waiting_input":
-                return f"it waits for an answer to {', '.join(repr(each.name) for each in status.open_questions)}"
-            case "paused" | "pending" | "recovering" if request.do == "pause":
-                return f"it was paused by {request.by}" if request.by else "it was paused"
-            case "scheduled":
-                return "it sleeps"
-            case "retrying":
-                return f"an attempt failed, and the next one begins soon: {status.attempts[-1].error}"
-            case "pending" if status.released is not None and status.released.next_ms is not None:
-                return status.left
-            case "pending" if not status.starts and (start_ms := status.task.start_ms or 0) > self._context.now_ms():
-                start = datetime.fromtimestamp(min(start_ms / 1000, LAST_S), UTC)
-                return f"it starts at {start:%Y-%m-%d %H:%M:%S} UTC"
-            case "recovering" | "pending":
-                cause = "its node was restarted" if status.is_orphaned else "its node does not answer"
-                return (f"{cause}, and " if state == "recovering" else "") + self._why_pending(status)
-        return ""
-
-    def _why_pending(self, status: Status) -> str:
-        task, version = status.task, status.version
-        named = [
-            (each, offer)
-            for each in self._directory.records()
-            for offer in each.tasks
-            if (each.namespace, offer.name) == (task.namespace, task.name) and task.agent in (None, each.name)
-        ]
-        if not named:
-            agent = "no agent" if task.agent is None else f"no agent named {task.agent!r}"
-            return f"{agent} offers the task {task.name!r} in the namespace {task.namespace!r}"
-        fit = [each for each, offer in named if offer.version == (version or "") or not (version or status.starts)]
-        if not fit and version is None:
-            return f"it began without a version, and no agent offers the task {task.name!r} without one"
-        if not fit:
-            return f"no agent offers version {version} of the task {task.name!r}"
-        if not any(each.is_callable and not each.stale for each in fit):
-            states = ", ".join(dict.fromkeys(each.state if each.ready else "not ready" for each in fit))
-            return f"no agent that offers it takes tasks now: {states}"
-        return "the agents that offer it are full, or about to begin it"

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 class TasksExtension(Extension):
     """Creates the engine when this node first submits, runs or keeps a task."""
 
-    control = "mesh.tasks.control"
+    control = ("mesh.tasks.control", "mesh.tasks.client_requests")
 
     def __init__(self) -> None:
         self._engine: Engine | None = None

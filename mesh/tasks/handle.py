@@ -4,30 +4,30 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterator, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar, overload
 
 from msgspec import Raw
 
 from mesh.agents.results import as_type
 from mesh.agents.waiting import without_slot
+from mesh.base.durations import seconds
 from mesh.base.errors import Closed, MeshError
+from mesh.core.extension import Spawn
 from mesh.keepers.errors import KeepersUnreachable, UnknownBlob, UnknownRecord
 from mesh.tasks import values
 from mesh.tasks.entries import Answered, Command, Requested, Resolved, large_of, shown, with_stored
 from mesh.tasks.errors import NotAsked, TaskCanceled, TaskFailed, UnknownTask
-from mesh.tasks.history import History
+from mesh.tasks.history import History, Journals
 from mesh.tasks.journal import Source
 from mesh.tasks.status import State, Status, TaskEvent
-from mesh.tasks.submission import encoded, seconds
+from mesh.tasks.submission import encoded
 
 if TYPE_CHECKING:
     import typing_extensions
-
-    from mesh.tasks.engine import Engine
 
     Result = typing_extensions.TypeVar("Result", covariant=True, default=Any)  # `TaskHandle` alone stays a valid type
 else:
@@ -38,6 +38,24 @@ T = TypeVar("T")
 PATIENCE_S, AGAIN_S = 30.0, 0.5  # a caller that waits for the end waits this long while no keeper is in reach
 LOADED_BYTES_MAX = 16 << 20  # ``status`` shows larger arguments, results and data of questions by their size
 BY_CHARS_MAX = 200
+
+
+class TaskAccess(Protocol):
+    """What a handle uses: the engine of a node, or a client's way to that of its member."""
+
+    name: str
+
+    @property
+    def store(self) -> Journals: ...
+    @property
+    def is_running(self) -> bool: ...
+    @property
+    def spawn(self) -> Spawn: ...
+    @property
+    def now_ms(self) -> Callable[[int], Awaitable[int]]: ...
+    def new_id(self) -> str: ...
+    def state_of(self, status: Status) -> State: ...
+    def reason_of(self, status: Status, missing: list[str]) -> str: ...
 
 
 class TaskHandle(Generic[Result]):
@@ -54,7 +72,7 @@ class TaskHandle(Generic[Result]):
     """
 
     def __init__(
-        self, tasks: Engine, id: str, source: Source | None = None, copies: int = 0, returns: Any = None
+        self, tasks: TaskAccess, id: str, source: Source | None = None, copies: int = 0, returns: Any = None
     ) -> None:
         self.id, self.copies = id, copies
         self._returns = returns
@@ -350,6 +368,12 @@ class TaskHandle(Generic[Result]):
 
     def __repr__(self) -> str:
         return f"<TaskHandle {self.id}, {self.known.task.name or 'not heard of yet'}, {self.known.state}>"
+
+
+def new_source(task: TaskHandle) -> Source:
+    """Another reader of the journal that ``task`` has read."""
+    assert task._history.source is not None
+    return task._history.source.again()
 
 
 async def _loaded(event: TaskEvent, source: Source) -> TaskEvent:

@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Protocol
 
-from mesh.tasks.entries import Ended
+from mesh.tasks.entries import Command, Ended
 from mesh.tasks.format_2 import Format2Source
 from mesh.tasks.journal import Source
 from mesh.tasks.status import Status, TaskEvent
-from mesh.tasks.store import TaskStore
+
+
+class Journals(Protocol):
+    """See ``TaskStore``."""
+
+    async def find(self, id: str) -> Source: ...
+    async def command(self, source: Source, status: Status, command: Command, what: str) -> None: ...
 
 
 class History:
@@ -19,7 +26,7 @@ class History:
     """
 
     def __init__(
-        self, store: TaskStore, id: str, source: Source | None = None, events: list[TaskEvent] | None = None
+        self, store: Journals, id: str, source: Source | None = None, events: list[TaskEvent] | None = None
     ) -> None:
         self._store, self.source = store, source
         self.status = Status(id, events)

@@ -31,7 +31,7 @@ class TaskSummary:
 
     ``at_ms`` is the wall-clock time of its submission, in milliseconds since 1970, and ``by`` is who submitted it.
     ``attempts`` counts the failed attempts. ``node`` is the id of the node that owns it, or "" if there is none.
-    ``ended_ms`` is the time of its end, or None.
+    ``ended_ms`` is the time of its end, or None. ``parent`` is the id of the task whose child it is, or None.
     """
 
     id: str
@@ -49,6 +49,7 @@ class TaskSummary:
     node: str
     error: str
     ended_ms: int | None = None
+    parent: str | None = None
 
     def as_dict(self) -> dict[str, Any]:
         """Return the fields as a dict of plain values, suitable for JSON."""
@@ -72,16 +73,18 @@ async def list_tasks(
     store: TaskStore, members: Callable[[], list[Member]], state_of: Callable[[State, str, bool], State],
     *, state: State | None = None, name: str | None = None, namespace: str | None = None,
     since: float | timedelta | datetime | None = None, limit: int | None = None, prefix: str = "",
+    is_open: bool = False,
 ) -> TaskList:  # fmt: skip
-    """The tasks that match, the newest first. ``prefix``: of their ids. ``state_of`` adds what this node knows of an
-    owner. Raises ``ValueError`` for a filter that is not valid."""
+    """The tasks that match, the newest first. ``prefix``: of their ids. ``is_open``: only those that have not ended.
+    ``state_of`` adds what this node knows of an owner. Raises ``ValueError`` for a filter that is not valid."""
     _check(state, name, namespace, limit)
     if "/" in prefix or len(prefix) > 128:
         return TaskList()
-    states = tuple(each for each in STATES if each not in ENDED) if state == "recovering" else (state,) if state else ()
+    is_open = is_open or state == "recovering"
+    states = tuple(each for each in STATES if each not in ENDED) if is_open else (state,) if state else ()
     query = Query(
         name, namespace, states, await _since_ms(store, since), 0 if limit is None else min(limit, LIMIT_MAX) + 1,
-        prefix, with_sealed=state is None or state in ENDED,
+        prefix, with_sealed=not is_open and (state is None or state in ENDED),
     )  # fmt: skip
     while True:
         heads, silent, is_cut = await store.list(query)
@@ -141,4 +144,5 @@ def summary(id: str, head: Head, state: State) -> TaskSummary:
         node=head.owner,
         error=head.error,
         ended_ms=head.ended_ms,
+        parent=head.parent or None,
     )

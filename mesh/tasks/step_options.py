@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, ParamSpec, TypeVar, overload
 
+from mesh.base.durations import positive_seconds, seconds
 from mesh.tasks import failures
 from mesh.tasks.errors import Fatal
 from mesh.tasks.replay import RETRY_MAX_S, RETRY_S
-from mesh.tasks.submission import positive_seconds, seconds
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -12,11 +12,10 @@ from mesh.agents.parameters import ArgumentsRefused
 from mesh.agents.records import check_word
 from mesh.agents.values.fields import has_fields
 from mesh.agents.values.hints import Unresolved
+from mesh.base.durations import positive_seconds, seconds
 from mesh.tasks import values
 from mesh.tasks.entries import NOTHING, PRIORITIES, Priority
 from mesh.tasks.errors import UnfitValue
-
-SECONDS_MAX = 1e11  # 3,000 years: a longer time is as long
 
 
 class Submission(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -119,21 +118,6 @@ def encoded(value: Any, what: str, wanted: Any = Any) -> bytes:
         return values.encode(value, wanted)
     except values.ValueUnfit as wrong:
         raise UnfitValue(what, str(wrong)) from None
-
-
-def seconds(what: str, given: float | timedelta) -> float:
-    """A duration in seconds; a negative one is 0. Raises ``TypeError``, which names it as ``what``."""
-    found = given.total_seconds() if isinstance(given, timedelta) else given
-    if not isinstance(found, int | float) or found != found:
-        raise TypeError(f"{what} is a number of seconds or a timedelta, not {given!r:.80}")
-    return min(max(0.0, found), SECONDS_MAX)
-
-
-def positive_seconds(what: str, given: float | timedelta) -> float:
-    """The same for a duration above 0. Raises also ``ValueError``."""
-    if given != given or not (found := seconds(what, given)):
-        raise ValueError(f"{what} is a number of seconds above 0, or None, not {given!r}")
-    return found
 
 
 def _wall_ms(at: datetime) -> int:

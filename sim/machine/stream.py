@@ -260,10 +260,22 @@ def _ignore(*_: object) -> None:
 class SimConduit:
     """One end of a simulated stream: ``transport.base.Conduit``."""
 
-    __slots__ = ("backlog", "binding", "flow", "gone", "on_close", "on_drained", "on_message", "process", "remote")
+    __slots__ = (
+        "backlog",
+        "binding",
+        "flow",
+        "gone",
+        "is_client",
+        "on_close",
+        "on_drained",
+        "on_message",
+        "process",
+        "remote",
+    )
     is_far = False  # what a frame compresses to is another size on other machines, and runs are to be alike
 
     def __init__(self, process: Process, remote: str, binding: bytes, path: Path, label: str) -> None:
+        self.is_client = False
         self.process = process
         self.remote = remote
         self.binding = binding

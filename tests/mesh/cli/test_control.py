@@ -338,7 +338,7 @@ def test_any_bytes_are_a_request_or_one_typed_error(raw: bytes) -> None:
     import msgspec
 
     try:
-        requests.decode(raw, tuple(each.control for each in EXTENSIONS))
+        requests.decode(raw, sum((each.control for each in EXTENSIONS), ()))
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, ValueError):
         return
 

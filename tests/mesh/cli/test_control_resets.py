@@ -116,11 +116,12 @@ def test_a_node_that_ended_before_it_accepted_went_away(tmp_path: Path) -> None:
 
 
 def test_what_may_be_asked_twice_changes_nothing() -> None:
-    kinds = requests.requests_in((*requests.CORE, *(each.control for each in EXTENSIONS)))
+    kinds = requests.requests_in((*requests.CORE, *(each.control[0] for each in EXTENSIONS)))
     writes = {name for name, each in kinds.items() if issubclass(each, Write)}
     others = {"leave", "retire", "send", "request", "publish", "redeliver", "cut", "heal", "watch", "subscribe"}
     others |= {"drop-space", "discard-letters", "call", "call-stream", "drain", "blob-put", "blob-get"}
     others |= {"task-submit", "task-wish", "task-answer", "task-resolve", "task-watch", "blob-delete"}
+    others |= {"admission", "blob-upload", "blob-list", "task-submit-2"}
     assert READS | writes | others == set(kinds) and not READS & (writes | others)
 
 

@@ -13,7 +13,8 @@ import pytest
 
 from mesh.cli import task_commands
 from mesh.cli.__main__ import run
-from mesh.cli.task_list import TERMINAL_ROWS, Filters, read_since, read_state
+from mesh.cli.task_list import TERMINAL_ROWS, Filters, read_state
+from mesh.cli.times import read_since
 
 NOW_MS = 1_800_000_000_000
 ROWS = [

@@ -1,0 +1,132 @@
+"""The requests by which a client lists and calls agents."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from dataclasses import replace
+from typing import Any
+
+import msgspec
+
+from mesh.agents.conversation import Conversation
+from mesh.agents.extension import AgentsExtension
+from mesh.agents.records import AgentRecord
+from mesh.core.control_request import ControlRequest, ControlStream
+from mesh.core.membership import Member
+from mesh.core.node import CoreNode
+from mesh.transport.identity import NodeId
+
+GATHER_S = 0.05  # changes within this time are one message
+
+
+class Changes(msgspec.Struct):
+    """The members and agents that are new or different, by a key; None for those that are no longer listed."""
+
+    members: dict[str, Member | None]
+    agents: dict[str, AgentRecord | None]
+
+
+def to_plain(value: Any) -> Any:
+    """A structure of these requests as plain values."""
+    return msgspec.to_builtins(value, builtin_types=(bytes,), enc_hook=bytes)
+
+
+def from_plain(value: Any, kind: Any) -> Any:
+    """The reverse of ``to_plain``. Raises ``ValueError``."""
+    return msgspec.convert(value, kind, dec_hook=lambda _, id: NodeId(id))
+
+
+class WatchMesh(ControlStream, frozen=True, tag="watch-mesh"):
+    """All members and agents, and then what changes: a stream of ``Changes``."""
+
+    for_clients = True
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        extension, changed = AgentsExtension.of(node), asyncio.Event()
+        directory, known = extension.host.directory, Changes({}, {})
+        ends = extension.context.on_members(changed.set), directory.watchers.add(changed.set)
+        try:
+            while True:
+                changed.clear()
+                agents = {f"{each.namespace}/{each.name}/{each.node.id}": each for each in directory.records()}
+                now = Changes({str(each.id): each for each in node.members()}, {**agents})
+                yield to_plain(Changes(_changes(known.members, now.members), _changes(known.agents, now.agents)))
+                known = now
+                await changed.wait()
+                await asyncio.sleep(GATHER_S)
+        finally:
+            for end in ends:
+                end()
+
+
+def _changes(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
+    def essence(value: Any) -> Any:
+        """Without the round-trip time, which differs each time."""
+        if isinstance(value, AgentRecord):
+            return replace(value, node=essence(value.node))
+        return value and replace(value, rtt_ms=None)
+
+    return {key: new.get(key) for key in {**old, **new} if essence(old.get(key)) != essence(new.get(key))}
+
+
+class Turn(msgspec.Struct):
+    """The state of a ``Conversation``, which stays with the client."""
+
+    id: str
+    saved: Any
+    observed: list[Any]
+    interrupted: bool
+    provider: tuple[bytes, str] | None
+
+    def conversation(self) -> Conversation:
+        made = Conversation(self.id, self.saved)
+        made.observed, made.interrupted = self.observed, self.interrupted
+        made.provider = self.provider and (NodeId(self.provider[0]), self.provider[1])
+        return made
+
+
+class BaseCall(ControlRequest, frozen=True):
+    """The arguments of ``Node.call``. ``selected``: the fields of a ``Selector``."""
+
+    for_clients = delays_stop = True
+
+    capability: str
+    arguments: Any
+    selected: dict[str, Any]
+    turn: Turn | None
+
+
+class ClientCall(BaseCall, frozen=True, tag="client-call"):
+    """Answered with the result, and what became of the conversation."""
+
+    timeout: float | None
+    retries: int | None
+    key: str
+
+    async def answer(self, node: CoreNode) -> Any:
+        conversation = None if self.turn is None else self.turn.conversation()
+        value = await AgentsExtension.of(node).call(
+            self.capability, self.arguments, timeout=self.timeout, retries=self.retries, key=self.key,
+            conversation=conversation, **self.selected,
+        )  # fmt: skip
+        return value, _outcome(conversation)
+
+
+class ClientStream(BaseCall, ControlStream, frozen=True, tag="client-stream"):
+    """Each item in a list of its own; then None, and what became of the conversation."""
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        conversation = None if self.turn is None else self.turn.conversation()
+        answers = AgentsExtension.of(node).call(
+            self.capability, self.arguments, stream=True, conversation=conversation, **self.selected
+        )
+        async with aclosing(answers):
+            async for item in answers:
+                yield [item]
+        yield None, _outcome(conversation)
+
+
+def _outcome(conversation: Conversation | None) -> Any:
+    return conversation and (conversation.saved, conversation.provider)

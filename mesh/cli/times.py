@@ -1,0 +1,51 @@
+"""Times and durations, as people type them."""
+
+from __future__ import annotations
+
+import re
+import time
+from contextlib import suppress
+from datetime import datetime
+from typing import Any
+
+import click
+
+UNITS_S = {
+    name: seconds
+    for seconds, names in (
+        (1, "s sec secs second seconds"), (60, "m min mins minute minutes"), (3600, "h hr hrs hour hours"),
+        (86_400, "d day days"), (604_800, "w week weeks"),
+    )
+    for name in names.split()
+}  # fmt: skip
+
+_PART = re.compile(r"([0-9]{1,12}(?:\.[0-9]+)?) *([a-z]+) *")
+
+
+def read_since(typed: str, now_ms: int | None = None) -> int:
+    """Return the time of an age (90m, 1d12h) or of a date, in milliseconds since 1970. Raises ``BadParameter``."""
+    if (age_s := _duration_s(typed.strip().removesuffix(" ago"))) is None:
+        return _date_ms(typed, "--since")
+    return max(0, (time.time_ns() // 1_000_000 if now_ms is None else now_ms) - round(1000 * age_s))
+
+
+def read_start(typed: str) -> dict[str, Any]:
+    """Return the field of "task-submit" for a delay or a date. A number is seconds. Raises ``BadParameter``."""
+    delay_s = _duration_s(f"{typed}s" if re.fullmatch(r"[0-9.]{1,7}", typed) else typed.strip().removeprefix("in "))
+    return {"at_ms": _date_ms(typed, ["--at", "--delay"])} if delay_s is None else {"delay": delay_s}
+
+
+def _duration_s(text: str) -> float | None:
+    text = text if text.endswith("M") else text.lower()  # which may be meant as months
+    parts = _PART.findall(text)
+    if parts and not _PART.sub("", text) and all(unit in UNITS_S for _, unit in parts):
+        return sum(float(number) * UNITS_S[unit] for number, unit in parts)
+    return None
+
+
+def _date_ms(typed: str, option: Any) -> int:
+    """Without a zone it is local time."""
+    with suppress(ValueError, OverflowError, OSError):
+        return max(0, round(datetime.fromisoformat(typed.strip()).timestamp() * 1000))
+    text = f"{typed!r} is no time; write a duration (30s, 15m, 2h, 1d, 1w), a date (2026-01-31), or 2026-01-31T14:00"
+    raise click.BadParameter(text, param_hint=option)

@@ -1,0 +1,163 @@
+"""``Client``: submits tasks, calls agents and stores blobs without being a member of the mesh."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+from collections.abc import Iterable
+from datetime import timedelta
+from functools import partial
+from os import PathLike
+from pathlib import Path
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Self, cast
+
+from mesh.base.durations import positive_seconds
+from mesh.base.errors import Closed
+from mesh.base.secret_file import given_secret
+from mesh.core.blocking import Blocking
+from mesh.core.membership import Member
+from mesh.remote import local_node
+from mesh.remote.background import Background
+from mesh.remote.blobs import RemoteBlobs
+from mesh.remote.calls import RemoteAgents
+from mesh.remote.connection import TIMEOUT_S, Connection, Locate, locate_by_address
+from mesh.remote.tasks import RemoteTasks
+from mesh.transport.base import Env
+from mesh.transport.system import host_name
+from mesh.work import Work
+
+if TYPE_CHECKING:
+    from mesh.blocking_types import BlockingClient
+    from mesh.keepers.blobs import Blobs
+
+
+class Client(Work):
+    """Uses a mesh without being a member: for scripts, web workers and other short-lived or numerous processes.
+
+    It holds no state and is in no list of members. It connects to one member, and takes another when that one fails or
+    stops. Use it with ``async with Client(…) as client``, or without asyncio with ``with Client(…) as client``.
+
+    Creating it does no I/O beyond reading ``secret_file``. It connects at its first use in each process and event loop,
+    so one object at the top of a module serves all workers of a web server, also if they are forked.
+
+    - ``join``: addresses of members, as a list or one string. The default is a node that ``gossamer up`` or ``run`` has
+      started on this machine, which needs no secret.
+    - ``mesh``: the name of the mesh. With ``join`` the default is "default".
+    - ``secret``, ``secret_file``: the secret of the mesh, or a file with it.
+    - ``data``: the name or data directory of the node on this machine, if several meshes run here.
+    - ``name``: recorded as who has submitted a task or answered a question. The default is this machine's host name.
+    - ``timeout``: how long a call waits for a member, in seconds. Then it raises ``MeshUnreachable``.
+    - ``env``: the clock and network to use. The simulator passes its own.
+
+    Raises ``ValueError`` for arguments that contradict each other, and ``OSError`` if ``secret_file`` cannot be read.
+    """
+
+    def __init__(
+        self, join: str | Iterable[str] | None = None, *, mesh: str | None = None, secret: str | bytes | None = None,
+        secret_file: str | PathLike[str] | None = None, data: str | PathLike[str] | None = None,
+        name: str | None = None, timeout: float | timedelta = TIMEOUT_S, env: Env | None = None,
+    ) -> None:  # fmt: skip
+        secret = given_secret(secret, secret_file)
+        if join is None:
+            self._locate: Locate = partial(local_node.locate, None if data is None else Path(data).expanduser(), mesh)
+        elif data is None:
+            self._locate = locate_by_address(join, mesh or "default", secret)
+        else:
+            raise ValueError("join=… names a member anywhere, and data=… a node on this machine: give one of them")
+        self._name, self._timeout_s, self._env = name or host_name(), positive_seconds("timeout", timeout), env
+        self._connections: dict[tuple[int, asyncio.AbstractEventLoop], Connection] = {}
+        self._entered = threading.local()
+
+    # -- life ---------------------------------------------------------------------------------------------------------
+
+    async def __aenter__(self) -> Self:
+        connection = self._connection()
+        connection.users += 1
+        try:
+            await self.start()
+        except BaseException:
+            await self.__aexit__(None, None, None)
+            raise
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        """Blocks may overlap, as in the handlers of a web server. The last one to end closes the connection."""
+        if (connection := self._connections.get(_here())) is not None:
+            connection.users -= 1
+            if connection.users <= 0:
+                await self.stop()
+
+    def __enter__(self) -> BlockingClient:
+        """Connect, in a thread of its own. See ``BlockingClient``."""
+        blocking = self.blocking()
+        try:
+            blocking.start()
+        except BaseException:
+            blocking.stop()
+            raise
+        vars(self._entered).setdefault("stack", []).append(blocking)
+        return blocking
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if stack := getattr(self._entered, "stack", None):  # else another thread has entered; it ends with the program
+            stack.pop().stop()
+
+    def blocking(self) -> BlockingClient:
+        """This client for a program without asyncio, and without a ``with`` block: ``client = Client().blocking()``.
+
+        It connects at its first use in each process, and ends with the program. Any thread may use it.
+        """
+        blocking: Any = Blocking(self, Background(self.start, self.stop))
+        return cast("BlockingClient", blocking)
+
+    async def start(self) -> None:
+        """Connect now, and not at the first call. Raises ``MeshUnreachable``."""
+        await self._connection().session()
+
+    async def stop(self) -> None:
+        """Close the connection. Calls that wait raise ``Closed``, and tasks continue. A later call connects again."""
+        if (connection := self._connections.pop(_here(), None)) is not None:
+            await connection.close()
+
+    def _connection(self) -> Connection:
+        here = _here()
+        if (found := self._connections.get(here)) is None or not found.is_open:
+            for key, each in [*self._connections.items()]:
+                if key[0] == here[0] and not each.is_open:  # those of the parent of a fork must not be touched
+                    self._connections.pop(key, None)
+            found = self._connections[here] = Connection(self._env, self._locate, self._timeout_s)
+        return found
+
+    # -- what it offers -----------------------------------------------------------------------------------------------
+
+    def members(self) -> list[Member]:
+        """All members that this client's member knows, including those that are down or have left."""
+        return sorted(self._connection().known("client.members()").members.values(), key=lambda each: each.name)
+
+    @property
+    def blobs(self) -> Blobs:
+        """Storage for large data, which a few members keep: ``ref = await client.blobs.put(data)``."""
+        return RemoteBlobs(self._connection)
+
+    def _agents(self, method: str) -> RemoteAgents:
+        return RemoteAgents(self._connection)
+
+    def _tasks(self, method: str) -> RemoteTasks:
+        return RemoteTasks(self._connection, self._name)
+
+    def __repr__(self) -> str:
+        return f"<Client {self._name!r}>"
+
+
+def _here() -> tuple[int, asyncio.AbstractEventLoop]:
+    if (loop := asyncio._get_running_loop()) is None:
+        raise Closed(
+            "this call", "no event loop runs; without asyncio use `with Client(…) as client`, or `.blocking()`"
+        )
+    return os.getpid(), loop

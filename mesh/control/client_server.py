@@ -1,0 +1,122 @@
+"""Answers the requests of clients, inside a member."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Any
+
+import msgspec
+
+from mesh.base.errors import Busy, Closed
+from mesh.control import requests
+from mesh.control.error_values import EXPECTED, to_value
+from mesh.control.session import Channel, Kind, Lost, Session
+from mesh.core.control_request import ControlRequest, ControlStream, ControlUpload, NotSo
+from mesh.core.extension import Context, Extension
+from mesh.transport.base import Link
+
+CLIENTS_MAX = 512  # half of the usual limit of open files; a further client is sent away, and tries another member
+REQUESTS_MAX = 20_000  # of one client at a time, such as waits for tasks; further ones raise ``Busy``
+SILENT_S = 60.0  # a client whose event loop is blocked for longer connects again
+
+log = logging.getLogger("gossamer.clients")
+
+
+class ClientServer:
+    """The sessions of all clients of one member."""
+
+    def __init__(self, context: Context) -> None:
+        self._context, self._node = context, context.node
+        self._sessions: dict[Session, None] = {}
+        self._delaying: dict[asyncio.Task[Any], None] = {}  # the requests that a stop waits for
+        self._is_leaving = False
+        context.metrics.gauge("clients", "Clients that are connected to this node.", lambda: len(self._sessions))
+        self._refused = context.metrics.counter("clients_refused_total", "Clients beyond the limit of this node.")
+
+    def accept(self, link: Link) -> None:
+        """A client has proven the secret."""
+        if len(self._sessions) >= CLIENTS_MAX:
+            self._refused.add()
+            link.close("busy")
+            return
+        session = Session(link, SILENT_S, self._on_request)
+        self._sessions[session] = None
+        session.on_close = lambda: self._sessions.pop(session, None)
+
+    def _on_request(self, channel: Channel, raw: bytes) -> None:
+        if self._is_leaving and self._has_successor():
+            _end(channel, Kind.LEAVING, None)
+        elif len(channel.session.channels) > REQUESTS_MAX:
+            _end(channel, Kind.ERROR, to_value(Busy(self._node.id, "a request of this client")))
+        else:
+            task = self._context.spawn(self._serve(channel, raw), "request of a client")
+
+            def cancel() -> None:
+                channel.session.channels.pop(channel.number, None)
+                asyncio.get_running_loop().call_soon(task.cancel)  # by then it has begun
+
+            channel.on_cancel = cancel
+
+    def _has_successor(self) -> bool:
+        me = self._context.peers[self._context.id]
+        others = (each for each in self._context.peers.values() if each is not me and each.version >= me.version)
+        return any(each.state == "alive" and each.status != "stopping" for each in others)
+
+    async def _serve(self, channel: Channel, raw: bytes) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        try:
+            request = self._decode(raw)
+            if request.delays_stop:
+                self._delaying[task] = None
+            _end(channel, Kind.END, await self._answer(request, channel))
+        except (Lost, Closed):
+            channel.close()
+        except (*EXPECTED, NotSo) as error:
+            _end(channel, Kind.ERROR, to_value(error))
+        except Exception as bug:
+            log.exception("a request of a client failed")
+            _end(channel, Kind.ERROR, to_value(RuntimeError(f"the member failed with {bug!r:.300}; see its log")))
+        finally:
+            self._delaying.pop(task, None)
+
+    def _decode(self, raw: bytes) -> ControlRequest:
+        try:
+            request = requests.decode(raw, Extension.control_of(self._node))
+        except (msgspec.MsgspecError, RecursionError, ValueError) as wrong:
+            raise ValueError(f"the member {self._node.name!r} cannot read this request: {wrong}") from None
+        if not request.for_clients:
+            raise NotSo(f"{request.__struct_config__.tag!r} is possible only on the machine of a node")
+        return request
+
+    async def _answer(self, request: ControlRequest, channel: Channel) -> Any:
+        if isinstance(request, ControlUpload):
+            await channel.send(None)  # the client may begin
+            return await request.receive(self._node, channel)
+        if not isinstance(request, ControlStream):
+            return await request.answer(self._node)
+        items = request.items(self._node)
+        async for item in items:
+            try:
+                await channel.send(item)
+            except (Exception, asyncio.CancelledError):
+                await items.aclose()
+                raise
+        return None
+
+    async def drain(self, grace_s: float) -> None:
+        """Send new requests to other members, and let calls finish."""
+        self._is_leaving = True
+        if self._delaying:
+            await asyncio.wait([*self._delaying], timeout=grace_s)
+
+    def close(self) -> None:
+        """End all sessions."""
+        for each in [*self._sessions]:
+            each.close()
+
+
+def _end(channel: Channel, kind: Kind, value: Any) -> None:
+    channel.session.send(channel.number, kind, value)
+    channel.session.channels.pop(channel.number, None)

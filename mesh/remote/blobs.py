@@ -1,0 +1,74 @@
+"""``client.blobs``: the blobs of the mesh, through a member."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable
+from contextlib import aclosing
+
+from mesh.control.session import Kind, Lost
+from mesh.keepers.blobs import BlobRef, Blobs, Data, name_of
+from mesh.keepers.control import BlobDelete, BlobGet, BlobList, BlobUpload
+from mesh.keepers.sources import Bytes, File, evenly
+from mesh.remote.connection import Connection
+from mesh.remote.errors import MeshUnreachable
+from mesh.transport.offload import offloaded
+
+
+class RemoteBlobs(Blobs):
+    """If its member fails, a transfer continues at another one; only an iterator cannot be sent again."""
+
+    def __init__(self, connection: Callable[[], Connection]) -> None:
+        self._connection = connection
+        self._offload = lambda work: offloaded(connection().env, work)
+
+    async def _put(self, data: Data, copies: int, keep: float | None) -> BlobRef:
+        connection = self._connection()
+        for attempt in connection.attempts():
+            with attempt:
+                if isinstance(data, AsyncIterable):
+                    parts = evenly(data)
+                else:
+                    parts = (File(data, self._offload) if isinstance(data, str | os.PathLike) else Bytes(data)).parts()
+                has_read = False
+                try:
+                    async with connection.open(BlobUpload(copies, keep)) as channel, aclosing(parts):
+                        await anext(channel)  # the member is ready for them
+                        async for part in parts:
+                            has_read = True
+                            await channel.send(part)
+                        channel.session.send(channel.number, Kind.END, None)
+                        stored = await channel.answer()
+                except Lost:
+                    if has_read and isinstance(data, AsyncIterable):
+                        why = "the member failed while it received a blob, and an iterator cannot be read again"
+                        raise MeshUnreachable(why, may_take_effect=True) from None
+                    raise
+                return BlobRef(stored["ref"], stored["bytes"], stored["copies"])
+        raise AssertionError("the last attempt raises")
+
+    async def delete(self, ref: BlobRef | str) -> bool:
+        return bool(await self._connection().ask(BlobDelete(name_of(ref))))
+
+    async def read(self, ref: BlobRef | str) -> AsyncGenerator[bytes, None]:
+        connection, request, done = self._connection(), BlobGet(name_of(ref)), 0
+        for attempt in connection.attempts():
+            with attempt:
+                async with connection.open(request) as channel:
+                    at = 0
+                    async for part in channel:
+                        if (at := at + len(part)) > done:
+                            new, done = part[done - at :], at
+                            yield new
+                return
+
+    async def __aiter__(self) -> AsyncIterator[BlobRef]:
+        connection, seen = self._connection(), set[str]()
+        for attempt in connection.attempts():
+            with attempt:
+                async with connection.open(BlobList()) as channel:
+                    async for name, size in channel:
+                        if name not in seen:
+                            seen.add(name)
+                            yield BlobRef(name, size, 0)
+                return

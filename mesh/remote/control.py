@@ -1,0 +1,106 @@
+"""The commands' connection to a member on another machine."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
+from contextlib import aclosing
+from pathlib import Path
+from typing import Any
+
+from mesh.base.secret_file import given_secret
+from mesh.control.connection import ANSWER_WAIT_S, READS, Client
+from mesh.control.error_values import EXPECTED
+from mesh.control.errors import ConnectionLost, Misused, NoNode, Refused, Unanswered
+from mesh.core.control_request import NotSo
+from mesh.remote.background import Background
+from mesh.remote.blobs import RemoteBlobs
+from mesh.remote.connection import TIMEOUT_S, Connection, locate_by_address
+from mesh.remote.errors import MeshUnreachable
+
+_END = object()
+
+
+class RemoteControl(Client):
+    """Takes the place of the control socket. Raises ``Misused`` for a wrong address or secret file."""
+
+    def __init__(self, join: Sequence[str], mesh: str, secret_file: Path | None) -> None:
+        try:
+            self._locate = locate_by_address(join, mesh, given_secret(None, secret_file))
+        except (ValueError, OSError) as wrong:
+            raise Misused(getattr(wrong, "strerror", None) or str(wrong)) from None
+        self._thread = Background(self._start, self._stop)
+        self.data = None
+
+    async def _start(self) -> None:
+        self._connection = Connection(None, self._locate, TIMEOUT_S)
+
+    async def _stop(self) -> None:
+        await self._connection.close()
+
+    def ask(self, do: str, /, *, wait: float = ANSWER_WAIT_S, **fields: Any) -> Any:
+        async def answer() -> Any:
+            await self._connection.session()
+            try:
+                async with asyncio.timeout(wait) as limit:
+                    return await self._answer(do, fields)
+            except TimeoutError:
+                if limit.expired():
+                    raise Unanswered("the member does not answer", "it may be overloaded; try again") from None
+                raise
+
+        return self._run(answer)
+
+    async def _answer(self, do: str, fields: dict[str, Any]) -> Any:
+        if do == "blob-put":  # the member cannot read the files of this machine
+            ref = await RemoteBlobs(lambda: self._connection).put(fields["path"], fields["copies"], keep=fields["keep"])
+            return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
+        for attempt in self._connection.attempts():
+            with attempt:
+                if attempt.was_sent and do not in READS:
+                    raise ConnectionLost("the member failed before it answered", "the command may have taken effect")
+                async with self._connection.open({"do": do, **fields}) as channel:
+                    return await channel.answer()
+        raise AssertionError("the last attempt raises")
+
+    def stream(self, do: str, /, **fields: Any) -> Iterator[Any]:
+        self._run(self._connection_is_up)
+        items = self._stream(do, fields)
+        return iter(lambda: self._run(lambda: anext(items, _END)), _END)
+
+    async def _connection_is_up(self) -> None:
+        await self._connection.session()
+
+    async def _stream(self, do: str, fields: dict[str, Any]) -> AsyncGenerator[Any, None]:
+        """The events of a task and the parts of a blob continue at another member."""
+        if do == "blob-get":
+            async with aclosing(RemoteBlobs(lambda: self._connection).read(fields["ref"])) as parts:
+                async for part in parts:
+                    yield part
+            return
+        for attempt in self._connection.attempts():
+            with attempt:
+                if attempt.was_sent and do != "task-watch":
+                    raise ConnectionLost("the member has failed or stopped", "run the command again")
+                async with self._connection.open({"do": do, **fields}) as channel:
+                    async for item in channel:
+                        if do == "task-watch":
+                            fields["after"] = item.get("seq", fields.get("after", 0))
+                        yield item
+                return
+
+    def _run(self, work: Callable[[], Awaitable[Any]]) -> Any:
+        async def run() -> Any:
+            return await work()
+
+        try:
+            return self._thread.run(run)
+        except MeshUnreachable as failed:
+            if failed.may_take_effect:
+                raise Unanswered(failed.why, "the command may have taken effect") from None
+            raise NoNode(failed.why, "check --join, --secret-file and --mesh") from None
+        except (*EXPECTED, NotSo) as failed:
+            raise Refused(type(failed).__name__, str(failed)) from None
+
+    def close(self) -> None:
+        self._thread.close()

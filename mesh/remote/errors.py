@@ -1,0 +1,19 @@
+"""Errors of clients."""
+
+from __future__ import annotations
+
+from mesh.base.errors import MeshError
+
+__all__ = ["MeshUnreachable"]
+
+
+class MeshUnreachable(MeshError, ConnectionError):
+    """A client found no member that admits it. The text names each address that it tried, and what came of that.
+
+    ``may_take_effect``: a member had received the request before its connection ended.
+    """
+
+    def __init__(self, why: str, *, may_take_effect: bool = False) -> None:
+        outcome = "The request may have taken effect" if may_take_effect else "Nothing was sent"
+        super().__init__(f"{why}. {outcome}")
+        self.why, self.may_take_effect = why, may_take_effect

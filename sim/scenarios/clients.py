@@ -1,0 +1,112 @@
+"""Clients submit, follow and answer tasks while the members that they use are killed, frozen, cut off and stopped."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from contextlib import suppress
+from typing import Any
+
+from mesh import Agent, Node, TaskContext, Uncertain
+from mesh.client import Client
+from mesh.control.extension import ClientsExtension
+from sim.base.faults import Fault
+from sim.base.verdict import Violated
+from sim.scenario import scenario
+from sim.world import World
+
+SECRET = "the secret of a world"
+ORDERS, ROUNDS = 5, 4  # of each client; of faults
+PAID: Counter[str] = Counter()  # by order
+TASKS: dict[str, set[str]] = {}  # the ids of the tasks that began, by order
+
+
+def shop(name: str, **options: Any) -> Node:
+    agent = Agent("shop")
+
+    async def pay(order: str) -> None:
+        PAID[order] += 1
+
+    @agent.task("order")
+    async def order(ctx: TaskContext, order: str, ref: str) -> list[Any]:
+        TASKS.setdefault(order, set()).add(ctx.id)
+        await ctx.sleep(1.0)
+        amount = await ctx.ask("how much?", returns=int)
+        with suppress(Uncertain):
+            await ctx.once("pay", pay, order)
+        return [order, amount, ref * 3000]  # too large for one entry
+
+    @agent.capability("double", idempotent=True)
+    async def double(number: int) -> int:
+        await asyncio.sleep(0.3)
+        return 2 * number
+
+    node = Node(name, secret=SECRET, **options)
+    node.add(agent)
+    return node
+
+
+@scenario(nodes=5, program=shop, seeds=range(20))
+def clients(world: World) -> None:
+    """While one member at a time fails, no call of a client raises: each submit makes one task, each event is seen once
+    and in order, and results and blobs are whole. No client becomes a member."""
+    PAID.clear()
+    TASKS.clear()
+    members, story = [*world.nodes], world.seed.stream("story")
+    world.run_until(lambda: all(len(each.node.agents()) == len(members) for each in members))
+
+    def program(name: str, env: Any, data: Any) -> Client:
+        return Client(members[0].node.addresses, secret=SECRET, name=name, env=env, timeout=30.0)
+
+    async def buy(client: Client, order: str, amount: int) -> None:
+        data = order.encode() * 100_000
+        ref = await client.blobs.put(data, 3)
+        task, numbers = await client.submit("order", {"order": order, "ref": str(ref)}), []
+        async for event in task.events():
+            numbers.append(event.seq)
+            if event.question and event.state == "waiting_input" and task.question:
+                await task.answer(await client.call("double", amount))
+        if numbers != [*range(1, len(numbers) + 1)]:
+            raise Violated(f"the events of {order} had the numbers {numbers}")
+        if await client.task(task.id) != [order, 2 * amount, str(ref) * 3000] or await client.blobs.get(ref) != data:
+            raise Violated(f"{order} has another result, or its blob other bytes")
+        if TASKS[order] != {task.id} or PAID[order] > 1:
+            raise Violated(f"{order} became the tasks {TASKS[order]}, and was paid {PAID[order]} times")
+
+    async def shop_at(client: Client, name: str) -> None:
+        for number in range(ORDERS):
+            await buy(client, f"{name}/{number}", number)
+
+    users = world.spawn(names=["ann", "ben", "cal"], program=program)
+    buying = [world.start_in(each, shop_at(each.node, each.name)) for each in users]
+    for _ in range(ROUNDS):
+        world.run_for(story.choice([0.001, 0.01, 0.05, 1.0]) * (1 + story.random()))
+        victim = story.choice([each for each in members if _has_clients(each.node)] or members)
+        fault: Fault | None = None
+        match story.choice(["kill", "freeze", "cut", "stop"]):
+            case "kill":
+                fault = victim.kill()
+            case "freeze":
+                fault = victim.pause()
+            case "cut":
+                fault = world.partition([victim])
+            case _:
+                victim.stop()
+        world.run_for(story.choice([1.0, 8.0]))
+        if fault is None:
+            victim.restart()
+        else:
+            fault.remove()
+        world.run_until(lambda: all(_sees(each, len(members)) for each in members), within=30.0)
+    world.run_until(lambda: all(each.done() for each in buying), within=180.0)
+    if strangers := {each.name for node in members for each in node.node.members()} - {each.name for each in members}:
+        raise Violated(f"{strangers} became members")
+    world.found(f"{len(TASKS)} orders, {sum(PAID.values())} paid")
+
+
+def _has_clients(node: Node) -> bool:
+    return bool(ClientsExtension.of(node).context.metrics.values().get("clients"))
+
+
+def _sees(member: Any, count: int) -> bool:
+    return bool(member.answers and sum(each.state == "alive" for each in member.node.members()) == count)

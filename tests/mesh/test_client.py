@@ -1,0 +1,318 @@
+"""``Client`` in the simulator, and in real processes. The scenario "clients" has the faults."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import json
+import subprocess
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+import gossamer
+from gossamer import Agent, Call, Client, Conversation, MeshUnreachable, Node, NodeId, TaskContext
+from gossamer.sim import World
+from mesh.control import client_server, error_values
+from mesh.tasks import client_requests
+from tests.mesh.cli.conftest import nodes  # noqa: F401
+from tests.mesh.cli.nodes import Nodes, read_until
+from tests.mesh.tasks.support import SECRET, start
+
+NEVER_SENT = MeshUnreachable, gossamer.NoEndpoint
+
+
+@dataclass
+class Point:
+    x: int
+
+
+def define(agent: Agent) -> None:
+    @agent.capability("point")
+    async def point(x: int, seconds: float = 0.0) -> Point:
+        await asyncio.sleep(seconds)
+        return Point(x)
+
+    @agent.capability("count")
+    async def count(to: int):
+        for number in range(to):
+            await asyncio.sleep(0.1)
+            yield number
+
+    @agent.capability("chat")
+    async def chat(call: Call, text: str) -> list:
+        call.save([*(call.saved or []), *call.observed, text])
+        return call.saved
+
+    @agent.task("job")
+    async def job(ctx: TaskContext, x: int = 0, asks: bool = False) -> Point:
+        if x < 0:
+            raise gossamer.Fatal("below zero")
+        return Point(await ctx.ask("x?", returns=int, timeout=600) if asks else x)
+
+
+def connect(world: World, member, **options):
+    def program(name, env, data):
+        return Client(member.node.addresses, **{"secret": SECRET, **options}, env=env)
+
+    return world.spawn(program=program)[0]
+
+
+@pytest.fixture
+def members(world: World):
+    return start(world, 3, define)
+
+
+async def outcomes(api) -> list:
+    """What a program sees, with the names of errors in place of results."""
+
+    async def conversation():
+        talk = Conversation()
+        await api.call("chat", "a", conversation=talk)
+        talk.observe("b")
+        return await api.call("chat", "c", conversation=talk), talk.saved, talk.observed
+
+    async def asked():
+        task = await api.submit("job", {"asks": True}, about={"who": 1})
+        while not task.question:
+            await task.refresh()
+        seen = [task.state, task.reason, task.about, await task.note("n", [1]), await task.note("n", 2)]
+        for value in ("text", 5, 6):
+            seen.append(await caught(api.task(task.id).answer(value)))
+        return seen, await task.result(returns=Point), [each.state async for each in task.events()]
+
+    async def unoffered():
+        task = await api.submit("nothing")
+        return task.reason, await caught(task.result(0.5)), await task.cancel(), await caught(task.result())
+
+    async def keys():
+        first = await api.submit("job", {"x": 1}, key=(key := type(api).__name__))
+        again = await api.submit("job", {"x": 1}, key=key)
+        return first.id == again.id, first.copies > 1, await caught(api.submit("job", {"x": 2}, key=key))
+
+    async def blobs():
+        async def parts():
+            for _ in range(40):
+                yield type(api).__name__[0].encode() * 100_000
+
+        ref = await api.blobs.put(parts())
+        listed = ref.name in [each.name async for each in api.blobs]
+        size = len(await api.blobs.get(ref))
+        return ref.copies, listed, size, await api.blobs.delete(ref), await caught(api.blobs.get(ref))
+
+    async def stream():
+        answers, items = api.call("count", 30, stream=True), []
+        while len(items) < 30:
+            if (item := await caught(asyncio.wait_for(anext(answers), 0.07))) != "TimeoutError":
+                items.append(item)
+        return items, await anext(answers, "end")
+
+    async def listed():
+        found = await api.tasks(name="job", limit=2)
+        return len(found), found.has_more, type(found[0]), found.silent
+
+    works = [
+        api.call("point", {"x": 1}, returns=Point), api.call("point", {"x": "a"}), api.call("nothing"),
+        api.call("point", {"x": 1, "seconds": 9}, timeout=1), api.task("nothing").refresh(), api.blobs.get("no name"),
+        api.submit("job", object()), conversation(), asked(), unoffered(), keys(), blobs(), stream(), listed(),
+        (await api.submit("job", {"x": -1})).result(),
+    ]  # fmt: skip
+    agents = [(each.name, each.node.id, each.capabilities, each.tasks) for each in api.agents("point")]
+    return [agents, [each.id for each in api.members()], *[await caught(each) for each in works]]
+
+
+async def caught(work):
+    try:
+        return await work
+    except Exception as error:  # noqa: BLE001
+        return type(error).__name__
+
+
+@pytest.mark.parametrize("readers_max", [1, 1000])
+def test_a_client_sees_what_a_node_sees(world: World, members, monkeypatch, readers_max: int) -> None:
+    """Also if its member drops the readers of its handles."""
+    monkeypatch.setattr(client_requests, "READERS_MAX", readers_max)
+    user = connect(world, members[0])
+    expected = world.run_in(members[0], outcomes(members[0].node))
+    assert world.run_in(user, outcomes(user.node)) == expected
+    assert expected[2:6] == [Point(1), "BodyInvalid", "NoProvider", "RequestTimeout"]
+
+
+def test_every_error_keeps_its_class_text_and_fields() -> None:
+    id = NodeId(bytes(32))
+    samples = {"NodeId": id, "Sequence[NodeId]": [id], "int": 3, "float": 0.5, "bool": True, "Sequence[str]": ["a"]}
+    samples |= {"Mapping[NodeId, int]": {id: 1}, "Mapping[NodeId, str]": {id: "n1"}, "int | None": 3}
+    kinds = [each for name in gossamer.__all__ if inspect.isclass(each := getattr(gossamer, name))]
+    kinds = [each for each in kinds if issubclass(each, gossamer.MeshError) and each not in NEVER_SENT]
+    assert len(kinds) > 60
+    for kind in kinds:
+        named = inspect.signature(kind).parameters if inspect.isfunction(kind.__init__) else None
+        wanted = {name: each for name, each in (named or {}).items() if each.default is each.empty}
+        fields = {
+            name: samples.get(each.annotation, {id: 1} if "Mapping" in each.annotation else "text")
+            for name, each in wanted.items()
+        }
+        error = kind("text") if named is None else kind(**fields)
+        again = error_values.from_value(error_values.to_value(error))
+        assert (type(again), str(again), vars(again)) == (kind, str(error), vars(error))
+
+
+@pytest.mark.parametrize(
+    ("options", "words"), [({"secret": "another secret"}, "its secret is another"), ({"mesh": "m"}, "another mesh")]
+)
+def test_a_refusal_is_raised_at_once_with_its_cause(world: World, members, options, words) -> None:
+    began = world.now
+    with pytest.raises(MeshUnreachable, match=words):
+        connect(world, members[0], **options)
+    assert world.now - began < 1.0
+
+
+def test_without_members_it_raises_after_its_timeout_and_recovers(world: World, members) -> None:
+    user = connect(world, members[0], timeout=3.0)
+    faults = [each.kill() for each in members]
+    world.run_for(0.1)
+    began = world.now
+    with pytest.raises(MeshUnreachable, match=r"no node listens there.*Nothing was sent"):
+        world.run_in(user, user.node.submit("job"))
+    assert world.now - began == pytest.approx(3.0, abs=0.1)
+    for each in faults:
+        each.remove()
+    assert world.run_in(user, world.run_in(user, user.node.submit("job", {"x": 4})).result()) == {"x": 4}
+
+
+@pytest.mark.parametrize(("end", "outcome"), [("begin_stop", {"x": 1}), ("kill", "AnswerLost")])
+def test_a_call_is_not_repeated_and_an_orderly_stop_lets_it_finish(world: World, end: str, outcome) -> None:
+    members = start(world, 3, define, workers=["n2"])
+    user, seen = connect(world, members[0]), []
+
+    async def call(seconds: float) -> None:
+        seen.append(await caught(user.node.call("point", {"x": 1, "seconds": seconds})))
+
+    world.start_in(user, call(2.0))
+    world.run_for(0.5)
+    getattr(members[0], end)()
+    world.run_for(0.1)
+    world.start_in(user, call(3.0))
+    world.run_until(lambda: len(seen) == 2)
+    assert seen == [outcome, {"x": 1}]
+
+
+def test_a_member_with_too_many_clients_is_passed_over(world: World, members, monkeypatch) -> None:
+    monkeypatch.setattr(client_server, "CLIENTS_MAX", 1)
+    connect(world, members[0])
+    with pytest.raises(MeshUnreachable, match="too many clients"):
+        connect(world, members[0], timeout=1.0)
+    addresses = [*members[0].node.addresses, *members[1].node.addresses]
+    (user,) = world.spawn(program=lambda name, env, data: Client(addresses, secret=SECRET, env=env))
+    assert world.run_in(user, user.node.call("point", {"x": 2})) == {"x": 2}
+
+
+def test_a_first_call_waits_for_the_list_of_agents(world: World, members) -> None:
+    async def script(node: Node):
+        return await node.call("point", {"x": 3}), await anext(node.call("count", 1, stream=True))
+
+    (late,) = world.spawn(program=lambda name, **options: Node(name, secret=SECRET, **options))
+    assert world.run_in(late, script(late.node)) == ({"x": 3}, 0)
+    world.run_for(15.0)
+    began = world.now
+    assert world.run_in(late, caught(late.node.call("nothing"))) == "NoProvider" and world.now - began < 0.1
+
+
+# -- real processes --------------------------------------------------------------------------------------------------
+
+PROGRAM = """
+from gossamer import Agent, TaskContext
+agent = Agent("worker")
+
+@agent.task("job")
+async def job(ctx: TaskContext, x: int, asks: bool = False) -> int:
+    return await ctx.ask("x?") if asks else x
+"""
+FORKS = """
+import asyncio, os, sys
+from concurrent.futures import ThreadPoolExecutor
+from gossamer import Client
+
+lazy, used = Client(), Client().blocking()
+early = used.submit("job", {"x": 7})
+
+async def in_a_loop(x):
+    return await (await lazy.submit("job", {"x": x}))
+
+def in_a_thread(x):
+    with lazy as client:
+        return client.submit("job", {"x": x}).result() + used.submit("job", {"x": x}).result()
+
+def work():
+    with ThreadPoolExecutor(3) as pool:
+        assert [*pool.map(in_a_thread, range(3))] == [0, 2, 4]
+    assert [asyncio.run(in_a_loop(x)) for x in (1, 2)] == [1, 2] and early.result() == 7
+
+if (child := os.fork()) == 0:
+    work()
+    sys.exit()
+assert os.waitpid(child, 0)[1] == 0
+work()
+print([each.name for each in used.members()])
+"""
+WAITS = """
+import sys
+from gossamer import Client
+with Client(sys.argv[1]) as client:
+    task = client.submit("job", {"x": 0, "asks": True})
+    print("id", task.id, flush=True)
+    print("result", task.result())
+"""
+
+
+@pytest.fixture
+def program(tmp_path: Path) -> str:
+    (path := tmp_path / "worker.py").write_text(PROGRAM)
+    return str(path)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="forks a process with threads")
+def test_one_client_serves_forks_threads_and_loops(nodes: Nodes, program: str) -> None:  # noqa: F811
+    nodes.start("ann", program=program)
+    command = [sys.executable, "-W", "error::ResourceWarning", "-c", FORKS]
+    done = subprocess.run(command, env=nodes.home, text=True, capture_output=True, timeout=300, check=False)
+    assert (done.stdout, done.returncode) == ("['ann']\n", 0), done.stderr
+    assert not [each for each in done.stderr.splitlines() if "fork()" not in each]
+
+
+def test_a_wait_and_the_commands_outlive_their_member(nodes: Nodes, program: str, tmp_path: Path) -> None:  # noqa: F811
+    first = nodes.start("ann", program=None)
+    for name in ("ben", "cal"):
+        nodes.start(name, program=program)
+    nodes.wait_for_all()
+    ann, ben = (nodes.ready[name]["addresses"][0] for name in ("ann", "ben"))
+    assert len(nodes.json("members")) == 3, "of several nodes of one mesh, any will do"
+    nodes.home["XDG_STATE_HOME"] = str(tmp_path / "a machine without a node")
+    with subprocess.Popen(
+        [sys.executable, "-c", WAITS, ann], env=nodes.home, text=True, stdout=subprocess.PIPE
+    ) as user:
+        nodes.callback(user.kill)
+        id = read_until(user, "id").split()[1]
+        watching = nodes.spawn("task", "watch", id, "--json", "--join", ann)
+        read_until(watching, "waiting_input")
+        first.kill()
+        nodes.json("task", "answer", id, "5", "--join", ben)
+        assert read_until(user, "result") == "result 5\n"
+        assert json.loads(read_until(watching, "completed"))["value"] == 5
+    ref = nodes.json("blob", "put", program, "--join", ben)["ref"]
+    assert nodes.run("blob", "get", ref, "-o", str(tmp_path / "copy"), "--join", ben).returncode == 0
+    assert (tmp_path / "copy").read_text() == PROGRAM
+    wrong = nodes.run("agents", "--join", ben, "--mesh", "other")
+    assert wrong.returncode == 3 and "another mesh" in wrong.stderr
+
+
+def test_a_client_may_ask_only_what_leaves_the_machine_and_the_key_of_its_member_alone() -> None:
+    from mesh.control import requests
+    from mesh.core.extension import Extension
+
+    kinds = requests.requests_in((*requests.CORE, *Extension.control_of(Node())))
+    local = {name for name, each in kinds.items() if not each.for_clients}
+    assert local >= {"admission", "invite", "leave", "blob-put", "put", "send", "request", "publish", "retire", "cut"}
+    assert not local & {"call", "task-submit", "agents", "members"}
