@@ -80,6 +80,8 @@ nav:
       - Finished tasks: retention.md
       - Clients: clients.md
       - Web apps: web-apps.md
+      - Deploying a change: deploying.md
+      - From Celery and Temporal: from-celery-and-temporal.md
       - Messages: messages.md
       - Blobs: blobs.md
       - Private records: store.md
