@@ -6,12 +6,12 @@ import asyncio
 import os
 import threading
 from collections.abc import Iterable
+from copy import copy
 from datetime import timedelta
 from functools import partial
 from os import PathLike
 from pathlib import Path
-from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self, cast
+from typing import TYPE_CHECKING, Self, cast
 
 from mesh.base.durations import positive_seconds
 from mesh.base.errors import Closed
@@ -22,7 +22,7 @@ from mesh.remote import local_node
 from mesh.remote.background import Background
 from mesh.remote.blobs import RemoteBlobs
 from mesh.remote.calls import RemoteAgents
-from mesh.remote.connection import TIMEOUT_S, Connection, Locate, locate_by_address
+from mesh.remote.connection import TIMEOUT_S, Connection, Locate, Memory, locate_by_address
 from mesh.remote.tasks import RemoteTasks
 from mesh.transport.base import Env
 from mesh.transport.system import host_name
@@ -68,13 +68,12 @@ class Client(Work):
             raise ValueError("join=… names a member anywhere, and data=… a node on this machine: give one of them")
         self._name, self._timeout_s, self._env = name or host_name(), positive_seconds("timeout", timeout), env
         self._connections: dict[tuple[int, asyncio.AbstractEventLoop], Connection] = {}
-        self._entered = threading.local()
+        self._entered, self._memory = threading.local(), Memory()
 
     # -- life ---------------------------------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Self:
-        connection = self._connection()
-        connection.users += 1
+        self._connection(is_entered=True).users += 1
         try:
             await self.start()
         except BaseException:
@@ -82,10 +81,9 @@ class Client(Work):
             raise
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        """Blocks may overlap, as in the handlers of a web server. The last one to end closes the connection."""
+    async def __aexit__(self, *error: object) -> None:
+        """Blocks may overlap, as in the handlers of a web server. The last one to end closes the connection, unless
+        that was opened outside of a block."""
         if (connection := self._connections.get(_here())) is not None:
             connection.users -= 1
             if connection.users <= 0:
@@ -93,28 +91,32 @@ class Client(Work):
 
     def __enter__(self) -> BlockingClient:
         """Connect, in a thread of its own. See ``BlockingClient``."""
-        blocking = self.blocking()
+        own = copy(self)  # its connection ends with this block, whatever other threads do
+        own._connections = {}
+        thread = Background(own.start)
         try:
-            blocking.start()
+            thread.run(own.start)
         except BaseException:
-            blocking.stop()
+            thread.finish(own.stop)
             raise
-        vars(self._entered).setdefault("stack", []).append(blocking)
-        return blocking
+        vars(self._entered).setdefault("stack", []).append(partial(thread.finish, own.stop))
+        return cast("BlockingClient", Blocking(own, thread))
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        if stack := getattr(self._entered, "stack", None):  # else another thread has entered; it ends with the program
-            stack.pop().stop()
+    def __exit__(self, *error: object) -> None:
+        if stack := getattr(self._entered, "stack", None):  # else another thread has entered the block
+            stack.pop()()
+
+    def __del__(self) -> None:
+        for (process, _), each in [*vars(self).get("_connections", {}).items()]:
+            if process == os.getpid():
+                each.drop()
 
     def blocking(self) -> BlockingClient:
         """This client for a program without asyncio, and without a ``with`` block: ``client = Client().blocking()``.
 
-        It connects at its first use in each process, and ends with the program. Any thread may use it.
+        It connects at its first use in each process. Any thread may use it.
         """
-        blocking: Any = Blocking(self, Background(self.start, self.stop))
-        return cast("BlockingClient", blocking)
+        return cast("BlockingClient", Blocking(self, Background(self.start)))
 
     async def start(self) -> None:
         """Connect now, and not at the first call. Raises ``MeshUnreachable``."""
@@ -125,13 +127,15 @@ class Client(Work):
         if (connection := self._connections.pop(_here(), None)) is not None:
             await connection.close()
 
-    def _connection(self) -> Connection:
+    def _connection(self, *, is_entered: bool = False) -> Connection:
         here = _here()
         if (found := self._connections.get(here)) is None or not found.is_open:
-            for key, each in [*self._connections.items()]:
-                if key[0] == here[0] and not each.is_open:  # those of the parent of a fork must not be touched
-                    self._connections.pop(key, None)
-            found = self._connections[here] = Connection(self._env, self._locate, self._timeout_s)
+            for (process, loop), each in [*self._connections.items()]:  # those of the parent of a fork stay untouched
+                if process == here[0] and (loop.is_closed() or not each.is_open):
+                    self._connections.pop((process, loop), None)
+                    each.drop()
+            found = self._connections[here] = Connection(self._env, self._locate, self._timeout_s, self._memory)
+            found.users = 0 if is_entered else 1
         return found
 
     # -- what it offers -----------------------------------------------------------------------------------------------

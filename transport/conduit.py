@@ -140,16 +140,20 @@ class WebSocketConduit:
             self._ended = True
             self._queue.clear()
             self._queued_bytes = 0
-            if self._cut is not None:
-                self._cut.cancel()
-            for task in (reader, writer):
-                task.add_done_callback(report_bug)
-                task.cancel()
-            self._transport.abort()  # after an orderly end nothing is left to lose
-            if (response := getattr(self._socket, "_response", None)) is not None:  # else aiohttp warns of a leak
-                response.close()
-            self.on_close(self._reason or _words_of(reader))
-            self.on_message, self.on_drained, self.on_close = _ignore, _ignore, _ignore
+            if not reader.get_loop().is_closed():  # else the garbage collector has ended this
+                self._finish(reader, writer)
+
+    def _finish(self, reader: asyncio.Task[str], writer: asyncio.Task[None]) -> None:
+        if self._cut is not None:
+            self._cut.cancel()
+        for task in (reader, writer):
+            task.add_done_callback(report_bug)
+            task.cancel()
+        self._transport.abort()  # after an orderly end nothing is left to lose
+        if (response := getattr(self._socket, "_response", None)) is not None:  # else aiohttp warns of a leak
+            response.close()
+        self.on_close(self._reason or _words_of(reader))
+        self.on_message, self.on_drained, self.on_close = _ignore, _ignore, _ignore
 
     async def _read(self) -> str:
         read, busy_s = 0, 0.0  # the second: time spent on it, less the time it left to others

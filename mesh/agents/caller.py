@@ -52,6 +52,7 @@ class Selector(msgspec.Struct, frozen=True, kw_only=True):
     version: str | None = None
     tags: Sequence[str] = ()
     conversation: Conversation | None = None
+    is_external: bool = False  # for a client or a command, which may call all agents
 
     def match(self, offer: Offer) -> float | None:
         """Return how well ``offer`` matches, from 0 to 1, or None if it is ruled out."""
@@ -206,14 +207,14 @@ class Caller:
         for each in self._directory.offers(selector.namespace, selector.capability, selector.agent):
             node, entry, _ = each
             member = self._directory.member(node)
-            is_open = entry.is_ready and entry.state == "active" and may_call(self._own(), entry)
+            is_open = entry.is_ready and entry.state == "active" and may_call(self._own(selector), entry)
             if is_open and member is not None and member.state in offers and selector.match(each) is not None:
                 offers[member.state].append(each)
         return offers["alive"] or offers["suspect"]
 
-    def _own(self) -> list[Entry]:
+    def _own(self, selector: Selector) -> list[Entry]:
         """Return the agents of this node, on whose behalf it calls."""
-        return self._directory.on_node(self._node.id)
+        return [] if selector.is_external else self._directory.on_node(self._node.id)
 
     def _reason_unusable(self, selector: Selector, offer: Offer) -> str:
         node, entry, capability = offer
@@ -222,7 +223,7 @@ class Caller:
             return f"the node of {entry.name!r} does not answer"
         if entry.state != "active":
             return f"the agent {entry.name!r} is in {entry.state}"
-        if not may_call(self._own(), entry):
+        if not may_call(self._own(selector), entry):
             return f"the agent {entry.name!r} may be called by {', '.join(entry.callers or ())} only"
         if not entry.is_ready:
             return f"the agent {entry.name!r} is not ready"
@@ -240,7 +241,7 @@ class Caller:
         if conversation is not None and not conversation.id:
             conversation.id = f"{self._rng.getrandbits(128):032x}"
         if conversation is None:
-            return as_body(Ask(plain(arguments)))
+            return as_body(Ask(plain(arguments), is_external=selector.is_external))
         conversation.sent = len(conversation.observed)
         return as_body(
             Ask(
@@ -249,6 +250,7 @@ class Caller:
                 conversation.saved,
                 plain(conversation.observed),
                 conversation.interrupted,
+                selector.is_external,
             )
         )
 

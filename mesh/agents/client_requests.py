@@ -109,7 +109,7 @@ class ClientCall(BaseCall, frozen=True, tag="client-call"):
         conversation = None if self.turn is None else self.turn.conversation()
         value = await AgentsExtension.of(node).call(
             self.capability, self.arguments, timeout=self.timeout, retries=self.retries, key=self.key,
-            conversation=conversation, **self.selected,
+            conversation=conversation, is_external=True, **self.selected,
         )  # fmt: skip
         return value, _outcome(conversation)
 
@@ -120,7 +120,7 @@ class ClientStream(BaseCall, ControlStream, frozen=True, tag="client-stream"):
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         conversation = None if self.turn is None else self.turn.conversation()
         answers = AgentsExtension.of(node).call(
-            self.capability, self.arguments, stream=True, conversation=conversation, **self.selected
+            self.capability, self.arguments, stream=True, conversation=conversation, is_external=True, **self.selected
         )
         async with aclosing(answers):
             async for item in answers:

@@ -21,13 +21,14 @@ def handler_name(namespace: str, agent: str, function: str) -> str:
 
 
 class Ask(msgspec.Struct, array_like=True, frozen=True):
-    """The body of a call."""
+    """The body of a call. ``is_external``: a client or a command makes it, and not the agents of the sender."""
 
     arguments: Any
     conversation: Annotated[str, Meta(max_length=128)] = ""
     saved: Any = None
     observed: list[Any] = []
     interrupted: bool = False
+    is_external: bool = False
 
 
 class Answer(msgspec.Struct, array_like=True, frozen=True):

@@ -18,6 +18,8 @@ T = TypeVar("T")
 class Reader(AsyncIterator[T]):
     """One of ``readers``. A subclass says what is next, and sets ``_filled`` when there is something."""
 
+    _ends_with_node = True  # also in the blocking form
+
     def __init__(self, readers: Readers[Any]) -> None:
         self._readers = readers
         self._filled = asyncio.Event()

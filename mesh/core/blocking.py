@@ -233,8 +233,12 @@ def _iterate(self: Blocking) -> Any:
 def _next(self: Blocking) -> Any:
     try:
         return self._do(anext, self._live)
-    except (StopAsyncIteration, Closed):
+    except StopAsyncIteration:
         raise StopIteration from None
+    except Closed:
+        if getattr(self._live, "_ends_with_node", False):  # any other would seem complete
+            raise StopIteration from None
+        raise
 
 
 def _enter(self: Blocking) -> Any:

@@ -173,8 +173,10 @@ class Keeper:
         if row is None and key in self.store.unreadable:
             return Answer(Code.DAMAGED)
         if row is None:
-            is_removed = self.store.was_removed(key)
-            return Answer(Code.GONE if is_removed else Code.OTHER if self.store.twins(key) else Code.MISSING)
+            if self.store.was_removed(key):
+                return Answer(Code.GONE)
+            twins = await self.store.find(key.partition("/")[0])  # also one that has ended: its copy must not run too
+            return Answer(Code.OTHER if any(each.key != key for each in twins) else Code.MISSING)
         header = row.header
         if question.watch and asker is not None and not header.is_sealed:
             self._watches.add_remote(key, bytes(asker), question.watch)

@@ -18,7 +18,7 @@ from mesh.records.extension import LIST
 from mesh.records.index import END, FIRST, PAGE, ended_ms_of, key_of
 from mesh.records.keeper import Keeper
 from mesh.records.labels import Query, decode_query, label_of
-from mesh.records.log import copies_in, rank
+from mesh.records.log import copies_in, is_obsolete, rank
 from mesh.records.wire import Find, Header, decode_headers, encode
 from mesh.transport.identity import NodeId
 
@@ -75,22 +75,23 @@ class Listing:
         answered = await asyncio.gather(*map(ask, present))
         heard = {member for member, has_answered in zip(present, answered, strict=True) if has_answered}
         headers = sorted(found.values(), key=lambda each: (-label_of(each.head).at_ms, each.key))[: query.limit or None]
-        if query.states:  # a keeper that has left a record out may have a better copy, in another state
-            doubted = [
-                at
-                for at, each in enumerate(headers)
-                if not each.is_sealed and reports.get(each.key, 0) < len(heard.intersection(each.config.members))
-            ]
-            for first in range(0, len(doubted), AT_ONCE):
-                some = doubted[first : first + AT_ONCE]
-                for at, best in zip(some, await asyncio.gather(*(self._best(headers[at]) for at in some)), strict=True):
-                    headers[at] = best
+        doubted = [  # a keeper that has left a record out may have a better copy, or may have removed it
+            each
+            for each in headers
+            if not each.is_sealed and reports.get(each.key, 0) < len(heard.intersection(each.config.members))
+        ]
+        best: dict[str, Header | None] = {}
+        for first in range(0, len(doubted), AT_ONCE):
+            some = doubted[first : first + AT_ONCE]
+            best |= zip([each.key for each in some], await asyncio.gather(*map(self._best, some)), strict=True)
+        headers = [header for each in headers if (header := best.get(each.key, each)) is not None]
         silent = dict.fromkeys([*(each for each in present if each not in heard), *self._members.away()])
         return Listed(headers, [*map(NodeId, silent)], any(each.has_old for each in answers.values()))
 
-    async def _best(self, header: Header) -> Header:
-        copies = copies_in(await self._client.survey(header.key, header.config.members))
-        return max([header, *copies.values()], key=rank)
+    async def _best(self, header: Header) -> Header | None:
+        answers = await self._client.survey(header.key, header.config.members)
+        best = max([header, *copies_in(answers).values()], key=rank)
+        return None if not best.is_sealed and is_obsolete(best, answers) else best
 
     # -- answering ---------------------------------------------------------------------------------------------------
 

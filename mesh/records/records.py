@@ -41,6 +41,7 @@ from mesh.records.wire import (
     Kind,
     Line,
     Note,
+    Place,
     Question,
     Withdraw,
     decode_answers,
@@ -50,6 +51,7 @@ from mesh.records.writer import Writer
 from mesh.transport.identity import NodeId
 
 CREATE_S = 15.0  # how long a creation is tried without progress
+PLACED_MS = 4000  # a client waits longer than this for a silent member before it turns to another
 AGAIN_S, AGAIN_MAX_S = 0.01, 0.5
 HEIRS_AGAIN_S = 10.0
 
@@ -181,25 +183,42 @@ class Records:
     # -- creating ----------------------------------------------------------------------------------------------------
 
     async def create(
-        self, id: str, bodies: Sequence[tuple[Kind, bytes]], head: bytes, *, is_unique: bool = False
-    ) -> tuple[Header, int] | None:
+        self, id: str, bodies: Sequence[tuple[Kind, bytes]], head: bytes, *, is_unique: bool = False,
+        place: Place | None = None,
+    ) -> tuple[Header, int] | None:  # fmt: skip
         """A new record on a majority of its keepers, and how many have it. Raises ``NoQuorum``.
 
         ``is_unique``: return None if a keeper holds another record under this id; the caller then looks for that one.
+
+        ``place``: create it there and nowhere else, since other nodes may be creating the same record, with the same
+        lines. Unless it ``is_repeat``, this raises ``NotWritten`` if those keepers cannot take it. Then the caller that
+        chose the place may ``withdraw`` it, and choose another.
         """
         await self._context.wait_for_mesh()
         deadline, pause = self._context.clock() + CREATE_S, AGAIN_S
         while True:
-            keepers = self.members.place(id)
-            self._check_placement(id, keepers)
-            key = f"{id}/{max(0, self._context.now_ms()) << NONCE_BITS | self._rng.getrandbits(NONCE_BITS):x}"
+            at = place or self.place(id)
             try:
-                return await self._create(Header(key, Config(keepers)), bodies, head, is_unique=is_unique)
-            except NotWritten:  # no majority has it, for certain: so other keepers can be tried
+                header = Header(at.key, Config(at.keepers))
+                return await self._create(header, bodies, head, is_unique=is_unique, shared=place)
+            except NotWritten:  # no majority has it from this node: so other keepers can be tried
+                if place is not None and not place.is_repeat:
+                    raise
                 if self._context.clock() > deadline:
-                    raise self.no_quorum(id, keepers, "a new task", may_take_effect=True) from None
+                    raise self.no_quorum(id, at.keepers, "a new task", may_take_effect=True) from None
             await self.members.changed(pause)
             pause = min(2 * pause, AGAIN_MAX_S)
+
+    def place(self, id: str) -> Place:
+        """A key and keepers for a new record. Raises ``KeepersUnreachable``."""
+        keepers = self.members.place(id)
+        self._check_placement(id, keepers)
+        birth = max(0, self._context.now_ms()) << NONCE_BITS | self._rng.getrandbits(NONCE_BITS)
+        return Place(f"{id}/{birth:x}", keepers)
+
+    async def withdraw(self, place: Place) -> None:
+        """Remove the copies of a record that has found no majority."""
+        await self._client.poll([*filter(self.members.is_present, place.keepers)], Withdraw(place.key))
 
     def _check_placement(self, id: str, keepers: tuple[bytes, ...]) -> None:
         members = self.members
@@ -217,25 +236,32 @@ class Records:
             raise unreached
 
     async def _create(
-        self, header: Header, bodies: Sequence[tuple[Kind, bytes]], head: bytes, *, is_unique: bool
-    ) -> tuple[Header, int] | None:
+        self, header: Header, bodies: Sequence[tuple[Kind, bytes]], head: bytes, *, is_unique: bool,
+        shared: Place | None,
+    ) -> tuple[Header, int] | None:  # fmt: skip
         *others, last = pages([Line(CREATED, kind, body) for kind, body in bodies])
         done: list[bytes] = []
         for lines in (*others, last):
             shown = head if lines is last else b""
             question: Create | Append = Append(header.key, header.seq, CREATED, lines, shown)
             if not header.seq:
-                question = Create(header.key, header.config, lines, shown, is_unique)
+                question = Create(header.key, header.config, lines, shown, is_unique, self._may_have_ended(shared))
                 # Creators of one id agree on the first keeper, which lets only one of them continue.
                 first = await self._client.ask(header.config.keepers[0], question) if is_unique else None
                 if first is not None and first.code is Code.OTHER:
                     return None
-            if not (done := await self._send(header, question)):
+            if not (done := await self._send(header, question, shared)):
                 return None
             header = extended(header, lines, shown)
         return header, len(done)
 
-    async def _send(self, header: Header, question: Create | Append) -> list[bytes]:
+    def _may_have_ended(self, place: Place | None) -> bool:
+        """Whether another node may have created that record so long ago that its keepers have removed it again."""
+        if place is None:
+            return False
+        return place.is_repeat or self._context.now_ms() - (birth_of(place.key) >> NONCE_BITS) > PLACED_MS
+
+    async def _send(self, header: Header, question: Create | Append, shared: Place | None) -> list[bytes]:
         """The keepers that have taken one page; none if another record has the id. Raises ``NoQuorum``, and
         ``NotWritten`` if no majority can have taken it."""
         config, deadline, pause = header.config, self._context.clock() + CREATE_S, AGAIN_S
@@ -254,8 +280,10 @@ class Records:
                 return done
             unsure.update(each for each in asked if each in done or each not in answers)
             if not is_majority(config, unsure) and not any(each.code is Code.BEHIND for each in answers.values()):
-                await self._client.poll(asked, Withdraw(header.key))
-                if any(each.code is Code.OTHER for each in answers.values()):
+                has_lost = any(each.code is Code.OTHER for each in answers.values())
+                if shared is None or has_lost:
+                    await self._client.poll(asked, Withdraw(header.key))
+                if has_lost:
                     return []
                 raise NotWritten
             if isinstance(question, Create) and is_majority(config, unsure):

@@ -101,10 +101,6 @@ class RecordStore:
                     found[key] = row.header
         return [*found.values()]
 
-    def twins(self, key: str) -> list[str]:
-        """The keys of other open records under the same id."""
-        return [each for each in self._open_ids.get(key.partition("/")[0], ()) if each != key]
-
     def sealed_rows(self, prefix: str = "") -> AsyncIterator[Row]:
         """The sealed records on disk, without damaged ones."""
         return self._rows(f"c/{prefix}")

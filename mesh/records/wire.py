@@ -64,6 +64,14 @@ class Config(Struct, array_like=True, frozen=True, gc=False):
         return (*dict.fromkeys((*self.keepers, *self.joining)),) if self.joining else self.keepers
 
 
+class Place(Struct, array_like=True, frozen=True, gc=False):
+    """The key and the keepers of a record that does not exist yet. ``is_repeat``: it was sent to a node before."""
+
+    key: str
+    keepers: tuple[bytes, ...]
+    is_repeat: bool = False
+
+
 class Header(Struct, array_like=True, frozen=True, gc=False):
     """One copy of a record, without its lines.
 

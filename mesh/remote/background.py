@@ -1,4 +1,4 @@
-"""The thread on which a client runs for a program without asyncio."""
+"""The thread on which the clients of a program without asyncio run."""
 
 from __future__ import annotations
 
@@ -7,33 +7,45 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
+from mesh.transport.process_forks import keep
 from mesh.transport.system import LoopThread
 
 T = TypeVar("T")
-Work = Callable[[], Coroutine[Any, Any, Any]]
-
-_starting = threading.Lock()
 
 
-def _forked() -> None:
-    global _starting  # another thread may have held it
-    _starting = threading.Lock()
+class _Shared:
+    """One thread for the whole process. It is a daemon and is never closed, since a client has nothing to save: so
+    other threads and ``atexit`` functions can use it to the last."""
+
+    def __init__(self) -> None:
+        self.forget()
+
+    def forget(self) -> None:
+        self.lock, self.thread = threading.Lock(), None
+
+    thread: LoopThread | None
+
+    def get(self) -> LoopThread:
+        with self.lock:
+            if self.thread is None:
+                keep(thread := LoopThread())
+                self.thread = thread
+            return self.thread
 
 
+_SHARED = _Shared()
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_forked)
+    os.register_at_fork(after_in_child=_SHARED.forget)
 
 
 class Background(LoopThread):
-    """A ``LoopThread`` that starts at its first use in each process, so it may be created before a fork.
+    """That thread, as one client sees it. It starts at its first use in each process, so this may be created before a
+    fork. ``start`` runs before any other work of this client, until it has succeeded in this process."""
 
-    ``start`` runs on it before any other work, until that has succeeded. ``stop`` runs when it is closed, and when the
-    program ends.
-    """
-
-    def __init__(self, start: Work, stop: Work) -> None:
-        self._start, self._stop = start, stop
-        self._pid, self._is_started, self._is_closed = 0, False, False
+    def __init__(self, start: Callable[[], Coroutine[Any, Any, Any]]) -> None:
+        self._start = start
+        self._started_on: LoopThread | None = None
+        self._is_closed = False
         self._loop = None  # type: ignore[assignment]
 
     @property
@@ -41,23 +53,16 @@ class Background(LoopThread):
         return self._is_closed
 
     def is_here(self) -> bool:
-        return self._pid == os.getpid() and super().is_here()
+        return _SHARED.thread is not None and _SHARED.thread.is_here()
 
     def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        with _starting:
-            if self._pid != os.getpid():
-                super().__init__()
-                self._pid, self._is_started, self.farewell = os.getpid(), False, self.close
-        if not self._is_started:
-            super().run(self._start)
-            self._is_started = True
-        return super().run(work)
+        if (thread := _SHARED.get()) is not self._started_on:
+            thread.run(self._start)
+            self._started_on = thread
+        return thread.run(work)
 
-    def close(self) -> None:
-        with _starting:
-            is_running, self._pid = self._pid == os.getpid() and not self._is_closed, os.getpid()
-        if is_running:
-            self._is_started = True
-            super().run(self._stop)
-            super().close()
+    def finish(self, stop: Callable[[], Coroutine[Any, Any, Any]]) -> None:
+        """Refuse further work, and run ``stop`` if there was any in this process."""
+        if not self._is_closed and (thread := _SHARED.thread) is not None:
+            thread.run(stop)
         self._is_closed = True

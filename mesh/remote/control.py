@@ -15,7 +15,7 @@ from mesh.control.errors import ConnectionLost, Misused, NoNode, Refused, Unansw
 from mesh.core.control_request import NotSo
 from mesh.remote.background import Background
 from mesh.remote.blobs import RemoteBlobs
-from mesh.remote.connection import TIMEOUT_S, Connection, locate_by_address
+from mesh.remote.connection import TIMEOUT_S, Connection, Memory, locate_by_address
 from mesh.remote.errors import MeshUnreachable
 
 _END = object()
@@ -29,14 +29,15 @@ class RemoteControl(Client):
             self._locate = locate_by_address(join, mesh, given_secret(None, secret_file))
         except (ValueError, OSError) as wrong:
             raise Misused(getattr(wrong, "strerror", None) or str(wrong)) from None
-        self._thread = Background(self._start, self._stop)
+        self._thread = Background(self._start)
         self.data = None
 
     async def _start(self) -> None:
-        self._connection = Connection(None, self._locate, TIMEOUT_S)
+        self._connection = Connection(None, self._locate, TIMEOUT_S, Memory())
 
     async def _stop(self) -> None:
-        await self._connection.close()
+        if hasattr(self, "_connection"):
+            await self._connection.close()
 
     def ask(self, do: str, /, *, wait: float = ANSWER_WAIT_S, **fields: Any) -> Any:
         async def answer() -> Any:
@@ -103,4 +104,4 @@ class RemoteControl(Client):
             raise Refused(type(failed).__name__, str(failed)) from None
 
     def close(self) -> None:
-        self._thread.close()
+        self._thread.finish(self._stop)

@@ -37,6 +37,8 @@ class Store:
     not running.
 
     Internal: ``page``.
+
+    Internal: ``page``.
     """
 
     def __init__(self, name: str, services: Services, check: Callable[[], object]) -> None:

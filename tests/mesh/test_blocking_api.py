@@ -81,6 +81,7 @@ def reading(node: Any, opened: ExitStack, reader: Any, topic: str) -> Any:
 # How to get an object of each class, with something in it.
 OBJECTS: dict[str, Callable[[Any, ExitStack], Any]] = {
     "Node": lambda node, _: node,
+    "Client": lambda node, opened: opened.enter_context(gossamer.Client(node.addresses)),
     "Space": lambda node, _: node.space(fresh()),
     "Transaction": lambda node, _: node.space().transaction(),
     "Watch": lambda node, _: watching(node),
@@ -136,6 +137,8 @@ CALLS: dict[str, Callable[[Any, Any], Any]] = {
     "Node.stream": lambda it, _: it.stream("ann", "many"),
     "Node.submit": lambda it, _: it.submit("ask"),
     "Node.task": lambda it, _: it.task(it.submit("ask").id),
+    "Client.submit": lambda it, _: it.submit("ask"),
+    "Client.task": lambda it, _: it.task(it.submit("ask").id),
     "Space.confirm": lambda it, _: it.confirm("all"),
     "Bounded.transfer": lambda it, node: it.transfer(1, node.space(fresh()).actor),
     "Map.__getitem__": lambda it, _: it["a"],
@@ -167,7 +170,7 @@ REFUSED: dict[str, type[Exception]] = {
     "TaskHandle.resolve": TaskOver, "TaskHandle.retry": TaskOver,
 }  # fmt: skip
 # Called by the node, not by programs.
-INTERNAL = {"Subscription.put", "Watch.feed", "Quota.share", "Quota.release", "TaskHandle.stored_result"}
+INTERNAL = {"Subscription.put", "Watch.feed", "Quota.share", "Quota.release", "TaskHandle.stored_result", "Store.page"}
 ELSEWHERE = {"Node.stop"}  # the fixture
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import inspect
 import json
 import subprocess
@@ -16,9 +17,10 @@ import gossamer
 from gossamer import Agent, Call, Client, Conversation, MeshUnreachable, Node, NodeId, TaskContext
 from gossamer.sim import World
 from mesh.control import client_server, error_values
+from mesh.control.extension import ClientsExtension
 from mesh.tasks import client_requests
 from tests.mesh.cli.conftest import nodes  # noqa: F401
-from tests.mesh.cli.nodes import Nodes, read_until
+from tests.mesh.cli.nodes import Nodes, read_until, until
 from tests.mesh.tasks.support import SECRET, start
 
 NEVER_SENT = MeshUnreachable, gossamer.NoEndpoint
@@ -220,6 +222,56 @@ def test_a_first_call_waits_for_the_list_of_agents(world: World, members) -> Non
     assert world.run_in(late, caught(late.node.call("nothing"))) == "NoProvider" and world.now - began < 0.1
 
 
+def test_a_client_leaves_a_member_that_is_cut_off_from_the_others(world: World, members) -> None:
+    user = connect(world, members[0])
+    task = world.run_in(user, user.node.submit("job", {"asks": True}))
+    world.run_for(1.0)
+    world.partition(members[:1], members[1:])
+    world.run_for(20.0)
+    world.run_in(user, task.answer(4))
+    assert world.run_in(user, task.result(30.0)) == {"x": 4}
+
+
+@pytest.mark.parametrize("key", [None, "a key"])
+@pytest.mark.parametrize("fault", ["freeze", "cut"])
+def test_a_submit_whose_member_fails_in_the_middle_makes_one_task(world: World, fault: str, key: str | None) -> None:
+    """One submit is at each stage when the fault comes."""
+    paid = []
+
+    def pays(agent: Agent) -> None:
+        async def pay(number: int) -> None:
+            paid.append(number)
+
+        @agent.task("pay")
+        async def order(ctx: TaskContext, number: int) -> None:
+            await ctx.once("pay", pay, number)
+
+    async def submit(number: int) -> None:
+        await asyncio.sleep(number * 0.0006)
+        await user.node.submit("pay", {"number": number}, key=key and f"{key} {number}")
+
+    members = start(world, 3, pays)
+    user = connect(world, members[0])
+    for number in range(20):
+        world.start_in(user, submit(number))
+    world.run_for(0.011)
+    with members[0].pause() if fault == "freeze" else world.partition(members[:1]):
+        world.run_for(45.0)
+    world.run_for(20.0)
+    assert sorted(paid) == [*range(20)]
+    assert len(world.run_in(user, user.node.tasks())) == 20
+
+
+def test_a_client_may_call_agents_that_its_members_agents_may_not(world: World) -> None:
+    (member,) = start(world, 1, define)
+    private = Agent("private", callers=["somebody else"])
+    private.capability("secret")(lambda: 7)
+    member.node.add(private)
+    user = connect(world, member)
+    assert world.run_in(member, caught(member.node.call("secret"))) == "ProvidersBusy"
+    assert world.run_in(user, user.node.call("secret")) == 7
+
+
 # -- real processes --------------------------------------------------------------------------------------------------
 
 PROGRAM = """
@@ -316,3 +368,27 @@ def test_a_client_may_ask_only_what_leaves_the_machine_and_the_key_of_its_member
     local = {name for name, each in kinds.items() if not each.for_clients}
     assert local >= {"admission", "invite", "leave", "blob-put", "put", "send", "request", "publish", "retire", "cut"}
     assert not local & {"call", "task-submit", "agents", "members"}
+
+
+def test_clients_remember_the_members_and_free_what_they_held() -> None:
+    local = {"listen": "127.0.0.1:0", "discovery": False}
+    with Node("ann", **local) as ann, Node("ben", bootstrap=ann.addresses, **local) as ben:
+        ann.wait_for_members(2)
+        client = Client(ann.addresses)
+        asyncio.run(client.start())
+        ann.stop()
+        for _ in range(3):
+            assert client.blocking().tasks() == []
+            assert Client(ben.addresses).blocking().tasks() == []
+        del client
+        gc.collect()
+        until(lambda: ben.run(lambda node: ClientsExtension.of(node).context.metrics.values()["clients"]) == 0)
+
+
+def test_a_loop_over_a_blob_does_not_end_as_if_it_was_complete() -> None:
+    with Node("ann", listen="127.0.0.1:0", discovery=False) as ann:
+        with Client(ann.addresses) as client:
+            parts = client.blobs.read(client.blobs.put(bytes(1 << 20)))
+            next(parts)
+        with pytest.raises(gossamer.Closed):
+            next(parts)

@@ -111,6 +111,8 @@ class Group:
     or is known not to return.
     """
 
+    _ends_with_node = True  # also in the blocking form
+
     def __init__(
         self, name: str, *, groups: Groups, messages: Subscription, publish: Callable[[str, Any], Awaitable[None]]
     ) -> None:

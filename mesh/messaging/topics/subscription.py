@@ -81,6 +81,8 @@ class Subscription:
     Internal: ``put``, ``lose``, ``end``.
     """
 
+    _ends_with_node = True  # also in the blocking form
+
     def __init__(
         self, pattern: str, bytes_max: int, *, opened: Callable[[Subscription], None],
         closed: Callable[[Subscription], None], drop: Callable[[DropReason, int], None],
