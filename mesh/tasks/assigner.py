@@ -79,9 +79,9 @@ class Open:
 
     @property
     def kind(self) -> Kind:
-        """What it needs. A task that began without a version needs the function without one: ""."""
+        """What it needs. The version "" is the function without one, which a task keeps once it has begun."""
         head = self.head
-        version = head.version or ("" if head.starts else None)
+        version = "" if head.version is None and head.starts else head.version
         return head.namespace, head.name, version, self.header is not None, head.agent
 
     @property

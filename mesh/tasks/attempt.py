@@ -16,6 +16,8 @@ from mesh.agents.waiting import HOLDER
 from mesh.tasks.call_order import CallOrder
 from mesh.tasks.entries import TIMER, AnyEntry, Busy, Cancelled, Cleared, StateChanged, large_of
 from mesh.tasks.errors import TookTooLong
+from mesh.tasks.forgotten import ForgottenCalls
+from mesh.tasks.name_reuse import NameReuse
 from mesh.tasks.ownership import Ownership
 from mesh.tasks.replay import Activity, Errors, Interruption, Names, Operation
 from mesh.tasks.status import Outcome, Status
@@ -47,6 +49,8 @@ class Attempt:
     def __init__(self, own: Ownership, timeout: float | None, stalled: float | None, *, retries: int) -> None:
         self.own, self.journal, self.retries = own, own.journal, retries
         self.names, self.errors, self.activity = Names(), Errors(), Activity()
+        self.reuse, self.forgotten = NameReuse(self.names), ForgottenCalls()
+        self.is_replaying = bool(self.status.outcomes) or self.status.checkpoint is not None  # until new work begins
         self.limits = TimeLimits(timeout, stalled, self._on_timeout if timeout or stalled else None)
         self.why: Interruption | None = None
         self.too_long: TookTooLong | None = None
@@ -417,7 +421,7 @@ class Attempt:
         self._leave_line(operation)  # an earlier outcome was refused
         if is_new := operation.name not in self.status.outcomes:
             await self.safe_point(operation)
-            self.unreached = ""  # it has come to new work
+            self.unreached, self.is_replaying = "", False  # it has come to new work
         outcome = await perform() if is_new else self.status.outcomes[operation.name]
         self._tickets[operation] = self._line_of(operation).join(outcome.position)
         if is_new and self.status.request.do == "pause" and self._is_held(operation):

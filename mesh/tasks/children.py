@@ -2,6 +2,8 @@
 
 The parent's journal names a child's id, with a majority, before the child exists. So every later owner means the same
 child, and can cancel it. The owner copies each child's end into that journal, whether the function waits for it or not.
+
+After a retry of the parent, a child that has no result is *stale*. It runs again only when the function waits for it.
 """
 
 from __future__ import annotations
@@ -16,13 +18,16 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from msgspec import Raw
 from msgspec.structs import replace
 
+from mesh.agents.errors import UnexpectedResult
+from mesh.agents.results import as_type
 from mesh.base.errors import Closed
 from mesh.core.extension import Context
 from mesh.keepers.errors import KeepersUnreachable
+from mesh.tasks import values
 from mesh.tasks.attempt import Attempt
-from mesh.tasks.entries import Awaited, ChildCreated, ChildEnded, ChildStarted, Joined
+from mesh.tasks.entries import Awaited, ChildCreated, ChildEnded, ChildGivenUp, ChildStarted, Joined
 from mesh.tasks.errors import TaskCanceled, TaskFailed, TaskOver, TasksFull, UnknownTask
-from mesh.tasks.handle import Result, TaskHandle
+from mesh.tasks.handle import TaskHandle
 from mesh.tasks.operations import outcome_of
 from mesh.tasks.ownership import Ownership
 from mesh.tasks.replay import Operation
@@ -41,22 +46,6 @@ T = TypeVar("T")
 log = logging.getLogger("gossamer.tasks")
 
 
-class ChildHandle(TaskHandle[Result]):
-    """The handle that ``ctx.submit`` returns. Its result comes from the parent's journal, through ``join``."""
-
-    def __init__(self, tasks: Engine, id: str, returns: Any, join: Callable[[], Coroutine[Any, Any, bytes]]) -> None:
-        super().__init__(tasks, id, returns=returns)
-        self._join = join
-
-    def _wait_for_result(self, timeout: float | None) -> Coroutine[Any, Any, bytes]:
-        return self._join() if timeout is None else self._within(self._join(), timeout)
-
-    async def cancel(self, by: str = "") -> None:
-        """A replay repeats this call, so a child that has ended is no error."""
-        with suppress(TaskOver, UnknownTask):
-            await super().cancel(by)
-
-
 class Children:
     """The children of one task, while this node owns it."""
 
@@ -65,48 +54,54 @@ class Children:
         self._members = engine.store.records.members
         self._watching: dict[str, asyncio.Task[None]] = {}  # by id
         self._creating: set[asyncio.Task[Any]] = set()
+        self._renewing: set[str] = set()  # by name
         self._is_closed = False
 
     @property
     def _status(self) -> Status:
         return self._own.journal.status
 
+    def started(self, name: str) -> ChildStarted:
+        """The entry that names the current child ``name``."""
+        return self._status.child_records[name].started
+
     # -- creating ----------------------------------------------------------------------------------------------------
 
-    async def submit(self, attempt: Attempt, operation: Operation, submission: Submission, *, detached: bool) -> str:
-        """Create the child, or replay that. Returns its id."""
+    async def submit(self, attempt: Attempt, operation: Operation, submission: Submission, *, detached: bool) -> None:
+        """Create the child, or replay that."""
         name = operation.name
 
         async def perform() -> Outcome:
-            await self._create(attempt, operation, submission, detached)
+            await self._create(attempt, operation, name, submission, detached)
             return await outcome_of(attempt, operation)
 
         outcome = await attempt.outcome(operation, perform)
         child = self._status.child_records.get(name)
-        is_due = child is None or not child.is_created or self._status.is_stale(child)  # as after a retry
-        if is_due and (child is None or self._status.request.do != "cancel"):
-            await self._create(attempt, operation, submission, detached)
-        await attempt.deliver(operation, outcome)
-        return self._status.child_records[name].started.id
-
-    async def _create(self, attempt: Attempt, operation: Operation, submission: Submission, detached: bool) -> None:
-        name, child = operation.name, self._status.child_records.get(operation.name)
-        started = None if child is None else child.started
-        if child is not None and child.is_created and self._status.is_stale(child):
+        if child is None or (not child.is_created and self._status.request.do != "cancel"):
+            await self._create(attempt, operation, name, submission, detached)
+        elif self._status.is_stale(child) and self._status.request.do != "cancel":
             with attempt.waiting(operation):
-                is_alive = await _patiently(lambda: self._send_again(child.started.id))
-            if is_alive:
-                await attempt.write(operation, replace(child.started, retries=self._status.retries))
-                self._watch(name, self.engine.task(child.started.id))
-                return
-            started = None
+                found = await _patiently(lambda: self._settled(child.started.id))
+            if found is not None and (not found.is_over or found.state == "completed"):
+                await self._keep(attempt, operation, name)
+        await attempt.deliver(operation, outcome)
+
+    async def _create(
+        self, attempt: Attempt, operation: Operation, name: str, submission: Submission, detached: bool
+    ) -> None:
+        """Finish the creation of the child ``name``. One that exists is replaced."""
+        child = self._status.child_records.get(name)
+        started = None if child is None or child.is_created else child.started
         id = self.engine.new_id() if started is None else started.id
         submission, pause = replace(submission, id=id, parent=self._status.id), AGAIN_S
         while True:
             if self._may_create(submission, started):
                 is_first, keepers = started is None, self._members.place(id)
                 at_ms = self._context.now_ms() if started is None else started.at_ms
-                started = ChildStarted(name, id, submission.name, detached, at_ms, keepers, self._status.retries)
+                started = ChildStarted(
+                    name, id, submission.name, detached, at_ms, keepers, self._status.retries,
+                    submission.namespace, submission.version, submission.agent,
+                )  # fmt: skip
                 await attempt.write(operation, started, decision=True)
                 attempt.check(operation)
                 creating = start_later(self._store(submission, keepers, is_first), "child task", context=Variables())
@@ -149,22 +144,50 @@ class Children:
                     end()
         return None
 
-    async def _send_again(self, id: str) -> bool:
-        """The parent was retried: retry this child too if it has failed. Returns False if it can have no result."""
+    # -- after a retry of the parent ---------------------------------------------------------------------------------
+
+    async def _settled(self, id: str) -> Status | None:
+        """The status of a child, after its end if it is being canceled. None: it was removed."""
         handle = self.engine.task(id)
         try:
             status = await handle.refresh()
             if status.request.do == "cancel" and not status.is_over:
                 with suppress(TaskFailed):
                     await handle.stored_result(is_firm=True)
-                status = handle.known
-            if status.state == "failed" and not status.is_final:
-                with suppress(TaskOver):
-                    await handle.retry(f"its parent {self._status.id}")
-                return True
         except UnknownTask:
-            return False
-        return not status.is_over or status.state == "completed"
+            return None
+        return handle.known
+
+    async def _keep(self, attempt: Attempt, operation: Operation, name: str) -> None:
+        """From now on the end of this child counts again."""
+        self._watch(name, self.engine.task(self.started(name).id))
+        await attempt.write(operation, replace(self.started(name), retries=self._status.retries))
+
+    async def _renew(self, attempt: Attempt, operation: Operation, name: str, submission: Submission) -> None:
+        """The function waits for a stale child. Retry it if it has failed. Replace it if it was rejected, or canceled
+        by the parent's failure. Any other end stays."""
+        child = self._status.child_records[name]
+        if child.is_created:
+            with attempt.waiting(operation):
+                found = await _patiently(lambda: self._settled(child.started.id))
+                if found is not None and found.state == "failed" and not found.is_final and not child.is_given_up:
+                    with suppress(TaskOver, UnknownTask):
+                        await _patiently(lambda: self.engine.task(found.id).retry(f"its parent {self._status.id}"))
+            is_by_failure = found is not None and found.request.by == _end_of(self._status)
+            is_void = found is not None and (found.state == "rejected" or (found.state == "canceled" and is_by_failure))
+            if child.is_given_up or not is_void:
+                await self._keep(attempt, operation, name)
+                return
+        await self._create(attempt, operation, name, submission, child.started.is_detached)
+
+    async def give_up(self, name: str) -> None:
+        """The function is about to cancel this child."""
+        child = self._status.child_records[name]
+        if not child.is_given_up and not self._is_closed:
+            self._own.flush_reports()
+            await asyncio.wait((self._own.journal.write(ChildGivenUp(name)),))
+            if child.is_created and child.end is None:
+                self._watch(name, self.engine.task(child.started.id))
 
     # -- their ends --------------------------------------------------------------------------------------------------
 
@@ -198,13 +221,24 @@ class Children:
         del self._watching[id]
         own.notify()
 
-    async def join(self, attempt: Attempt, operation: Operation, name: str) -> bytes:
-        """Wait for the child ``name``, or replay that. Returns its encoded result, or raises its failure."""
+    async def join(
+        self, attempt: Attempt, operation: Operation, name: str, submission: Submission, returns: Any
+    ) -> Any:
+        """Wait for the child ``name``, or replay that. Returns its result as ``returns``, or raises its failure."""
 
         def end_of() -> ChildEnded | None:
             return self._status.child_records[name].end
 
         async def perform() -> Outcome:
+            while name in self._renewing:
+                await attempt.wait(operation, lambda: name not in self._renewing)
+            if not (child := self._status.child_records[name]).is_created or self._status.is_stale(child):
+                self._renewing.add(name)
+                try:
+                    await self._renew(attempt, operation, name, submission)
+                finally:
+                    self._renewing.remove(name)
+                    self._own.notify()
             if end_of() is None:
                 attempt.add(Awaited(operation.name))
                 await attempt.wait(operation, end_of)
@@ -215,14 +249,22 @@ class Children:
             outcome = await attempt.outcome(operation, perform)
             while (end := end_of()) is None:
                 await attempt.wait(operation, end_of)
-            stored = await attempt.load(operation, end.stored)
+            value = None
+            if end.state == "completed":
+                try:
+                    value = as_type(values.decode(await attempt.load(operation, end.stored)), returns, "it")
+                except UnexpectedResult as wrong:
+                    why = wrong.__cause__
+                    attempt.unfit = f"the result of the child {name!r} does not fit the code here: {why}"
+                    await attempt.stop_here("moved")
             await attempt.deliver(operation, outcome)
         finally:
             attempt.names.wake(operation.name)
         if end.state == "completed":
-            return stored
-        kind, task = TaskCanceled if end.state == "canceled" else TaskFailed, self._status.child_records[name].started
-        error = UnknownTask(end.id) if end.state == "unknown" else kind(end.id, task.task, end.state, end.error)
+            return value
+        kind = TaskCanceled if end.state == "canceled" else TaskFailed
+        failed = kind(end.id, self.started(name).task, end.state, end.error, is_child=True)
+        error = UnknownTask(end.id) if end.state == "unknown" else failed
         attempt.errors.add(operation.name, error, "step", name)
         raise error
 
@@ -257,7 +299,7 @@ async def cancel_children(engine: Engine, parent: Status) -> None:
     async def cancel(child: Child) -> None:
         handle = engine.task(child.started.id)
         try:
-            await handle.cancel(f"the end of its parent {parent.id}")
+            await handle.cancel(_end_of(parent))
         except (TaskOver, UnknownTask):
             pass
         except KeepersUnreachable:
@@ -269,6 +311,11 @@ async def cancel_children(engine: Engine, parent: Status) -> None:
             await _patiently(lambda child=child: cancel(child))  # type: ignore[misc]
 
     await asyncio.gather(*(cancel_next() for _ in range(min(CANCELS_AT_ONCE, len(parent.attached)))))
+
+
+def _end_of(parent: Status) -> str:
+    """Who cancels the children that are open at the end of ``parent``."""
+    return f"the end of its parent {parent.id}"
 
 
 async def _patiently(work: Callable[[], Coroutine[Any, Any, T]]) -> T:

@@ -16,15 +16,18 @@ from mesh.base import durations
 from mesh.core.blocking import Blocking
 from mesh.tasks import operations, submission, values
 from mesh.tasks.attempt import STEP, Attempt
-from mesh.tasks.children import ChildHandle, Children
+from mesh.tasks.child_handle import ChildHandle
+from mesh.tasks.children import Children
 from mesh.tasks.entries import INLINE_BYTES_MAX, PRIORITIES, Priority
 from mesh.tasks.errors import NotAwaited, TooFewCopies, UnfitValue
 from mesh.tasks.handle import TaskHandle
 from mesh.tasks.journal import BACKLOG_BYTES_MAX
+from mesh.tasks.name_reuse import digest_of
 from mesh.tasks.operations import Step
+from mesh.tasks.progress import ProgressReports
 from mesh.tasks.replay import Operation
 from mesh.tasks.step_options import DEFAULT, Policy, StepOptions, policy_of
-from mesh.tasks.submission import encoded
+from mesh.tasks.submission import Submission, encoded
 
 STEPS_WARNED = 10_000
 
@@ -44,7 +47,7 @@ class TaskContext(BaseTaskContext):
     finished returns or raises what it did before. They are identified by name, so use each name only once in a run.
 
     ``id`` is the id of the task. ``attempt`` counts from 1. ``epoch`` increases with each new owner; with
-    ``exclusive=True`` it is a fencing token. ``restored`` is the last checkpoint as plain values, or None.
+    ``exclusive=True`` it is a fencing token.
     ``parent`` is the id of the task that submitted this one as its child, or None.
     """
 
@@ -57,7 +60,17 @@ class TaskContext(BaseTaskContext):
         self.id, self.parent = status.id, status.task.parent
         self.attempt = len(status.attempts) + 1
         self.epoch = attempt.own.epoch
-        self.restored = restored
+        self._restored, self._is_restored_read = restored, False
+
+    @property
+    def restored(self) -> Any:
+        """The last checkpoint as plain values, or None."""
+        self._is_restored_read = True
+        return self._restored
+
+    @restored.setter
+    def restored(self, value: Any) -> None:
+        self._restored = value
 
     # -- recorded ----------------------------------------------------------------------------------------------------
 
@@ -168,24 +181,26 @@ class TaskContext(BaseTaskContext):
         prepared, returns = submission.prepare(
             task, arguments, namespace=namespace or ("default" if callable(task) else own.namespace),
             priority=priority or cast(Priority, [*PRIORITIES][own.priority]), ttl=ttl, version=version, about=about,
-            delay=delay, at=at, agent=agent, returns=returns,
+            delay=delay, at=at, agent=agent, returns=returns, is_checked_later=True,
         )  # fmt: skip
         is_in_thread = self._is_plain and asyncio._get_running_loop() is not self._loop
 
         async def submit(operation: Operation) -> Any:
+            if operation.name not in attempt.status.child_records:  # a child that exists may be of older code
+                submission.check_arguments(task, prepared)
             children = self._children()
-            id = await children.submit(attempt, operation, prepared, detached=bool(detached))
-            handle = ChildHandle[Any](children.engine, id, returns, partial(self._join, operation.name))
+            await children.submit(attempt, operation, prepared, detached=bool(detached))
+            handle = ChildHandle[Any](children, operation.name, returns, partial(self._join, operation.name, prepared))
             return Blocking(handle, threads.RunningLoop()) if is_in_thread else handle
 
-        return self._operate(prepared.name if name is None else name, submit)
+        return self._operate(prepared.name if name is None else name, submit, arguments)
 
-    def _join(self, child: str) -> Coroutine[Any, Any, bytes]:
+    def _join(self, child: str, prepared: Submission, returns: Any) -> Pending:
         attempt, thread = self._attempt, threads.waiting_thread()
         is_cleanup = attempt.why is not None and attempt.is_cleanup(thread.handled if thread else sys.exception())
         return self._run(
             lambda: attempt.names.join(child, STEP.get()),
-            lambda it: self._children().join(attempt, it, child),
+            lambda it: self._children().join(attempt, it, child, prepared, returns),
             is_cleanup,
         )
 
@@ -274,7 +289,7 @@ class TaskContext(BaseTaskContext):
         """
         seconds = None if timeout is None else durations.seconds("a timeout", timeout)
         found = self._operate(
-            name or question, lambda it: operations.ask(self._attempt, it, question, data, returns, seconds)
+            name or question, lambda it: operations.ask(self._attempt, it, question, data, returns, seconds), data
         )
         return found if self._is_plain else _Answer(found)
 
@@ -289,7 +304,14 @@ class TaskContext(BaseTaskContext):
             raise ValueError(f"progress is a number from 0 to 1, not {fraction!r}")
         if text is not None and len(encoded(text, "the progress text", str)) > INLINE_BYTES_MAX:
             raise UnfitValue("the progress text", f"it has more than {INLINE_BYTES_MAX} bytes; use `ctx.emit`")
-        self._report(lambda reports: reports.progress(float(fraction), text))
+
+        def report(reports: ProgressReports) -> None:
+            status = self._attempt.status
+            is_old = fraction < status.progress or (fraction == status.progress and text in (None, status.text))
+            if not (self._attempt.is_replaying and is_old):
+                reports.progress(float(fraction), text)
+
+        self._report(report)
 
     def emit(self, value: Any) -> None:
         """Send a partial result to watchers, as an event with this ``value``. Texts within 50 ms are concatenated.
@@ -329,37 +351,55 @@ class TaskContext(BaseTaskContext):
                 f'a step is a name, a function and its arguments, as in `ctx.step("search", search, topic)`; '
                 f"not {name!r:.80}, {function!r:.80}"
             )
-        return self._operate(
-            name, lambda it: Step(self._attempt, it, function, arguments, named, policy).result(is_once=is_once)
-        )
 
-    def _operate(self, name: str | Callable[[], str], work: Callable[[Operation], Pending]) -> Pending:
+        def work(operation: Operation) -> Pending:
+            return Step(self._attempt, operation, function, arguments, named, policy).result(is_once=is_once)
+
+        return self._operate(name, work, (arguments, named))
+
+    def _operate(
+        self, name: str | Callable[[], str], work: Callable[[Operation], Pending], arguments: Any = None
+    ) -> Pending:
         """Begin an operation; in a plain function, return its result. Whether it cleans up is seen here, in the
         caller's frame."""
-        attempt = self._attempt
+        attempt, digest = self._attempt, digest_of(arguments) if self._is_restored_read else None
+        run = partial(self._run, name, work, digest=digest)
         if not self._is_plain:
-            pending = self._run(name, work, attempt.why is not None and attempt.is_cleanup(sys.exception()))
+            pending = run(attempt.why is not None and attempt.is_cleanup(sys.exception()))
             if asyncio._get_running_loop() is None and (step := STEP.get()) is not None:
                 step.to_await.append(pending)
+            elif name is not _unnamed and asyncio._get_running_loop() is self._loop:
+                attempt.forgotten.add(pending)
             return pending
         if asyncio._get_running_loop() is self._loop:
             if STEP.get() is None:
                 raise RuntimeError(
                     "the simulator runs a plain function in one step: make one that uses its context async"
                 )
-            return self._run(name, work, attempt.is_cleanup(sys.exception()))  # an async step of a plain function
+            return run(attempt.is_cleanup(sys.exception()))  # an async step of a plain function
         if attempt.is_closed and STEP.get() is None:
             raise asyncio.CancelledError("the attempt has ended")
         is_cleanup = attempt.why is not None and attempt.is_cleanup(sys.exception())
-        return cast(Pending, threads.run_on(self._loop, self._run(name, work, is_cleanup)))
+        return cast(Pending, threads.run_on(self._loop, run(is_cleanup)))
 
-    async def _run(self, name: str | Callable[[], str], work: Callable[[Operation], Pending], is_cleanup: bool) -> Any:
+    async def _run(
+        self,
+        name: str | Callable[[], str],
+        work: Callable[[Operation], Pending],
+        is_cleanup: bool,
+        digest: int | None = None,
+    ) -> Any:
         attempt = self._attempt
         if name is _unnamed:
             with attempt.operation("", is_cleanup=is_cleanup) as operation:
                 return await work(operation)
         attempt.check(Operation(name if isinstance(name, str) else "", STEP.get(), is_cleanup))
-        key = name() if callable(name) else attempt.names.use(name, STEP.get())
+        if callable(name):
+            key = name()
+        elif digest is not None and STEP.get() is None:
+            key = attempt.reuse.use(name, digest, attempt.status)
+        else:
+            key = attempt.names.use(name, STEP.get())
         if len(attempt.names) == STEPS_WARNED:
             log.warning("the task %s has %d steps: a checkpoint now and then costs less", self.id, STEPS_WARNED)
         with attempt.operation(key, is_cleanup=is_cleanup) as operation:

@@ -117,6 +117,9 @@ class Engine(Reasons):
         start_ms = until_ms = None
         if submission.ttl_ms or submission.delay_ms or submission.start_ms is not None or submission.agent:
             start_ms, until_ms = await self._times(submission)
+        version = submission.version
+        if version == "" and self.store._needs_format_2(namespace, name):
+            version = None  # an older member cannot ask for the function without a version
         entry = Submitted(
             name=name,
             namespace=namespace,
@@ -124,7 +127,7 @@ class Engine(Reasons):
             at_ms=self._context.now_ms() if submission.at_ms is None else submission.at_ms,
             by=submission.by or self.name,
             priority=submission.priority,
-            version=submission.version,
+            version=version,
             until_ms=until_ms,
             stored_about=Raw(submission.stored_about),
             ttl_ms=submission.ttl_ms,

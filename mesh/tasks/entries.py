@@ -55,9 +55,10 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Submitted(Entry, frozen=True, tag="submitted"):
-    """The first entry. ``stored``: the arguments. ``version``: None for the highest that a node has. ``until_ms``: it
-    expires unless it has started by then, ``ttl_ms`` after it could. ``fingerprint``: of arguments with a key.
-    ``start_ms``: it does not start earlier. ``agent``: the name of those that may run it. ``parent``: an id."""
+    """The first entry. ``stored``: the arguments. ``version``: None for the highest that a node has, "" for the
+    function without one. ``until_ms``: it expires unless it has started by then, ``ttl_ms`` after it could.
+    ``fingerprint``: of arguments with a key. ``start_ms``: it does not start earlier. ``agent``: the name of those that
+    may run it. ``parent``: an id."""
 
     name: str
     namespace: str
@@ -203,7 +204,7 @@ class TimerFired(Entry, frozen=True, tag="woke"):
 
 class ChildStarted(Entry, frozen=True, tag="child"):
     """The child ``name`` has this ``id``, and is about to be created on ``keepers``, unless it exists. ``task``: the
-    name of its function. ``retries``: how often the parent had been sent again by then."""
+    name of its function. ``retries``: how often the parent had been sent again by then. The rest is as submitted."""
 
     name: str
     id: str
@@ -212,6 +213,9 @@ class ChildStarted(Entry, frozen=True, tag="child"):
     at_ms: int
     keepers: tuple[bytes, ...]
     retries: int
+    namespace: str = "default"
+    version: str | None = None
+    agent: str | None = None
 
 
 class ChildCreated(Entry, frozen=True, tag="created"):
@@ -229,6 +233,12 @@ class ChildEnded(Entry, frozen=True, tag="child ended"):
     at_ms: int
     stored: Raw = NOTHING
     error: str = ""
+
+
+class ChildGivenUp(Entry, frozen=True, tag="given up"):
+    """The function cancels this child, so no retry lets it run again."""
+
+    name: str
 
 
 class Awaited(Entry, frozen=True, tag="awaited"):
@@ -272,9 +282,10 @@ class Cleared(Entry, frozen=True, tag="cleared"):
 
 
 class Checkpoint(Entry, frozen=True, tag="checkpoint"):
-    """Where a long loop continues."""
+    """Where a long loop continues. ``digests``: of the arguments of the operations before it; see ``name_reuse``."""
 
     stored: Raw
+    digests: dict[str, int] = {}
 
 
 class StateChanged(Entry, frozen=True, tag="state"):
@@ -378,6 +389,7 @@ AnyEntry: TypeAlias = (
     | ChildStarted
     | ChildCreated
     | ChildEnded
+    | ChildGivenUp
     | Awaited
     | Joined
     | Cancelled

@@ -80,7 +80,7 @@ class UnknownTask(MeshError):
     """No reachable member knows ``task``. It never existed, or it ended long ago and was removed."""
 
     def __init__(self, task: str) -> None:
-        super().__init__(f"there is no task {task!r}, or it ended long ago; `node.tasks()` lists those there are")
+        super().__init__(f"there is no task {task!r:.80}, or it ended long ago; `node.tasks()` lists those there are")
         self.task = task
 
 
@@ -91,12 +91,15 @@ class TaskFailed(MeshError):
     run a failed task again.
     """
 
-    def __init__(self, task: str, name: str, state: str, error: str, once: str | None = None) -> None:
-        """``once``: the name of the one whose failure has ended it."""
+    def __init__(
+        self, task: str, name: str, state: str, error: str, once: str | None = None, *, is_child: bool = False
+    ) -> None:
+        """``once``: the name of the one whose failure has ended it. ``is_child``: it is retried with its parent."""
         again = "; `await task.retry()` sends it again"
         if once is not None:
             again = f"; a `once` runs again only after `await task.resolve({once!r:.200}, run_again=True)`"
-        again = again if state == "failed" and "task resolve" not in error else ""
+        if is_child or state != "failed" or "task resolve" in error or again in error:
+            again = ""
         super().__init__(f"the task {task} ({name}) was {state}: {error}{again}".replace("was failed", "has failed"))
         self.task, self.name, self.state, self.error = task, name, state, error
 

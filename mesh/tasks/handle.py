@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
@@ -122,6 +122,16 @@ class TaskHandle(Generic[Result]):
         return [each.name for each in self.status.open_questions]
 
     @property
+    def name(self) -> str:
+        """The name under which the task was submitted. It is "" while the state is "unknown"."""
+        return self.status.task.name
+
+    @property
+    def namespace(self) -> str:
+        """The namespace of the task. It is "" while the state is "unknown"."""
+        return self.status.task.namespace
+
+    @property
     def about(self) -> Any:
         """The value that was passed to ``submit`` as ``about``."""
         return self.known.task.about
@@ -217,16 +227,19 @@ class TaskHandle(Generic[Result]):
         Raises ``TaskFailed``, ``TaskCanceled``, ``UnknownTask`` or ``UnexpectedResult``. Raises ``TimeoutError`` after
         ``timeout`` seconds; the task continues in that case.
         """
-        stored = await self._wait_for_result(None if timeout is None else seconds("a timeout", timeout))
-        return as_type(values.decode(stored), self._returns if returns is None else returns, f"the task {self.id}")
+        limit = None if timeout is None else seconds("a timeout", timeout)
+        return await self._result(limit, self._returns if returns is None else returns)
 
-    def _wait_for_result(self, timeout: float | None) -> Coroutine[Any, Any, bytes]:
-        return without_slot(self.stored_result() if timeout is None else self._within(self.stored_result(), timeout))
+    async def _result(self, timeout: float | None, returns: Any) -> Any:
+        stored = await without_slot(self._within(self.stored_result, timeout))
+        return as_type(values.decode(stored), returns, f"the task {self.id}")
 
-    async def _within(self, work: Coroutine[Any, Any, bytes], timeout: float) -> bytes:
+    async def _within(self, work: Callable[[], Awaitable[T]], timeout: float | None) -> T:
+        if timeout is None:
+            return await work()
         try:
             async with asyncio.timeout(timeout):
-                return await work
+                return await work()
         except TimeoutError as error:
             why = self.reason or f"it is {self.state}"
             raise TimeoutError(f"the task {self.id} has not ended after {timeout:g} s, and goes on: {why}") from error
@@ -250,6 +263,8 @@ class TaskHandle(Generic[Result]):
 
     async def events(self, after: int = 0) -> AsyncGenerator[TaskEvent, None]:
         """Iterate over the task's events with a number above ``after``, until it ends. Raises ``UnknownTask``."""
+        if not isinstance(after, int | float):
+            raise TypeError(f"`after` is the number of an event, not {after!r:.80}; convert text with `int(…)`")
         found, patience = list[TaskEvent](), _Patience()
         history = History(self._tasks.store, self.id, self._history.source and self._history.source.again(), found)
         first, has_more = after, True

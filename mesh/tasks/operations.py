@@ -39,7 +39,7 @@ from mesh.tasks.tracebacks import traceback_of
 
 QUESTION_CHARS_MAX = 16_000  # a longer question with a name is cut
 SLEEP_RECORDED_S = 1.0  # a shorter sleep that is cut short begins anew
-CALLERS = ("mesh.node", "mesh.agents.namespace")  # their methods have the result type that ``returns=`` names
+CALLERS = ("mesh.work", "mesh.node", "mesh.agents.namespace")  # their methods return the type that ``returns=`` names
 CONFIRM_AFTER_S = (0.1, 1.0, 1.0)  # a ``once`` whose start was committed longer ago asks the majority again
 
 log = logging.getLogger("gossamer.tasks")
@@ -141,7 +141,8 @@ class Step:
 
     def _log(self, error: Exception, sequel: str) -> None:
         id, text = self._attempt.status.id, failures.describe(error).text
-        log.warning("the step %.200r of the task %s raised %.300r%s", self._name, id, text, sequel, exc_info=error)
+        trace = traceback_of(error).rstrip()
+        log.warning("the step %.200r of the task %s raised %.300r%s\n%s", self._name, id, text, sequel, trace)
 
     async def _run_once(self) -> Outcome:
         attempt, operation = self._attempt, self._operation
@@ -200,15 +201,20 @@ class Step:
             raise asyncio.CancelledError("what a step makes of the end of its attempt is no outcome")
 
     async def _call_within(self, seconds: float) -> Any:
+        """What the function returns or raises after its time is over is no outcome: it was cut short."""
+        cause: BaseException | None = None
         try:
             async with asyncio.timeout(seconds) as limit:
-                return await self._call()
-        except TimeoutError as error:
+                value = await self._call()
+            if not limit.expired():
+                return value
+        except Exception as error:
             if not limit.expired():
                 raise
-            if self._operation.is_once:
-                raise Uncertain(self._name, f"It ran longer than {seconds:g} s") from error.__cause__
-            raise TookTooLong(f"the step {self._name!r} ran longer than {seconds:g} s") from error.__cause__
+            cause = error.__cause__ if isinstance(error, TimeoutError) else error
+        if self._operation.is_once:
+            raise Uncertain(self._name, f"It ran longer than {seconds:g} s") from cause
+        raise TookTooLong(f"the step {self._name!r} ran longer than {seconds:g} s") from cause
 
     async def _check_awaited(self) -> None:
         await asyncio.sleep(0)  # its thread may have handed them to the loop
@@ -354,6 +360,8 @@ async def checkpoint(attempt: Attempt, operation: Operation, raw: bytes) -> int:
     is_replay = last is not None and not attempt.names.slept and bytes(last) == raw  # the sleeps behind it stay
     attempt.names.checkpoint()
     attempt.unreached = attempt.unreached if is_replay else ""
-    copies = await attempt.write(operation, None if is_replay else Checkpoint(Raw(raw)), patient=True)
+    attempt.is_replaying &= is_replay
+    entry = None if is_replay else Checkpoint(Raw(raw), attempt.reuse.take())
+    copies = await attempt.write(operation, entry, patient=True)
     await attempt.resume(operation)
     return copies

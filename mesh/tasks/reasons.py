@@ -50,10 +50,7 @@ class Reasons:
             case "unknown":
                 return "its keepers were not asked yet"
             case "processing" if status.is_joining and not status.is_busy:
-                names = [name for name, each in status.child_records.items() if each.end is None]
-                more = f" and {len(names) - NAMES_SHOWN} more" if names[NAMES_SHOWN:] else ""
-                shown = ", ".join(f"{each!r:.80}" for each in names[:NAMES_SHOWN])
-                return f"it waits for a child; open are {shown}{more}" if names else ""
+                return self._why_joining(status)
             case "waiting_input":
                 return f"it waits for an answer to {', '.join(repr(each.name) for each in status.open_questions)}"
             case "paused" | "pending" | "recovering" if request.do == "pause":
@@ -72,22 +69,42 @@ class Reasons:
                 return (f"{cause}, and " if state == "recovering" else "") + self._why_pending(status)
         return ""
 
-    def _why_pending(self, status: Status) -> str:
-        task, version = status.task, status.version
+    def _why_joining(self, status: Status) -> str:
+        children = [each.started for each in status.child_records.values() if each.end is None]
+        if not children:
+            return ""
+        more = f" and {len(children) - NAMES_SHOWN} more" if children[NAMES_SHOWN:] else ""
+        shown = ", ".join(f"{each.name!r:.80}" for each in children[:NAMES_SHOWN])
+        kinds = dict.fromkeys((each.namespace, each.task, each.version, each.agent) for each in children)
+        lack = next(filter(None, (self._offering(*each)[1] for each in kinds)), "")
+        return f"it waits for a child; open are {shown}{more}" + (lack and f"; {lack}")
+
+    def _offering(
+        self, namespace: str, name: str, version: str | None, agent: str | None
+    ) -> tuple[list[AgentRecord], str]:
+        """The agents that offer this task, or else what is lacking. ``version``: None for any, "" for none."""
         named = [
             (each, offer)
             for each in self._agents()
             for offer in each.tasks
-            if (each.namespace, offer.name) == (task.namespace, task.name) and task.agent in (None, each.name)
+            if (each.namespace, offer.name) == (namespace, name) and agent in (None, each.name)
         ]
         if not named:
-            agent = "no agent" if task.agent is None else f"no agent named {task.agent!r}"
-            return f"{agent} offers the task {task.name!r} in the namespace {task.namespace!r}"
-        fit = [each for each, offer in named if offer.version == (version or "") or not (version or status.starts)]
-        if not fit and version is None:
+            who = "no agent" if agent is None else f"no agent named {agent!r}"
+            return [], f"{who} offers the task {name!r} in the namespace {namespace!r}"
+        if fit := [each for each, offer in named if version in (None, offer.version)]:
+            return fit, ""
+        if version:
+            return [], f"no agent offers version {version} of the task {name!r}"
+        return [], f"no agent offers the task {name!r} without a version"
+
+    def _why_pending(self, status: Status) -> str:
+        task, began_without = status.task, status.version is None and status.starts > 0
+        fit, lack = self._offering(task.namespace, task.name, "" if began_without else status.version, task.agent)
+        if lack and began_without and self._offering(task.namespace, task.name, None, task.agent)[0]:
             return f"it began without a version, and no agent offers the task {task.name!r} without one"
-        if not fit:
-            return f"no agent offers version {version} of the task {task.name!r}"
+        if lack:
+            return lack
         if not any(each.is_callable and not each.stale for each in fit):
             states = ", ".join(dict.fromkeys(each.state if each.ready else "not ready" for each in fit))
             return f"no agent that offers it takes tasks now: {states}"

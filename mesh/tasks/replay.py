@@ -20,6 +20,7 @@ NAMES_BYTES_MAX = 40 << 10  # of one list in an entry
 STEP_CHARS_MAX = 200  # of the name of the step that failed an attempt
 JITTER_MAX = 3.0  # durations that differ by less than this factor are similar
 RETRY_S, RETRY_MAX_S = 1.0, 300.0  # the pause before the next attempt, doubled each time
+JOIN = f"{TIMER}child/"  # the prefix of a wait for a child
 
 Interruption: TypeAlias = Literal["canceled", "timeout", "moved", "fenced"]
 """Why the engine ends an attempt. After the first two, steps in ``finally`` blocks may still run."""
@@ -145,6 +146,10 @@ class Names:
         """``step`` is tried again, and will repeat its calls."""
         self._used.difference_update(step.names)
         self._failed.difference_update(step.names)
+        for each in step.names:
+            if each.startswith(JOIN):  # the next try has the same waits, so that a retry of the task can clear them all
+                self._slept.discard(each)
+                self._sleeps.pop(each.rpartition("/")[0] + "/", None)
         step.names.clear()
 
     def sleep(
@@ -170,7 +175,7 @@ class Names:
     def join(self, child: str, parent: Operation | None) -> str:
         """The operation of a wait for ``child``. It is counted like a sleep, since a child may be awaited again."""
         self.slept += 1
-        operation = self._next(f"{TIMER}child/{parent.name if parent else ''}/{child}/")
+        operation = self._next(f"{JOIN}{parent.name if parent else ''}/{child}/")
         self._sleeping.add(operation)
         self._slept.add(operation)
         self._take(operation, parent)

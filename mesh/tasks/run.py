@@ -41,6 +41,7 @@ WATCH_AFTER_S = 0.05  # a task that runs longer listens for commands
 OTHER_CODE_MS, OTHER_CODE_MAX_MS = 30_000, 3_600_000  # until it is offered again if the code does not fit it; doubled
 AGAIN_S = 1.0
 NAMES_SHOWN = 5
+REJECTED_WITHIN_MS = 30_000  # a task that has waited longer may have been valid for the code of its time
 
 T = TypeVar("T")
 
@@ -127,7 +128,8 @@ class Run:
 
     async def _own(self, *, must_record_start: bool) -> None:
         own, journal, cause = self.own, self._journal, self._offer.cause
-        function = choose(self._functions, self.status.version, has_started=self.status.starts > 0)
+        version = self.status.version
+        function = choose(self._functions, version or None, has_started=self.status.starts > 0 or version == "")
         if function is None:
             return
         if journal.is_format_2 and not self.status.starts and await self._engine.store.is_in_new_form(self.status.id):
@@ -244,6 +246,8 @@ class Run:
         if error is None:
             error = asyncio.CancelledError("it cancelled itself") if main.cancelled() else main.exception()
         if error is None:
+            error = attempt.forgotten.error()
+        if error is None:
             try:
                 return Ended("completed", now_ms, Raw(encoded(main.result(), "the result of the task")))
             except UnfitValue as wrong:
@@ -251,21 +255,21 @@ class Run:
         self._owes_cleanup = attempt.why == "timeout" and self.status.tries < function.retries
         if request.do == "cancel" and not self._owes_cleanup:
             return canceled(request.by, now_ms)
-        jitter = self._context.rng("tasks").random()
+        jitter, trace = self._context.rng("tasks").random(), traceback_of(error)
         verdict = attempt.errors.judge(
-            error, self.status, retries=function.retries, now_ms=now_ms, jitter=jitter, trace=traceback_of(error)
+            error, self.status, retries=function.retries, now_ms=now_ms, jitter=jitter, trace=trace
         )
         if not verdict.step and attempt.too_long is not None:
             verdict = replace(verdict, step=attempt.running_step[:STEP_CHARS_MAX])
         log.warning(
-            "%s %s (%s) failed%s%s: %.300r",
+            "%s %s (%s) failed%s%s: %.300r\n%s",
             "the task" if isinstance(verdict, Ended) else "an attempt of the task",
             self.status.id,
             function.name,
             f" in {verdict.step!r}" if verdict.step else "",
             _place(error),
             verdict.error,
-            exc_info=error,
+            trace.rstrip(),
         )
         return verdict
 
@@ -292,9 +296,13 @@ class Run:
         """Arguments that the function does not take mean a wrong submission, or other code than it began with."""
         if isinstance(wrong, Fatal):
             return self._failed(wrong)
-        if not self.status.starts:
-            error = failures.describe(wrong).text.partition(": ")[2]
-            return Ended("rejected", self._context.now_ms(), error=error, keep_ms=function.offer.keep_ms)
+        status, now_ms = self.status, self._context.now_ms()
+        if not status.starts:
+            error, keep_ms = failures.describe(wrong).text.partition(": ")[2], function.offer.keep_ms
+            if status.task.start_ms is None and not status.retries and now_ms - status.task.at_ms < REJECTED_WITHIN_MS:
+                return Ended("rejected", now_ms, error=error, keep_ms=keep_ms)
+            error = f"the code here does not take its arguments: {error}. Deploy code that does"
+            return Ended("failed", now_ms, error=error, keep_ms=keep_ms)
         return self._wait_for_other_code(f"the code here takes other arguments than it has: {wrong}")
 
     def _wait_for_other_code(self, why: str) -> Released:

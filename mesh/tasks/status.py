@@ -29,6 +29,7 @@ from mesh.tasks.entries import (
     Checkpoint,
     ChildCreated,
     ChildEnded,
+    ChildGivenUp,
     ChildStarted,
     Cleared,
     Command,
@@ -122,6 +123,7 @@ class Child:
 
     started: ChildStarted
     is_created: bool = False
+    is_given_up: bool = False
     end: ChildEnded | None = None
     joins: set[str] = field(default_factory=set)
 
@@ -189,7 +191,8 @@ class Status:
     ``releases``, ``keep_ms``, ``request``, ``accepted``, ``is_busy``, ``is_paused``, ``is_orphaned``, ``is_migrated``,
     ``is_retried``, ``was_resolved``, ``backoff``, ``released``, ``end``, ``waiting_state``, ``left``, ``wishes``,
     ``sealed_keep_ms``, ``head``, ``show``, ``refusal``, ``has_failed``, ``apply``, ``child_records``, ``attached``,
-    ``retries``, ``failed_tries``, ``timed``, ``omitted``, ``omitted_owner``, ``is_joining``, ``is_stale``.
+    ``retries``, ``failed_tries``, ``timed``, ``omitted``, ``omitted_owner``, ``is_joining``, ``is_stale``,
+    ``digests``.
     """
 
     id: str
@@ -226,6 +229,7 @@ class Status:
     omitted: int = 0  # such entries before these
     omitted_owner: str = ""
     checkpoint: Raw | None = None
+    digests: dict[str, int] = field(default_factory=dict)  # see ``Checkpoint``
     attempts: list[Attempt] = field(default_factory=list)
     """The failed attempts, each with its ``error``, ``step``, ``traceback`` and wall-clock time ``at_ms``."""
     tries: int = 0
@@ -300,7 +304,7 @@ class Status:
 
     def is_stale(self, child: Child) -> bool:
         """Whether the task was sent again since it started ``child``, which has no end that counts."""
-        return child.end is None and child.started.retries < self.retries
+        return child.end is None and not child.is_given_up and child.started.retries < self.retries
 
     @property
     def timeline(self) -> list[TimelineEntry]:
@@ -564,6 +568,8 @@ class Status:
             case TryFailed(name=name):
                 self.failed_tries[name] = self.failed_tries.get(name, (0,))[0] + 1, entry
                 self.frontier = name
+            case ChildGivenUp(name=name) if name in self.child_records:
+                self.child_records[name].is_given_up = True
             case ChildStarted() | ChildCreated() | ChildEnded() | Awaited() | Joined():
                 self._apply_to_child(entry)
 
@@ -622,7 +628,7 @@ class Status:
                 self.silent = (*self.silent, self.epoch[1])
         self._leave_attempt()
         self.epoch, self.starts = (entry.epoch, entry.node), self.starts + 1
-        self.began_ms, self.version = self.began_ms or entry.at_ms, entry.version or self.version
+        self.began_ms, self.version = self.began_ms or entry.at_ms, entry.version or self.version or None
         self.released, self.is_retried, self.keep_ms = None, False, entry.keep_ms
         self._event(CAUSES.get(entry.cause, entry.cause))
 
@@ -645,7 +651,7 @@ class Status:
         assert self.end is not None
         self._forget(self.end.clears, with_children=True)
         for name, child in self.child_records.items():
-            if child.end is not None and child.end.state != "completed" and not child.joins:
+            if child.end is not None and child.end.state != "completed" and not (child.joins or child.is_given_up):
                 child.end = None  # nothing that stays has followed from it
                 if not child.started.is_detached:
                     self.attached[name] = child
@@ -704,6 +710,7 @@ class Status:
     def _checkpoint(self, entry: Checkpoint) -> None:
         """Sleeps without a name are counted from here, so those that the function is not in are forgotten."""
         self.checkpoint, self.calls, self.frontier = entry.stored, {}, ""
+        self.digests.update(entry.digests)
         self.deaths, self.silent, self.releases = 0, (), 0
         for each in [*self.unnamed]:
             if each not in self.waits or each[1:].isdecimal():  # format 2 numbers them

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from datetime import datetime, timedelta
+from functools import cache
 from typing import Any
 
 import msgspec
@@ -16,6 +18,8 @@ from mesh.base.durations import positive_seconds, seconds
 from mesh.tasks import values
 from mesh.tasks.entries import NOTHING, PRIORITIES, Priority
 from mesh.tasks.errors import UnfitValue
+
+log = logging.getLogger("gossamer.tasks")
 
 
 class Submission(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -60,23 +64,25 @@ def prepare(
     at_ms: int | None = None,
     by: str = "",
     id: str | None = None,
+    is_checked_later: bool = False,
 ) -> tuple[Submission, Any]:
     """The submission, and the type of its result or None. Raises ``ValueError``, ``TypeError`` and ``UnfitValue``.
 
     A function with ``@agent.task`` gives its name. Its namespace, version and return annotation are the defaults.
+    ``is_checked_later``: the caller uses ``check_arguments`` itself.
     """
     stored = encoded(arguments, "the arguments")
+    if key == "":
+        if callable(task) or id is not None:
+            raise ValueError("the key is empty, so all such submissions would be one task: pass `key=None` for no key")
+        _warn_of_empty_key()
+    version, given = None if version is None else str(version) or None, task
     if callable(task):
         owner, function = getattr(task, "task", (None, None))
         if owner is None or function is None:
             raise TypeError(f"{task!r:.200} is no task: give a function that has the decorator @agent.task, or a name")
         task, namespace = function.name, owner.namespace if namespace == "default" else namespace
-        if version is None or str(version) == function.version:
-            try:
-                function.parameters.read(values.decode(stored), None)
-            except ArgumentsRefused as wrong:
-                raise UnfitValue(f"the arguments of the task {task!r}", str(wrong)) from None
-            version = function.version
+        version = version or function.version or ""
         if returns is None and (annotated := values.result_type(function.call)) is not Unresolved:
             returns = annotated
     name = check_word("task", task)
@@ -100,7 +106,7 @@ def prepare(
         key=key,
         fingerprint=b"" if key is None else values.fingerprint(arguments),
         priority=PRIORITIES[priority],
-        version=None if version is None else str(version) or None,
+        version=version,
         agent=None if agent is None else check_word("agent", agent),
         ttl_ms=0 if ttl is None else max(1, round(positive_seconds("ttl", ttl) * 1000)),
         delay_ms=0 if delay is None else round(seconds("a delay", delay) * 1000),
@@ -109,7 +115,24 @@ def prepare(
         by=by,
         id=id,
     )
+    if not is_checked_later:
+        check_arguments(given, submission)
     return submission, returns
+
+
+def check_arguments(task: str | Callable[..., Any], submission: Submission) -> None:
+    """Raise ``UnfitValue`` if ``task`` is the function that will run, and does not take the arguments."""
+    _, function = getattr(task, "task", (None, None))
+    if function is not None and (function.version or "") == submission.version:
+        try:
+            function.parameters.read(values.decode(submission.stored), None)
+        except ArgumentsRefused as wrong:
+            raise UnfitValue(f"the arguments of the task {submission.name!r}", str(wrong)) from None
+
+
+@cache
+def _warn_of_empty_key() -> None:
+    log.warning('`key=""` is a key like any other, so all such submissions are one task: pass `key=None` for no key')
 
 
 def encoded(value: Any, what: str, wanted: Any = Any) -> bytes:

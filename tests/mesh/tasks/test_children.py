@@ -172,7 +172,8 @@ def test_a_parent_that_waits_is_not_blamed_for_the_deaths_of_its_owners(world: W
     world.run_until(lambda: task.state == "processing")
     for _ in range(4):
         world.run_for(5.0)
-        assert (task.state, task.reason) == ("processing", "it waits for a child; open are 'offered by no agent'")
+        assert task.state == "processing"
+        assert task.reason.startswith("it waits for a child; open are 'offered by no agent'; no agent offers the task")
         worker.kill()
         worker.restart()
     world.run_for(5.0)

@@ -85,7 +85,7 @@ def test_a_failure_keeps_its_step_and_traceback_and_is_logged(world: World, capl
         assert 'return {}["total"]' in text and "KeyError: 'total'" in text
 
 
-def test_a_traceback_is_bounded(world: World) -> None:
+def test_a_traceback_is_bounded(world: World, caplog: pytest.LogCaptureFixture) -> None:
     def define(agent: Agent) -> None:
         @agent.task("job", retries=1)
         async def job() -> None:
@@ -95,6 +95,7 @@ def test_a_traceback_is_bounded(world: World) -> None:
     task = submit(world, node, "job")
     world.run_until(lambda: task.state == "failed")
     assert [0 < len(each.traceback.encode()) <= 6000 for each in task.status.attempts] == [True, True]
+    assert 0 < len(caplog.text.encode()) < 15_000
 
 
 def test_a_step_waits_for_a_quota_without_a_slot(world: World) -> None:
