@@ -40,14 +40,14 @@ def build(form: Form, value: Any, memo: _Memo, step: str = "") -> Any:
         if form.kind in ("any", "unknown"):
             return value
         if form.is_native:
-            return msgspec.convert(value, form.annotation, dec_hook=build_custom)
+            return msgspec.convert(value, form.annotation, dec_hook=_build_custom)
         match form.kind:
             case "union":
                 return _build_union(form, value, memo)
             case "structure":
                 return _build_structure(form, value, memo)
             case "model" | "text":
-                return build_custom(form.cls, value)
+                return _build_custom(form.cls, value)
             case "custom":
                 return _decode(form, build(form.parts[0], value, memo))
             case "leaf":
@@ -70,6 +70,14 @@ def build(form: Form, value: Any, memo: _Memo, step: str = "") -> Any:
         raise Mismatch(wrong.text, step + wrong.path) from None
     except (ValueError, TypeError, msgspec.ValidationError) as wrong:
         raise Mismatch(str(wrong), step) from None
+
+
+def _build_custom(cls: Any, value: Any) -> Any:
+    return build_custom(cls, value, _build_field)
+
+
+def _build_field(form: Form, value: Any) -> Any:
+    return build(form, value, {})
 
 
 def _decode(form: Form, stored: Any) -> Any:

@@ -6,7 +6,8 @@ from functools import lru_cache
 from types import NoneType
 from typing import Any, get_args
 
-from mesh.agents.values.conversion import build
+from mesh.agents.values.conversion import Mismatch, build
+from mesh.agents.values.custom import is_registered
 from mesh.agents.values.fields import TYPES_CACHED
 from mesh.agents.values.forms import COLLECTIONS, MAPPINGS, forms_of
 from mesh.agents.values.plain import SCALARS
@@ -31,11 +32,18 @@ class Converter:
         self.union_members = tuple(members - {None, *SCALARS, *COLLECTIONS, *MAPPINGS})
         structures = {each for each in self.forms if each.kind in ("structure", "model")}
         self.has_nested_structures = bool(structures - {self.root})
-        self.can_lose = bool(structures or self.union_members)
+        has_registered = any(each.kind == "custom" and is_registered(each.cls) for each in self.forms)
+        self.can_lose = bool(structures or self.union_members or has_registered)
 
     def convert(self, value: Any) -> Any:
         """Raises ``Mismatch``, ``RecursionError``, and whatever else a validator of the application raises."""
-        return build(self.root, value, {})
+        try:
+            return build(self.root, value, {})
+        except Mismatch as wrong:
+            is_text_wanted = "Expected `str" in wrong.text and "got `object`" in wrong.text
+            if _is_blob_ref(value) or (is_text_wanted and _has_blob_ref(value)):
+                raise Mismatch(f"{wrong.text} (to pass a `BlobRef` as a text, use `str(ref)`)", wrong.path) from None
+            raise
 
     def schema(self, *, for_answers: bool = False) -> dict[str, Any]:
         """The JSON schema, with the type itself at the top. Raises ``TypeError``.
@@ -43,6 +51,16 @@ class Converter:
         ``for_answers``: with all that a node needs to check a value without having the type.
         """
         return SchemaWriter(for_answers).of(self.root)
+
+
+def _is_blob_ref(value: Any) -> bool:
+    """Whether it is the plain form of a ``BlobRef``."""
+    return type(value) is dict and value.keys() == {"name", "size", "copies"} and str(value["name"]).startswith("blob-")
+
+
+def _has_blob_ref(value: Any) -> bool:
+    parts = value.values() if isinstance(value, dict) else value if isinstance(value, list | tuple) else ()
+    return _is_blob_ref(value) or any(map(_has_blob_ref, parts))
 
 
 def converter_of(wanted: Any) -> Converter:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import cmath
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Annotated, Any, TypedDict, get_args
+from types import UnionType
+from typing import Annotated, Any, TypedDict, Union, get_args, get_origin
 
 from msgspec import Meta
 
@@ -26,6 +29,11 @@ class CustomType:
 REGISTERED: dict[type, CustomType] = {}
 
 
+def is_registered(cls: type) -> bool:
+    """Whether ``cls`` or one of its base classes was given to ``register_type``."""
+    return bool(REGISTERED) and not REGISTERED.keys().isdisjoint(cls.__mro__)
+
+
 def custom_type(cls: type, arguments: tuple[Any, ...] = ()) -> CustomType | None:
     """How ``cls`` is stored, if it or a base class is such a type. ``arguments``: those of a generic annotation."""
     for base in cls.__mro__:
@@ -35,8 +43,8 @@ def custom_type(cls: type, arguments: tuple[Any, ...] = ()) -> CustomType | None
     if numpy is None:
         return None
     if cls is numpy.ndarray:
-        dtype = next((each for each in get_args(arguments[-1]) if _is_concrete(each)), None) if arguments else None
-        return CustomType(NumpyArray | list[Any], _encode_array, partial(_decode_array, dtype))
+        items = _item_types((*get_args(arguments[-1]), Any)[0] if arguments else Any)
+        return CustomType(NumpyArray | list[Any], _encode_array, partial(_decode_array, items))
     scalars = {
         numpy.bool_: bool, numpy.timedelta64: None, numpy.integer: int, numpy.floating: float, numpy.str_: str,
         numpy.bytes_: bytes,
@@ -44,7 +52,16 @@ def custom_type(cls: type, arguments: tuple[Any, ...] = ()) -> CustomType | None
     stored = next((plain for base, plain in scalars.items() if issubclass(cls, base)), None)
     if stored is None or cls is numpy.longdouble:
         return None
-    return CustomType(stored, cls.item, cls if _is_concrete(cls) else numpy.dtype(stored).type)  # type: ignore[attr-defined]
+    decode = cls if _is_concrete(cls) else numpy.dtype(stored).type
+    return CustomType(stored, cls.item, partial(_decode_float, decode) if stored is float else decode)  # type: ignore[attr-defined]
+
+
+def _item_types(annotation: Any) -> tuple[type, ...]:
+    """The scalar types that ``T`` in ``NDArray[T]`` allows."""
+    generic, cls = sys.modules["numpy"].generic, get_origin(annotation) or annotation
+    if cls is Union or cls is UnionType:
+        return tuple(each for option in get_args(annotation) for each in _item_types(option))
+    return (cls if isinstance(cls, type) and issubclass(cls, generic) else generic,)
 
 
 def _is_concrete(cls: Any) -> bool:
@@ -65,15 +82,58 @@ def _encode_array(array: Any) -> NumpyArray:
     return {"dtype": array.dtype.str, "shape": list(array.shape), "data": array.tobytes()}
 
 
-def _decode_array(dtype: Any, stored: NumpyArray | list[Any]) -> Any:
-    """A list, as people and JSON clients send it, gets the ``dtype`` of the annotation."""
+def _decode_array(items: tuple[type, ...], stored: NumpyArray | list[Any]) -> Any:
+    """An array is never cast. A list, as people and JSON clients send it, gets a dtype that ``items`` allow."""
     numpy = sys.modules["numpy"]
     if isinstance(stored, list):
-        array = numpy.array(stored, dtype)
-        _check_dtype(array.dtype)
-        return array
+        return _array_of(stored, items)
     _check_dtype(dtype := numpy.dtype(stored["dtype"]))
+    if not _is_allowed(dtype, items):
+        names = " | ".join(each.__name__ for each in items)
+        raise TypeError(f"expected the dtype `{names}`, got `{dtype}`: convert the array with `astype()`")
     return numpy.frombuffer(stored["data"], dtype).reshape(stored["shape"]).copy()
+
+
+def _is_allowed(dtype: Any, items: tuple[type, ...]) -> bool:
+    """The byte order does not count, nor which of C's names an integer of that size has."""
+    numpy = sys.modules["numpy"]
+    return any(
+        issubclass(dtype.type, each) or (_is_concrete(each) and numpy.dtype(each).str[1:] == dtype.str[1:])
+        for each in items
+    )
+
+
+def _array_of(stored: list[Any], items: tuple[type, ...]) -> Any:
+    """The array with the first allowed dtype that holds all items. None is the dtype that numpy would choose."""
+    numpy = sys.modules["numpy"]
+    usual = numpy.int64, numpy.uint64, numpy.float64, numpy.complex128, numpy.str_
+    if numpy.generic in items:
+        return _without_loss(stored, None)
+    *others, last = [*filter(_is_concrete, items)] or [next(each for each in usual if issubclass(each, items))]
+    for dtype in (None, *others):
+        with suppress(TypeError, ValueError, OverflowError):
+            if _is_allowed((array := _without_loss(stored, dtype)).dtype, items):
+                return array
+    return _without_loss(stored, last)
+
+
+def _without_loss(stored: list[Any], dtype: Any) -> Any:
+    """Raises ``ValueError`` if an item would change. Only a float may be rounded, to a smaller float."""
+    numpy = sys.modules["numpy"]
+    with numpy.errstate(all="ignore"):
+        array = numpy.array(stored, dtype)
+    _check_dtype(array.dtype)
+    if array.dtype.kind in "mM":  # numpy parses times, and refuses what it cannot read
+        return array
+    for given, held in zip(numpy.array(stored, object).ravel(), array.ravel().tolist(), strict=True):
+        is_rounded = type(given) is float and array.dtype.kind in "fc" and cmath.isfinite(given) == cmath.isfinite(held)
+        if given != held and not is_rounded:
+            raise ValueError(f"{given!r:.60} would become {held!r:.60} in the dtype `{array.dtype}`")
+    return array
+
+
+def _decode_float(cls: type, stored: float) -> Any:
+    return _without_loss([stored], cls)[0]
 
 
 def _check_dtype(dtype: Any) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from mesh.agents.values.custom import is_registered
 from mesh.agents.values.fields import fields_of, is_model, keys_of
 from mesh.agents.values.plain import SCALARS, plain
 
@@ -32,6 +33,10 @@ def differences(
     """
     cls = type(built)
     if given is built:
+        return
+    if is_registered(cls) and is_registered(type(given)):
+        if type(given) is not cls or (is_field and _is_changed(given, built)):
+            yield Difference(path, given, cls, is_changed=True)
         return
     is_complete = type(given) is dict and given and given.keys() == keys_of(cls).keys()
     if is_complete and SCALARS.issuperset(map(type, given.values())):  # the usual case, which has to be fast
@@ -67,6 +72,8 @@ def differences(
             pairs = [(f"[{key!r}]", each, built[key]) for key, each in given.items() if key in built]
         else:  # the keys were converted
             pairs = [(f"[{key!r}]", given[key], each) for key, each in zip(given, built.values(), strict=True)]
+        if len(built) == len(given):
+            pairs += [("[key]", key, to) for key, to in zip(given, built, strict=True) if is_registered(type(to))]
     elif isinstance(given, list | tuple | set | frozenset):
         pairs = _items(given, built, new)
         if is_field and new is None and (built is None or (hasattr(built, "__len__") and len(built) != len(given))):

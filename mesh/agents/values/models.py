@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import inspect
+import sys
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeAlias
 
 import msgspec
 
@@ -12,8 +14,10 @@ from mesh.agents.values.fields import alias_paths, cached, is_model, keys_of, mo
 from mesh.agents.values.forms import Form, forms_of
 from mesh.agents.values.plain import SCALARS
 
+Build: TypeAlias = Callable[[Form, Any], Any]  # converts a plain value to the type of a form, or raises ``ValueError``
 
-def build_custom(cls: Any, value: Any) -> Any:
+
+def build_custom(cls: Any, value: Any, build: Build) -> Any:
     """msgspec asks for types that it does not know: models, and types that are stored as text."""
     if not is_model(cls):
         return cls(msgspec.convert(value, str))
@@ -24,11 +28,38 @@ def build_custom(cls: Any, value: Any) -> Any:
         return cls.model_validate(value, **options)
     except ValueError:
         # A strict model takes a datetime as text, or a tuple as a list, only from JSON.
-        if not hasattr(cls, "model_validate_json") or (text := _as_json(value)) is None:
+        if not hasattr(cls, "model_validate_json"):
             raise
-        with suppress(ValueError):
-            return cls.model_validate_json(text, **options)
-        raise
+        if (text := _as_json(value)) is not None:
+            with suppress(ValueError):
+                return cls.model_validate_json(text, **options)
+            raise
+    # JSON has no bytes, no NaN and only text as keys. So the fields get their types here, and the model checks them.
+    return cls.model_validate(_with_typed_fields(cls, value, build), **options)
+
+
+def _with_typed_fields(cls: Any, value: Any, build: Build) -> Any:
+    forms, keys = _field_forms(cls), keys_of(cls)
+    if getattr(cls, "__pydantic_root_model__", False):
+        return _typed(forms["root"], value, build)
+    if not isinstance(value, dict):
+        return value
+    return {key: _typed(forms[keys[key]], each, build) if keys.get(key) else each for key, each in value.items()}
+
+
+def _typed(form: Form, value: Any, build: Build) -> Any:
+    """``value`` as the type of its field. One that does not fit stays as it is, for the model to refuse."""
+    with suppress(ValueError, TypeError):
+        if any(each.kind == "unknown" for each in form.below()) and (text := _as_json(value)) is not None:
+            # Only pydantic knows its own types, such as `AwareDatetime`.
+            return sys.modules["pydantic"].TypeAdapter(form.annotation).validate_json(text, strict=True)
+        return build(form, value)
+    return value
+
+
+@cached
+def _field_forms(cls: Any) -> dict[str | None, Form]:
+    return {each.name: each.form for each in forms_of(cls)[0].fields}
 
 
 @cached

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from mesh.agents.values.custom import custom_type
+from mesh.agents.values.custom import REGISTERED, CustomType, custom_type, is_registered
 from mesh.agents.values.fields import is_text
 
 SCALARS = frozenset({NoneType, bool, int, float, str, bytes})
@@ -24,7 +24,7 @@ def _simpler(value: Any) -> Any:
     """msgspec asks for types that it does not know."""
     cls = type(value)
     if (custom := custom_type(cls)) is not None:
-        return custom.encode(value)
+        return _encode_registered(custom, value) if is_registered(cls) else custom.encode(value)
     if hasattr(value, "get_secret_value"):
         raise TypeError(f"a `{cls.__name__}` would be sent in clear text: use `get_secret_value()` to allow that")
     if hasattr(value, "model_dump") and not isinstance(value, type):
@@ -35,6 +35,21 @@ def _simpler(value: Any) -> Any:
         f"the type `{cls.__name__}` is not supported: return plain values, dataclasses or models, "
         "or add it with `gossamer.register_type`"
     )
+
+
+def _encode_registered(custom: CustomType, value: Any) -> Any:
+    """Refuses what would come back as something else. The sender of an argument does not know its annotation."""
+    cls, stored = type(value), custom.encode(value)
+    if stored is None:
+        raise TypeError(f"a `{cls.__name__}` that is encoded as None would be read as None: encode it as another value")
+    if cls not in REGISTERED:
+        back = type(custom.decode(plain(stored) if custom.stored is Any else stored))
+        if back is not cls:
+            raise TypeError(
+                f"a `{cls.__name__}` would come back as `{back.__name__}`: convert it, or add it with "
+                "`gossamer.register_type`"
+            )
+    return stored
 
 
 def is_same(one: Any, other: Any) -> bool:

@@ -7,6 +7,7 @@ import sys
 from collections import abc
 from contextlib import suppress
 from datetime import datetime, time
+from decimal import Decimal
 from enum import Flag
 from functools import lru_cache
 from pathlib import PurePath
@@ -15,7 +16,7 @@ from typing import Any, get_origin
 import msgspec
 
 from mesh.agents.values.fields import TEXT_TYPES, is_model, keys_of, model_fields
-from mesh.agents.values.forms import Form
+from mesh.agents.values.forms import Form, forms_of
 from mesh.agents.values.hints import type_name
 from mesh.agents.values.plain import plain
 
@@ -26,6 +27,7 @@ LAX = "x-lax"  # the properties of a model that also accept a number or a boolea
 FIELDS = "x-fields"  # how many fields an option of a union has; of those that fit, the one with the fewest is taken
 
 _DEFS = "#/$defs/"
+_TIME_FORMATS = {datetime: "date-time", time: "time"}
 
 
 class SchemaWriter:
@@ -49,7 +51,9 @@ class SchemaWriter:
     def _describe(self, form: Form) -> dict[str, Any]:
         if form.is_native and not self._for_answers:
             with suppress(TypeError, KeyError):  # some versions convert types that they cannot describe
-                return self._from_msgspec(form.annotation)
+                found = self._from_msgspec(form.annotation)
+                self._add_time_formats(form, found, set())
+                return found
         if form not in self._names and (form.kind == "structure" or form in self._open):
             name = self._names[form] = self._free_name(re.sub(r"\W", "_", type_name(form.annotation)))
             self._defs[name] = {}
@@ -112,8 +116,8 @@ class SchemaWriter:
 
     def _leaf(self, form: Form) -> dict[str, Any]:
         found = msgspec.json.schema(form.constrained(form.cls))
-        if form.cls in (datetime, time):
-            found["format"] = "date-time" if form.cls is datetime else "time"
+        if form.cls in _TIME_FORMATS:
+            found["format"] = _TIME_FORMATS[form.cls]
         if self._for_answers and form.cls is not str and found.get("type") == "string":
             names = ("tz", "min_length", "max_length")
             found[LIMITS] = {
@@ -142,12 +146,39 @@ class SchemaWriter:
             self._defs[name] = filled(self._defs[name])
         return dict(filled(top))
 
+    def _add_time_formats(self, form: Form, schema: Any, seen: set[tuple[Form, int]]) -> None:
+        """msgspec describes a time that may lack a zone as any text. Callers need to know that it is a time."""
+        if not isinstance(schema, dict) or (form, id(schema)) in seen:
+            return
+        seen.add((form, id(schema)))
+        below: list[tuple[Form, Any]] = []
+        if "$ref" in schema:
+            below = [(form, self._defs.get(schema["$ref"].removeprefix(_DEFS)))]
+        elif "anyOf" in schema:
+            below = [(form, each) for each in schema["anyOf"]]
+        elif form.kind == "union":
+            below = [(each, schema) for each in form.parts]
+        elif form.cls in _TIME_FORMATS and schema.get("type") == "string":
+            schema["format"] = _TIME_FORMATS[form.cls]
+        elif form.kind in ("list", "dict"):
+            below = [(form.parts[-1], schema.get("items" if form.kind == "list" else "additionalProperties"))]
+        elif form.kind == "tuple" or (form.kind == "structure" and form.is_positional):
+            below = [*zip(form.parts, schema.get("prefixItems", ()), strict=False)]
+        elif form.kind == "structure" and schema.get("properties", {}).keys() == {each.key for each in form.fields}:
+            tag = form.config("tag_field")
+            if not tag or schema["properties"][tag].get("enum") == [form.config("tag")]:
+                below = [(each.form, schema["properties"][each.key]) for each in form.fields]
+        for part, described in below:
+            self._add_time_formats(part, described, seen)
+
     def _custom(self, cls: Any) -> dict[str, Any]:
         if not is_model(cls):
             return {"type": "string", **_text_format(cls)}
         try:
             if self._for_answers and hasattr(cls, "__pydantic_core_schema__"):
                 return self._hoisted(cls.model_json_schema(schema_generator=_answer_generator()))
+            if hasattr(cls, "__pydantic_core_schema__") and any(each.cls is Decimal for each in forms_of(cls)):
+                return self._hoisted(cls.model_json_schema(schema_generator=_decimal_generator()))
             return self._hoisted(cls.model_json_schema())
         except RuntimeError as wrong:  # pydantic's errors of use
             raise TypeError(f"{cls!r} has no JSON schema: {wrong}") from None
@@ -194,10 +225,25 @@ def _text_format(cls: type) -> dict[str, str]:
 
 
 @lru_cache(1)
+def _decimal_generator() -> type:
+    """pydantic's schema generator, with the format that distinguishes a ``Decimal`` from ``float | str``."""
+
+    class DecimalSchema(sys.modules["pydantic.json_schema"].GenerateJsonSchema):  # type: ignore[misc]
+        def decimal_schema(self, schema: Any) -> Any:
+            found = super().decimal_schema(schema)
+            for each in found.get("anyOf", [found]):
+                if each.get("type") == "string":
+                    each["format"] = "decimal"
+            return found
+
+    return DecimalSchema
+
+
+@lru_cache(1)
 def _answer_generator() -> type:
     """pydantic's schema generator, extended by what a model accepts beyond its schema."""
 
-    class AnswerSchema(sys.modules["pydantic.json_schema"].GenerateJsonSchema):  # type: ignore[misc]
+    class AnswerSchema(_decimal_generator()):  # type: ignore[misc]
         def model_schema(self, schema: Any) -> Any:
             found, cls = super().model_schema(schema), schema["cls"]
             properties, keys = found.get("properties", {}), keys_of(cls)

@@ -11,9 +11,10 @@ from typing import Any
 import pytest
 
 from gossamer import Agent, TaskContext, register_type
-from mesh.agents.parameters import Parameters, schema_of
+from mesh.agents.parameters import ArgumentsRefused, Parameters, schema_of
 from mesh.agents.values.converter import forget_converters
 from mesh.agents.values.custom import REGISTERED
+from mesh.keepers.blobs import BlobRef
 from mesh.tasks.values import ValueUnfit, answer_schema, check_answer, decode, encode, fingerprint
 from sim import World
 from tests.mesh.tasks.support import start
@@ -161,3 +162,59 @@ def test_arrays_pass_through_tasks_steps_and_calls(world: World) -> None:
     for plain, item in ((called, 1), (result, 2)):
         back = decode(encode(plain), numpy.ndarray)
         assert (back.dtype, back.tolist()) == (matrix.dtype, [[item] * 2] * 3)
+
+
+class Euro(Money):
+    def __hash__(self) -> int:
+        return self.cents
+
+
+def test_a_subclass_never_comes_back_as_its_base() -> None:
+    with pytest.raises(ValueUnfit, match="`Euro` would come back as `Money`"):
+        encode({"argument": Euro(1)})
+    register_type(Euro, Money.stored, lambda stored: Euro(stored["cents"]))
+    for value, wanted in (
+        (Euro(1), Money), (Euro(1), Money | None), ([Euro(1)], list[Money]),
+        ({"a": (Euro(1),)}, dict[str, tuple[Money]]), (Bill(Euro(1), {}, Path()), Bill),
+    ):  # fmt: skip
+        with pytest.raises(ValueUnfit, match="`Euro` would come back as `Money`"):
+            encode(value, wanted)
+    assert type(decode(encode(Euro(1), Euro), Euro)) is Euro
+
+
+def test_a_subclass_that_decode_restores_is_kept() -> None:
+    register_type(Money, lambda each: isinstance(each, Euro), lambda is_euro: (Euro if is_euro else Money)(0))
+    assert [*map(type, decode(encode([Euro(0), Money(0)], list[Money]), list[Money]))] == [Euro, Money]
+
+
+def test_a_value_is_not_encoded_as_none() -> None:
+    register_type(Money, lambda each: each.cents or None, Money)
+    with pytest.raises(ValueUnfit, match="read as None"):
+        encode(Money(0), Money | None)
+
+
+def test_an_array_has_the_dtype_of_its_annotation_and_no_item_changes() -> None:
+    np, array = pytest.importorskip("numpy"), pytest.importorskip("numpy.typing").NDArray
+    for value, item in (
+        (np.array([1.0]), np.uint8), (np.array([1]), np.floating), (np.array([1]), np.uint8 | np.float32),
+        ([1.7], np.uint8), ([[1.7]], np.integer), ([300], np.uint8), (["1"], np.int64), ([2], np.bool_),
+        ([None], np.float64), ([1e300], np.float32), ([2**24 + 1], np.float32), ([1, "a"], Any),
+    ):  # fmt: skip
+        with pytest.raises(ValueUnfit, match="Invalid `ndarray`"):
+            encode(value, array[item])
+    for value, item, dtype in (
+        (np.array([1], ">i4"), np.int32, ">i4"), (np.ones(1, "f4"), np.floating[Any], "f4"), ([2.0], np.uint8, "u1"),
+        ([0.1, np.nan], np.float32, "f4"), ([1], np.floating, "f8"), ([1.5], np.uint8 | np.float32, "f4"),
+    ):  # fmt: skip
+        assert decode(encode(value, array[item]), array[item]).dtype == dtype
+    with pytest.raises(ValueUnfit, match="inf"):
+        encode(1e300, np.float32)
+
+
+def test_a_blob_reference_for_a_text_names_its_remedy() -> None:
+    def read(blob: str) -> None: ...
+
+    ref = BlobRef("blob-0", 1, 2)
+    for given in (ref, {"blob": ref}):
+        with pytest.raises(ArgumentsRefused, match=r"str\(ref\)"):
+            Parameters(read).read(decode(encode(given)), None)
