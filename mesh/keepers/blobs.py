@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterable
 from contextlib import aclosing
 from dataclasses import dataclass
 from datetime import timedelta
@@ -21,12 +21,14 @@ from mesh.keepers.download import Download
 from mesh.keepers.errors import BlobDamaged, BlobNotDeleted, KeepersUnreachable
 from mesh.keepers.log import BLOB, FIRST, FOREVER_MS, is_tombstone
 from mesh.keepers.lookup import Lookup, locate
-from mesh.keepers.sources import Bytes, File, Source, Staged, Work, evenly
+from mesh.keepers.sources import Bytes, File, Readable, Source, Staged, Work, as_stream, evenly
 from mesh.keepers.temporary import open_beside
 from mesh.keepers.upload import Upload
 from mesh.keepers.wire import DONE, Extend, Header
 
-Data: TypeAlias = "bytes | bytearray | memoryview | str | os.PathLike[str] | AsyncIterable[bytes]"
+Data: TypeAlias = (
+    "bytes | bytearray | memoryview | str | os.PathLike[str] | Readable | Iterable[bytes] | AsyncIterable[bytes]"
+)
 
 COPIES_MAX = 16
 
@@ -68,7 +70,8 @@ class Blobs:
     async def put(self, data: Data, copies: int = 2, *, keep: float | timedelta | None = None) -> BlobRef:
         """Store ``data`` on ``copies`` members, and return its reference when it is on their disks.
 
-        ``data`` is bytes, the path of a file, or an async iterator of bytes. Data that is already stored is not sent
+        ``data`` is bytes, the path of a file, a binary file object, or a plain or async iterator of bytes. A file
+        object is read from its position on, and stays open. Data that is already stored is not sent
         again. If too few members have free space, fewer copies are made. ``keep`` is the time after which the blob may
         be removed, in seconds or as a ``timedelta``; None keeps it until it is deleted.
 
@@ -79,7 +82,7 @@ class Blobs:
             raise ValueError(f"copies is a number from 1 to {COPIES_MAX}, not {copies!r}")
         if (keep := to_seconds(keep)) is not None and not keep > 0:
             raise ValueError(f"keep is a number of seconds above 0, or None, not {keep!r}")
-        return await self._put(data, copies, keep)
+        return await self._put(as_stream(data), copies, keep)
 
     async def _put(self, data: Data, copies: int, keep: float | None) -> BlobRef:
         keep_ms = FOREVER_MS if keep is None else round(min(keep * 1000, FOREVER_MS))

@@ -16,7 +16,7 @@ from mesh.transport.offload import offloaded
 
 
 class RemoteBlobs(Blobs):
-    """If its member fails, a transfer continues at another one; only an iterator cannot be sent again."""
+    """If its member fails, a transfer continues at another one; an iterator or a file object is not sent again."""
 
     def __init__(self, connection: Callable[[], Connection]) -> None:
         self._connection = connection
@@ -41,7 +41,7 @@ class RemoteBlobs(Blobs):
                         stored = await channel.answer()
                 except Lost:
                     if has_read and isinstance(data, AsyncIterable):
-                        why = "the member failed while it received a blob, and an iterator cannot be read again"
+                        why = "the member failed while it received a blob, and its data cannot be read again"
                         raise MeshUnreachable(why, may_take_effect=True) from None
                     raise
                 return BlobRef(stored["ref"], stored["bytes"], stored["copies"])
