@@ -94,7 +94,7 @@ class CallStream(Wanted, ControlStream, frozen=True, tag="call-stream"):
 
 
 class Drain(ControlRequest, frozen=True, tag="drain"):
-    """Let the agents of a node (default: this one) finish their calls and refuse new ones. ``end`` undoes this."""
+    """Let a node (default: this) finish its calls and steps, move its tasks, and take no more. ``end`` undoes it."""
 
     member: Name | None = None
     end: bool = False

@@ -139,7 +139,7 @@ def call(
       cat arguments.json | gossamer call translate -
     """
     from mesh.cli.offers import Offers
-    from mesh.control.errors import Refused
+    from mesh.control.errors import ControlError, Refused
 
     out, given = Output(json=as_json), read_input(words, files)
     wanted = {"capability": capability, "version": version, "namespace": namespace, "agent": agent}
@@ -163,6 +163,14 @@ def call(
         try:
             send(client, arguments.value)
         except Refused as refused:
+            if refused.kind == "NoHandler" and "node.stream" in refused.text:
+                raise ControlError(
+                    f"{capability!r} yields its answer in parts, and did not run", "add --stream"
+                ) from None
+            if refused.kind == "NoHandler" and "node.request" in refused.text:
+                raise ControlError(
+                    f"{capability!r} returns one answer, and did not run", "leave out --stream"
+                ) from None
             if refused.kind == "NoProvider":
                 refused.remedy = offers.remedy(capability)
             if refused.kind != "BodyInvalid" or arguments.or_text is None:
@@ -183,19 +191,20 @@ def _print_items(out: Output, items: Iterator[Any]) -> None:
 
 @command()
 @click.argument("member", required=False)
-@click.option("--end", is_flag=True, help="Accept calls again.")
+@click.option("--end", is_flag=True, help="Accept calls and tasks again.")
 @click.option(
     "--timeout", type=click.FloatRange(min=0.001, max=86_400), default=300.0, show_default=True,
-    help="Seconds to wait for running calls.",
+    help="Seconds to wait for running calls and steps.",
 )  # fmt: skip
 @node_options
 def drain(
     member: str | None, end: bool, timeout: float, data: Path | None, mesh: str | None, as_json: bool
 ) -> None:  # fmt: skip
-    """Let the agents of MEMBER (default: this node) finish their calls and accept no new ones.
+    """Empty MEMBER (default: this node) of calls and tasks.
 
-    The command returns when the last call has ended. The node stays a member; its agents are listed as in maintenance.
+    Its agents accept nothing new, and its tasks move to other nodes at their next step. The command returns when the
+    running calls and steps have ended. The node stays a member; its agents are listed as in maintenance.
     """
-    with client_of(data, mesh) as client:
+    with client_of(data, mesh, is_any=member is not None) as client:
         client.ask("drain", wait=timeout + 5, member=member, end=end, timeout=timeout)
     Output(json=as_json).value(True, "accepts calls again" if end else "drained: no call is running")

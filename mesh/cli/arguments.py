@@ -6,13 +6,18 @@ import json
 import re
 import shlex
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
+from decimal import Decimal
 from typing import Any
 
 from mesh.cli.schemas import Expected, WrongType
 from mesh.cli.spelling import choices, nearest
-from mesh.cli.values import DEPTH_MAX, parse
+from mesh.cli.values import DEPTH_MAX, Number, ValueUnreadable, parse
 from mesh.control.errors import Misused
+
+NESTING_MAX = 256  # twice what a node takes, and within Python's stack
+WARNINGS_MAX = 3  # about numbers: a file may have thousands of them
 
 _PAIR = re.compile(r"([^\W\d][\w-]*(?:\.[\w-]+)*)(:?)=(.*)", re.DOTALL)
 _STRING_OR_CONSTANT = re.compile(r'"(?:[^"\\]|\\.)*"|(NaN|-?Infinity)')
@@ -90,6 +95,12 @@ class Input:
                 raise Misused(*problem)
         elif isinstance(value, dict):
             warnings += _problems(value, expected, what)  # the agent decides: it may be newer than its listed schema
+        if not isinstance(value, dict):
+            value = _as_expected(value, bare or Expected(), warnings)
+        elif _is_wrapped(value, expected):
+            value = {name: _as_expected(each, expected, warnings) for name, each in value.items()}
+        else:
+            value = _as_expected(value, expected, warnings)
         is_guessed = bool(pairs) and not expected.is_known
         return Reading(value, warnings, is_guessed, self._only_word if is_guessed else None)
 
@@ -99,7 +110,9 @@ class Input:
             warning = f"{what} declares no type, so the answer is a text", "give an object as JSON"
             return Reading(word, [] if expected.is_known else [warning])
         value, pairs = self._split(expected, expected)
-        return Reading(_with_pairs(value, pairs, expected, what) if pairs else value)
+        warnings: list[Complaint] = []
+        value = _with_pairs(value, pairs, expected, what) if pairs else value
+        return Reading(_as_expected(value, expected, warnings), warnings)
 
     @property
     def _only_word(self) -> str | None:
@@ -112,7 +125,7 @@ class Input:
         if self.document is not None:
             value, saved = _read_document(self.document, expected, bare)
         elif words and Pair.of(words[0]) is None:
-            value = read_value(words.pop(0), "VALUE", bare)
+            value = _read_value(words.pop(0), "VALUE", bare)
         for word in words:
             if (pair := Pair.of(word)) is None:
                 remedy = "write each argument as NAME=VALUE, and put a text with spaces in quotes: topic='green tea'"
@@ -124,7 +137,7 @@ class Input:
 
 def read_json(text: str, source: str) -> Any:
     """Parse ``text``, which has to be JSON. Raises ``Misused`` with the place of the error, and ``ValueUnreadable``."""
-    if (value := parse(text)) != text:
+    if (value := parse(text, Number)) != text:
         return value
     try:
         json.loads(text)
@@ -148,9 +161,44 @@ def text_of(content: bytes, source: str) -> str:
     return text.lstrip("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
 
 
-def read_value(text: str, source: str, bare: Expected | None = None) -> Any:
+def read_value(text: str, source: str) -> Reading:
+    """Read a value whose type is not known: JSON, or else a text."""
+    warnings: list[Complaint] = []
+    return Reading(_as_expected(_read_value(text, source, None), Expected(), warnings), warnings)
+
+
+def _as_expected(value: Any, expected: Expected, warnings: list[Complaint], depth: int = 0) -> Any:
+    """``value`` as a node reads it: a ``Decimal`` as the text of its digits, and a time in full."""
+    if depth > NESTING_MAX:
+        raise ValueUnreadable("the value is nested too deeply")
+    if isinstance(value, dict):
+        return {key: _as_expected(each, expected.field(key), warnings, depth + 1) for key, each in value.items()}
+    if isinstance(value, list):
+        return [_as_expected(each, expected.item(at), warnings, depth + 1) for at, each in enumerate(value)]
+    if isinstance(value, str):
+        with suppress(WrongType):  # the agent decides
+            return expected.formatted(value)
+    if type(value) is int and not -(2**63) <= value < 2**64 and expected.is_decimal:
+        return str(value)
+    if not isinstance(value, Number):
+        return value
+    number = float(value)
+    if repr(number) != value.text and expected.is_decimal:
+        return value.text
+    if expected.allows("string") and _loses_digits(value) and len(warnings) < WARNINGS_MAX:
+        warnings.append((f"{value.text:.80} is sent as the float {number!r}", "for a Decimal, put it in double quotes"))
+    return number
+
+
+def _loses_digits(number: Number) -> bool:
+    with suppress(ArithmeticError):  # an exponent beyond that of any Decimal
+        return Decimal(number.text) != Decimal(repr(number))
+    return True
+
+
+def _read_value(text: str, source: str, bare: Expected | None) -> Any:
     """JSON or else a text, unless that cannot be what is expected: 2024 for a text, or "yes" for a boolean."""
-    value = read_json(text, source) if text.lstrip().startswith("{") else parse(text)
+    value = read_json(text, source) if text.lstrip().startswith("{") else parse(text, Number)
     if bare is None or value is None or isinstance(value, dict | list) or bare.fits(value):
         return value
     try:
@@ -173,7 +221,7 @@ def _read_document(document: Document, expected: Expected, bare: Expected | None
         is_text = bare is not None and bare.allows("string")
         if not is_text or nearest(pairs[0].name.partition(".")[0], expected.fields or ()):
             return {}, pairs
-    return read_value(text.removesuffix("\n"), document.source, bare), []
+    return _read_value(text.removesuffix("\n"), document.source, bare), []
 
 
 def _with_pairs(value: Any, pairs: Sequence[Pair], expected: Expected, what: str) -> dict[str, Any]:
@@ -224,17 +272,22 @@ def _read_pair(pair: Pair, expected: Expected, *, is_item: bool) -> Any:
     is_array = start == "[" and expected.is_known and expected.allows("array")
     if pair.is_json or ((is_object or is_array) and not (expected.is_known and expected.allows("string"))):
         return read_json(text, pair.source or f"the value of {pair.name!r}")
-    return expected.read_item(text) if is_item else expected.read(text)
+    value = expected.read_item(text) if is_item else expected.read(text)
+    return expected.formatted(value) if isinstance(value, str) else value
+
+
+def _is_wrapped(value: dict[str, Any], expected: Expected) -> bool:
+    """Whether it is a single model under the name of its parameter, which the schema does not have."""
+    if expected.fields is None or expected.is_parameters or [type(each) for each in value.values()] != [dict]:
+        return False
+    return nearest(next(iter(value)), expected.fields) is None
 
 
 def _problems(value: dict[str, Any], expected: Expected, what: str) -> Iterator[Complaint]:
     """The unknown fields of ``value`` or, if it has none, the missing ones."""
-    if (fields := expected.fields) is None:
+    if (fields := expected.fields) is None or _is_wrapped(value, expected):
         return
     unknown = [name for name in value if name not in fields]
-    is_one_object = [type(each) for each in value.values()] == [dict]
-    if unknown and is_one_object and not expected.is_parameters and nearest(unknown[0], fields) is None:
-        return  # a single model, under the name of its parameter, which the schema does not have
     for name in unknown:
         yield f"{what} has no field {name!r}", choices(name, fields, "fields")
     if not unknown and (missing := [name for name in expected.required if name not in value]):

@@ -28,6 +28,10 @@ class Offers:
         """Ask the node of ``client``."""
         return cls(client.ask("agents", all_versions=True), kind, namespace, agent)
 
+    def of_agent(self, agent: str | None) -> Offers:
+        """Only those of the agents with this name. None means all."""
+        return Offers(self._all, self._kind, self._namespace, agent)
+
     def _offers(self) -> Iterator[tuple[str, dict[str, Any]]]:
         for agent in self._agents:
             if self._kind == "tasks" and "task_versions" in agent:  # an older node lists one version of each task
@@ -35,8 +39,8 @@ class Offers:
             else:
                 yield from agent[self._kind].items()
 
-    def has(self, name: str) -> bool:
-        return any(each == name for each, _ in self._offers())
+    def has(self, name: str, version: str | None = None) -> bool:
+        return any(each == name and (not version or offer["version"] == version) for each, offer in self._offers())
 
     def expected(self, name: str, version: str | None) -> Expected:
         """The arguments that some function with this name and version takes."""
@@ -49,6 +53,11 @@ class Offers:
         here = [each for each in self._all if each["namespace"] == self._namespace]
         if self._agent is not None and here and not self._agents:
             return choices(self._agent, sorted(each["name"] for each in here), "agents")
+        if self.has(name):
+            versions = sorted({offer["version"] or "none" for each, offer in self._offers() if each == name})
+            return f"its versions are: {', '.join(versions)}"
+        if self._agent is not None and (others := sorted(each["name"] for each in here if name in each[self._kind])):
+            return choices(self._agent, others, "agents that offer it")
         if any(name in each[other] for each in self._agents):
             return text
         namespaces = sorted({each["namespace"] for each in self._all} - {self._namespace})

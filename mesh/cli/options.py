@@ -112,8 +112,11 @@ def join_arguments() -> list[str]:
     return [*words, "--secret-file", str(file)] if words and (file := meta["gossamer.secret_file"]) else words
 
 
-def client_of(data: Path | None, mesh: str | None) -> Any:
-    """The connection of the current command: to the member of ``--join``, or to a node on this machine."""
+def client_of(data: Path | None, mesh: str | None, *, is_any: bool = False) -> Any:
+    """The connection of the current command: to the member of ``--join``, or to a node on this machine.
+
+    ``is_any``: any member of the mesh will do, as it does for the commands in ``ANY_NODE``.
+    """
     ctx = click.get_current_context(silent=True)
     if ctx is not None and (join := ctx.meta.get("gossamer.join")):
         from mesh.remote.control import RemoteControl
@@ -123,7 +126,8 @@ def client_of(data: Path | None, mesh: str | None) -> Any:
         return RemoteControl(join, mesh or "default", ctx.meta["gossamer.secret_file"])
     from mesh.control.connection import connect
 
-    return connect(data, mesh, is_any=ctx is not None and ctx.find_root().invoked_subcommand in ANY_NODE)
+    is_any = is_any or (ctx is not None and ctx.find_root().invoked_subcommand in ANY_NODE)
+    return connect(data, mesh, is_any=is_any)
 
 
 def complete_key(ctx: click.Context, _: click.Parameter, incomplete: str) -> list[str]:

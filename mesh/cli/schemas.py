@@ -8,8 +8,9 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from mesh.cli.formats import FORMATS, in_format
 from mesh.cli.spelling import choices
-from mesh.cli.values import parse, to_json
+from mesh.cli.values import Number, parse, to_json
 
 OPTIONS_MAX = 1000  # parts of a schema that are read for one value; a peer wrote it, and it may refer to itself
 BOOLEANS = {
@@ -18,7 +19,7 @@ BOOLEANS = {
 }
 PARAMETERS = "Arguments"  # the title of a function's parameters; a single model has its own name there
 
-_KINDS = {bool: "boolean", int: "integer", float: "number", str: "string", list: "array", dict: "object"}
+_KINDS = {bool: "boolean", int: "integer", float: "number", Number: "number", list: "array", dict: "object"}
 _WORDS = {
     "boolean": "true or false", "integer": "an integer", "number": "a number", "string": "a text",
     "array": "a JSON array", "object": "a JSON object", "null": "null",
@@ -109,6 +110,34 @@ class Expected:
     def items(self) -> Expected:
         """What is expected of the items of an array."""
         return self._of_parts((each.get("items"), root) for each, root in self.options if "array" in _kinds(each))
+
+    def item(self, at: int) -> Expected:
+        """What is expected of one item of an array, which may be a tuple."""
+        parts = []
+        for each, root in self.options:
+            if "array" in _kinds(each):
+                first = found if isinstance(found := each.get("prefixItems"), list) else []
+                parts.append((first[at] if at < len(first) else each.get("items"), root))
+        return self._of_parts(parts)
+
+    @property
+    def _texts(self) -> list[dict[str, Any]]:
+        return [each for each, _ in self.options if "string" in _kinds(each)]
+
+    @property
+    def is_decimal(self) -> bool:
+        """Whether a text is read as a ``Decimal``."""
+        return bool(self._texts) and all(each.get("format") == "decimal" for each in self._texts)
+
+    def formatted(self, text: str) -> str:
+        """``text`` as its type is written, such as a time with its seconds. Raises ``WrongType``."""
+        names = [str(each.get("format")) for each in self._texts]
+        if not names or not FORMATS.keys() >= {*names}:
+            return text
+        for name in names:
+            if (found := in_format(text, name)) is not None:
+                return found
+        raise WrongType(f"takes {' or '.join(FORMATS[name].words for name in dict.fromkeys(names))}, not {text!r:.80}")
 
     def fits(self, value: Any) -> bool:
         """Whether ``value`` has one of the types. What it contains is not checked."""

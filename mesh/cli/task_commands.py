@@ -68,7 +68,8 @@ def submit(
     out, given, later = Output(json=as_json), read_input(words, files), {} if start is None else read_start(start)
     with client_of(data, mesh) as client:
         offers = Offers.ask(client, "tasks", namespace)
-        expected = offers.expected(name, version)
+        chosen = offers.of_agent(agent)
+        expected = (chosen if chosen.has(name) else offers).expected(name, version)
         arguments = given.as_arguments(expected, f"the task {name!r}")
         found = _ask(
             client, "task-submit-2" if later or agent else "task-submit", name=name, arguments=arguments.value, key=key,
@@ -77,8 +78,9 @@ def submit(
         out.value(found, found["id"])
         for warning in arguments.warnings:
             complain(*warning)
-        if not offers.has(name) and found["state"] not in ENDS:
-            complain(f"no agent offers the task {name!r}, so it waits for one", offers.remedy(name))
+        if not chosen.has(name, version) and found["state"] not in ENDS:
+            named, of = f" named {agent!r}" if agent else "", f" in version {version!r}" if version else ""
+            complain(f"no agent{named} offers the task {name!r}{of}, so it waits for one", chosen.remedy(name))
         if arguments.is_guessed:
             complain(
                 f"the types of its fields are not known, so the arguments are {to_json(arguments.value):.200}",
@@ -90,7 +92,8 @@ def submit(
 
 
 @task.command(name="list")
-@click.option("--state", default=None, help="Only those in this state.")
+@click.option("--state", "states", multiple=True, help="Only those in this state. May be repeated.")
+@click.option("--open", "is_open", is_flag=True, help="Only those that have not ended.")
 @click.option("--version", default=None, help="Only those that began with this version; '' for those without one.")
 @click.option("--name", default=None, help="Only tasks of this name.")
 @click.option("--namespace", default=None, help="Only tasks in this namespace.")
@@ -101,8 +104,8 @@ def submit(
 )  # fmt: skip
 @node_options
 def list_(
-    state: str | None, version: str | None, name: str | None, namespace: str | None, since: str | None,
-    limit: int | None, data: Path | None, mesh: str | None, as_json: bool,
+    states: tuple[str, ...], is_open: bool, version: str | None, name: str | None, namespace: str | None,
+    since: str | None, limit: int | None, data: Path | None, mesh: str | None, as_json: bool,
 ) -> None:  # fmt: skip
     """List tasks of all nodes, the newest first."""
     from mesh.cli import task_list
@@ -111,13 +114,16 @@ def list_(
     if limit is None and not as_json and sys.stdout.isatty():
         limit = task_list.TERMINAL_ROWS
     filters = task_list.Filters(
-        state=None if state is None else task_list.read_state(state),
+        states=tuple(dict.fromkeys(map(task_list.read_state, states))),
+        is_open=is_open,
         name=name,
         namespace=namespace,
         version=version,
         since_ms=None if since is None else read_since(since),
         limit=limit or None,
     )
+    if is_open and (ended := [each for each in filters.states if each in ENDS]):
+        raise click.UsageError(f"a {ended[0]} task has ended, so it is never open: leave out --open or that --state")
     with client_of(data, mesh) as client:
         task_list.print_tasks(client, Output(json=as_json), filters)
 
@@ -126,7 +132,10 @@ def list_(
 @_id
 @node_options
 def show(id: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """Show all that is known of a task: why it waits, its timeline and children, what failed, what came out."""
+    """Show all that is known of a task.
+
+    This is why it waits, its result or its last traceback, its timeline, and the tree of its children.
+    """
     from mesh.cli.task_details import print_details
 
     out = Output(json=as_json)
@@ -231,9 +240,11 @@ def resolve(
 
     if (result is not None) == run_again:
         raise click.UsageError("give either --result VALUE or --run-again")
-    value = None if result is None else read_value(result, "--result")
+    reading = read_value("null" if result is None else result, "--result")
     with client_of(data, mesh) as client:
-        found = _ask(client, "task-resolve", id=id, step=step, result=value, run_again=run_again, by=by)
+        found = _ask(client, "task-resolve", id=id, step=step, result=reading.value, run_again=run_again, by=by)
+    for warning in reading.warnings:
+        complain(*warning)
     Output(json=as_json).value(found, "the step runs again" if run_again else "the task continues with this result")
 
 

@@ -12,6 +12,7 @@ from mesh.cli.values import escape, show_lines
 PROVISIONAL = "only a minority of the task's keepers has this end; it may change when the others are reached"
 VALUE_CHARS_MAX = 2000  # of a value: about one screen
 INDENT = 11
+RETRY_IN_PYTHON = "; `await task.retry()` sends it again"  # each failed child adds it to the error of its parent
 
 _VALUES = ("arguments", "data", "result")
 _SHOWN_APART = ("question", "data", "questions", "provisional", "unresolved", "timeline", "children")
@@ -24,6 +25,10 @@ def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None
             continue
         if field == "attempts":
             value = "; ".join(each["error"] for each in value)
+            if value == task.get("error"):
+                continue
+        if field in ("error", "attempts"):
+            value = value.replace(RETRY_IN_PYTHON, "")
         elif field == "state" and task.get("provisional"):
             value = f"{value} (provisional: {PROVISIONAL})"
         _print_field(out, field, value)

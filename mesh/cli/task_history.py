@@ -66,6 +66,9 @@ def _duration(ms: int | None) -> str:
 def _branches(children: list[dict[str, Any]] | None, indent: str) -> Iterator[str]:
     for number, child in enumerate(children or (), 1):
         is_last = number == len(children or ())
+        words: tuple[Any, ...]
         words = child["name"], f"({child['task']})", child["id"], child["state"], child["detached"] and "detached"
+        if child["children"] is None:
+            words += ("[not read: it may have children]",)
         yield f"{indent}{'└─' if is_last else '├─'} {escape(' '.join(filter(None, words)))}"
         yield from _branches(child["children"], indent + ("   " if is_last else "│  "))

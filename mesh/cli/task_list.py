@@ -12,7 +12,7 @@ import click
 from mesh.cli.output import Output, complain
 from mesh.cli.spelling import choices, nearest
 from mesh.control.connection import TASK_WAIT_S
-from mesh.tasks.status import State
+from mesh.tasks.status import ENDED, State
 
 TERMINAL_ROWS = 50  # about one screen; programs that read a pipe or JSON get all rows
 TERMINAL_ID_CHARS = 10  # commands take the beginning of an id; among a million tasks this one is unique enough
@@ -35,9 +35,10 @@ def read_state(typed: str) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Filters:
-    """Which tasks to list. None means all."""
+    """Which tasks to list. None and no states mean all."""
 
-    state: str | None = None
+    states: tuple[str, ...] = ()
+    is_open: bool = False
     name: str | None = None
     namespace: str | None = None
     version: str | None = None
@@ -45,37 +46,39 @@ class Filters:
     limit: int | None = None
 
     @property
-    def request(self) -> dict[str, Any]:
-        """The fields of "task-list". A node cannot filter by version, so it must not cut the list before that."""
+    def requests(self) -> list[dict[str, Any]]:
+        """The fields of one "task-list" for each state. A node cannot filter by version, so it must not cut the list
+        before that."""
         limit = self.limit if self.version is None else None
-        return {
-            "state": self.state, "name": self.name, "namespace": self.namespace, "since_ms": self.since_ms,
-            "limit": limit,
-        }  # fmt: skip
+        fields = {"name": self.name, "namespace": self.namespace, "since_ms": self.since_ms, "limit": limit}
+        return [{**fields, "state": each} for each in self.states] or [{**fields, "is_open": self.is_open}]
 
-    def apply(self, found: dict[str, Any]) -> tuple[list[dict[str, Any]], bool]:
+    def apply(self, *answers: dict[str, Any]) -> tuple[list[dict[str, Any]], bool]:
         """Return the rows to show, and whether the limit left some out. An older node ignores all filters."""
-        wanted = {"state": self.state, "name": self.name, "namespace": self.namespace, "version": self.version}
+        newest = {row["id"]: row for found in answers for row in found["tasks"]}
+        wanted = {"name": self.name, "namespace": self.namespace, "version": self.version}
         rows = [
             row
-            for row in found["tasks"]
+            for row in sorted(newest.values(), key=lambda row: -row["at_ms"])
             if all(each in (None, row[field] or "") for field, each in wanted.items())
+            and (not self.states or row["state"] in self.states)
+            and not (self.is_open and row["state"] in ENDED)
             and (self.since_ms is None or row["at_ms"] >= self.since_ms)
         ]
         shown = rows[: self.limit]
-        return shown, len(shown) < len(rows) or bool(found.get("has_more"))
+        return shown, len(shown) < len(rows) or any(found.get("has_more") for found in answers)
 
 
 def print_tasks(client: Any, out: Output, filters: Filters) -> None:
     """Print the table, and on standard error why it may be incomplete."""
-    found = client.ask("task-list", wait=TASK_WAIT_S, **filters.request)
-    rows, has_more = filters.apply(found)
+    answers = [client.ask("task-list", wait=TASK_WAIT_S, **each) for each in filters.requests]
+    rows, has_more = filters.apply(*answers)
     out.table([_cells(row, is_terminal=sys.stdout.isatty()) for row in rows], COLUMNS, full=rows)
     if has_more:
         complain(f"the list is incomplete: it has only the newest {len(rows)}", "raise --limit; --limit 0 lists all")
-    if found["silent"]:
+    if silent := dict.fromkeys(name for found in answers for name in found["silent"]):
         complain(
-            f"the list may be incomplete: no answer of {', '.join(found['silent'])}",
+            f"the list may be incomplete: no answer of {', '.join(silent)}",
             "there may be other tasks that only they know of",
         )
     if filters.name is not None and not rows:

@@ -24,7 +24,10 @@ ACTIVE = ("initializing", "processing", "checkpointing")
 @click.option("--once", is_flag=True, help="Print it once, and end.")
 @node_options
 def top(every: float, once: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """Show nodes, agents, and tasks that run and wait, until Ctrl-C."""
+    """Show nodes, agents, and tasks that run and wait, until Ctrl-C.
+
+    Tasks that have ended are counted only if they were submitted within the last hour.
+    """
     out = Output(json=as_json)
     with client_of(data, mesh) as client, suppress(KeyboardInterrupt):
         for seen in views(client, every):
@@ -38,11 +41,15 @@ def top(every: float, once: bool, data: Path | None, mesh: str | None, as_json: 
 def views(client: Any, every: float) -> Iterator[dict[str, Any]]:
     """Yield a snapshot every ``every`` seconds. ``ended_per_s`` is the rate of tasks that ended since the last one."""
     ended: set[str] | None = None
+    were_open: set[str] = set()
     while True:
         members, agents = client.ask("members"), client.ask("agents")
         lists = client.ask("task-list", is_open=True), client.ask("task-list", since_ms=read_since(RECENT))
         tasks = {each["id"]: each for found in lists for each in found["tasks"]}.values()
         over = {each["id"] for each in tasks if each["state"] in ("completed", "failed", "canceled", "rejected")}
+        are_open = {each["id"] for each in tasks} - over
+        if not any(found["silent"] for found in lists):
+            over |= were_open - are_open  # an older task is in neither list once it has ended
         active = Counter(each["node"] for each in tasks if each["state"] in ACTIVE)
         yield {
             "nodes": [
@@ -56,7 +63,7 @@ def views(client: Any, every: float) -> Iterator[dict[str, Any]]:
             ],
             "ended_per_s": 0.0 if ended is None else round(len(over - ended) / every, 1),
         }  # fmt: skip
-        ended = over
+        ended, were_open = over, are_open
         asyncio.run(asyncio.sleep(every))
 
 
@@ -71,4 +78,4 @@ def show(out: Output, seen: dict[str, Any]) -> None:
         states = list(dict.fromkeys(state for each in seen["tasks"] for state in each if state != "name"))
         out.note("")
         out.table([dict.fromkeys(states, 0) | each for each in seen["tasks"]], ("name", *states))
-        out.note(f"\n{seen['ended_per_s']:g} tasks ended a second")
+        out.note(f"\n{seen['ended_per_s']:g} tasks ended a second. Ended tasks count if submitted within {RECENT}.")

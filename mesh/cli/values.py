@@ -20,14 +20,21 @@ class ValueUnreadable(ValueError):
     """VALUE looks like a tagged value, but is invalid. Nothing was sent."""
 
 
-def parse(text: str) -> Any:
+class Number(float):
+    """A JSON number with a fraction or an exponent. ``text`` has the digits that were typed."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+
+
+def parse(text: str, number: type[float] = float) -> Any:
     """Parse ``text`` as JSON, or return it unchanged if it is not JSON.
 
     ``{"$bytes": BASE64}`` is bytes. NaN and Infinity are no JSON, hence plain strings. Raises ``ValueUnreadable``
     for a ``$bytes`` whose base64 is broken, and for JSON nested too deeply to be meant.
     """
     try:
-        return json.loads(text, object_hook=_tagged, parse_constant=_no_constant)
+        return json.loads(text, object_hook=_tagged, parse_constant=_no_constant, parse_float=number)
     except json.JSONDecodeError:
         return text
     except _NotJson:

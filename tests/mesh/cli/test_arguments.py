@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import date
+from datetime import date, datetime, time
 from decimal import Decimal
 from typing import Any, Literal
 
@@ -178,3 +178,31 @@ def test_no_schema_of_a_peer_causes_a_traceback(schema: Any, words: list[str]) -
         for each in (part, {"type": "object", "properties": {"a": part}, "$defs": {"a": part}}):
             with suppress(Misused, ValueUnreadable):
                 Input(words).as_arguments(Expected.of(each), "it")
+
+
+def book(
+    when: datetime | None = None, at: dict[str, list[time]] | None = None, sums: tuple[float, Decimal] = (0, 0)
+): ...
+
+
+@settings(max_examples=30)
+@given(st.decimals(allow_nan=False, allow_infinity=False))
+def test_a_decimal_in_json_keeps_its_digits(number: Decimal) -> None:
+    for word in (f'{{"sums": [0.10, {number}]}}', f"sums=[0.10, {number}]"):
+        assert received(book, word) == {"sums": (0.1, number)}
+
+
+def test_digits_that_are_lost_for_an_unknown_type_are_reported() -> None:
+    reading = read(order, '{"zip": "1", "other": [1.10, 12345678901234567.89]}')
+    assert [text.split()[0] for text, _ in reading.warnings] == ["12345678901234567.89"]
+    assert [*map(type, reading.value["other"])] == [float, float]
+
+
+def test_a_time_may_be_short_and_a_wrong_one_is_not_sent() -> None:
+    for text in ("2026-01-31T14:00", "2026-01-31 14:00+01:00", "2026-01-31", "2026-01-31T14:00:01Z"):
+        for word in (f"when={text}", json.dumps({"when": text})):
+            assert received(book, word) == {"when": datetime.fromisoformat(text)}
+    assert received(book, "at.a=14:00") == {"at": {"a": [time(14)]}}
+    assert received(report, "topic=2026-01-31T14:00") == {"topic": "2026-01-31T14:00"}
+    with pytest.raises(Misused, match="a time such as"):
+        read(book, "when=tomorrow")

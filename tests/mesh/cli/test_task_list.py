@@ -51,12 +51,12 @@ def test_states() -> None:
 
 def test_the_list_of_an_older_node_is_filtered_and_then_cut() -> None:
     for limit, ids, has_more in ((2, ["t1", "t3"], True), (3, ["t1", "t3", "t5"], False)):
-        rows, is_cut = Filters(state="failed", since_ms=NOW_MS - 5000, limit=limit).apply({"tasks": ROWS})
+        rows, is_cut = Filters(states=("failed",), since_ms=NOW_MS - 5000, limit=limit).apply({"tasks": ROWS})
         assert ([each["id"] for each in rows], is_cut) == (ids, has_more)
 
 
 def test_a_node_cuts_the_list_only_if_it_knows_all_filters() -> None:
-    assert (Filters(limit=2).request["limit"], Filters(limit=2, version="1").request["limit"]) == (2, None)
+    assert [Filters(limit=2, version=each).requests[0]["limit"] for each in (None, "1")] == [2, None]
     assert Filters(limit=2).apply({"tasks": ROWS[:2], "has_more": True})[1]
 
 

@@ -4,6 +4,7 @@
 
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from decimal import Decimal
 from pathlib import Path
 from typing import Annotated, Any, Generic, Literal, TypeVar
 
@@ -12,6 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh.agents.parameters import ArgumentsRefused, Parameters, plain, schema_of
+from mesh.cli.arguments import Input
+from mesh.cli.schemas import Expected
 from mesh.tasks.failures import describe, rebuild
 from mesh.tasks.values import ValueUnfit, answer_schema, check_answer, decode, encode, fingerprint
 
@@ -284,3 +287,21 @@ def test_a_large_validation_error_keeps_its_class() -> None:
     with pytest.raises(pydantic.ValidationError) as raised:
         Numbers([{"cents": "x" * 5000, "other": list(range(500))}] * 500)
     assert type(rebuild(describe(raised.value))) is pydantic.ValidationError
+
+
+@pytest.mark.parametrize(("kind", "extra"), [(bytes, b"\xff"), (float, float("inf")), (dict[int, str], {1: "a"})])
+def test_a_strict_model_stays_strict_with_what_json_lacks(kind: Any, extra: Any) -> None:
+    inner = pydantic.create_model("Inner", __base__=Strict, extra=(kind, ...), aware=(pydantic.AwareDatetime, ...))
+    outer = pydantic.create_model("Outer", __base__=Strict, items=(tuple[inner, ...], ...))
+    one = inner(at=NOW, pair=(1, 2), extra=extra, aware=NOW)
+    for value in (one, outer(at=NOW, pair=(3, 4), items=(one,))):
+        assert decode(encode(value, type(value)), type(value)) == value
+    for wrong in ({"pair": ["1", 2]}, {"at": 5}):
+        with pytest.raises(ValueUnfit, match="does not fit"):
+            encode(plain(one) | wrong, inner)
+
+
+def test_a_decimal_of_a_model_keeps_the_digits_that_were_typed() -> None:
+    model = pydantic.create_model("Price", amount=(Decimal, ...))
+    reading = Input(['{"amount": 12345678901234567.89}']).as_arguments(Expected.of(schema_of(model)), "it")
+    assert decode(encode(reading.value), model).amount == Decimal("12345678901234567.89")
