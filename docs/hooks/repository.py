@@ -12,7 +12,7 @@ from typing import Any
 from mkdocs.structure.files import File, Files
 
 ROOT = Path(__file__).resolve().parents[2]
-LANGUAGES = {".py": "python", ".toml": "toml", ".txt": "text"}
+LANGUAGES = {".html": "html", ".py": "python", ".toml": "toml", ".txt": "text"}
 
 
 def on_files(files: Files, config: Any) -> None:

@@ -104,12 +104,13 @@ class Runner:
         """Return the request handler for ``function``."""
         return partial(self._stream if function.is_stream else self._answer, function)
 
-    async def _refusal(self, function: Function, sender: NodeId) -> str | None:
+    async def _refusal(self, function: Function, request: Request[Any]) -> str | None:
         """Return the reason to refuse a call now, or None."""
         if self._is_warm and not self._started.is_set():
             await self._started.wait()
-        if self.agent.callers is not None and not may_call(self._agents_of(sender), self.entry()):
-            return f"the agent {self.agent.name!r} may be called by {', '.join(self.agent.callers)} only"
+        is_restricted = self.agent.callers is not None and not _is_external(request)
+        if is_restricted and not may_call(self._agents_of(request.sender), self.entry()):
+            return f"the agent {self.agent.name!r} may be called by {', '.join(self.agent.callers or ())} only"
         if self.state != "active":
             return f"the agent {self.agent.name!r} is in {self.state}"
         if not (self._is_warm and self._is_healthy):
@@ -121,7 +122,7 @@ class Runner:
         return None
 
     async def _answer(self, function: Function, request: Request[Any]) -> list[Any]:
-        if (refusal := await self._refusal(function, request.sender)) is not None:
+        if (refusal := await self._refusal(function, request)) is not None:
             return as_body(Answer(FULL, refusal, self.running))
         self._begin(function)
         thread_ends: list[asyncio.Future[None]] = []
@@ -139,7 +140,7 @@ class Runner:
                 self._end(function)
 
     async def _stream(self, function: Function, request: Request[Any]) -> AsyncGenerator[Any, None]:
-        if (refusal := await self._refusal(function, request.sender)) is not None:
+        if (refusal := await self._refusal(function, request)) is not None:
             yield as_body(Answer(FULL, refusal, self.running))
             return
         self._begin(function)
@@ -272,6 +273,13 @@ class Runner:
                 self.agent.name,
             )
         return await threads.call(_on_loop, (work,), {})
+
+
+def _is_external(request: Request[Any]) -> bool:
+    try:
+        return msgspec.convert(request.body, Ask).is_external
+    except msgspec.ValidationError:
+        return False
 
 
 def _read(function: Function, request: Request[Any]) -> tuple[Call, dict[str, Any]]:

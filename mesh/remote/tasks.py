@@ -2,27 +2,33 @@
 
 from __future__ import annotations
 
+import asyncio
 import builtins
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
 import msgspec
 from msgspec import Raw
+from msgspec.structs import replace
 
 from mesh.base.durations import to_seconds
+from mesh.records.errors import NoQuorum, NotWritten
 from mesh.remote.connection import Connection
 from mesh.tasks import values
-from mesh.tasks.client_requests import List, Load, Note, Now, Read, Steer, Submit, View
+from mesh.tasks.client_requests import List, Load, Note, Now, PlanTask, Read, Steer, Submit, View
 from mesh.tasks.entries import AnyEntry, Command, decode, encode, large_of
 from mesh.tasks.handle import PATIENCE_S, TaskHandle
 from mesh.tasks.journal import Source
 from mesh.tasks.listing import TaskList, TaskSummary
 from mesh.tasks.reasons import Reasons
 from mesh.tasks.status import Status
-from mesh.tasks.submission import prepare
+from mesh.tasks.submission import Plan, Submission, prepare
 from mesh.transport.base import MILLISECOND
 from mesh.transport.identity import NodeId
+
+PLANS_MAX, PLAN_AGAIN_S = 16, 0.1  # for one task, with growing pauses: as long in all as a node tries
 
 
 class RemoteSource:
@@ -135,11 +141,21 @@ class RemoteTasks(Reasons):
         return int(await self._connection().ask(Now(since_ms)))
 
     async def submit(self, name: str | Callable[..., Any], arguments: Any, **options: Any) -> TaskHandle:
-        """The id is chosen here, so that another member finds the task if the first one fails."""
+        """One member decides where the task is stored, and any member may then store it there."""
         submission, returns = prepare(name, arguments, **options, by=self.name, id=self.new_id())
-        connection = self._connection()
+        connection, plan, outline = self._connection(), None, replace(submission, stored=b"")
+        for number in range(1, PLANS_MAX + 1):
+            plan = msgspec.msgpack.decode(await connection.ask(PlanTask(outline, plan)), type=Plan | None)
+            with suppress(NotWritten):  # its keepers stop or are full, and no other member has received this plan
+                return await self._create(connection, replace(submission, plan=plan), returns)
+            await asyncio.sleep(PLAN_AGAIN_S * number)
+        raise NoQuorum(submission.id or "", {}, "a new task", may_take_effect=True)
+
+    async def _create(self, connection: Connection, submission: Submission, returns: Any) -> TaskHandle:
         for attempt in connection.attempts():
             with attempt:
+                if attempt.was_sent and (plan := submission.plan) is not None:
+                    submission = replace(submission, plan=replace(plan, place=replace(plan.place, is_repeat=True)))
                 async with connection.open(Submit(submission, is_first=not attempt.was_sent)) as channel:
                     id, copies, view = await channel.answer()
                 source = RemoteSource(self._connection, id)

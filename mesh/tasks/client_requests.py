@@ -22,7 +22,7 @@ from mesh.tasks.format_2 import Format2Source
 from mesh.tasks.handle import new_source
 from mesh.tasks.history import History
 from mesh.tasks.journal import Source
-from mesh.tasks.submission import Submission
+from mesh.tasks.submission import Plan, Submission
 
 READERS_MAX = 50_000  # of all clients of a member; the one that was used longest ago is dropped
 PART_BYTES = 1 << 20  # of a large value in one message
@@ -91,6 +91,21 @@ class TaskRequest(ControlRequest, frozen=True):
 
     id: str
     reader: str
+
+
+class PlanTask(ControlRequest, frozen=True, tag="client-plan"):
+    """The first step of a submit: answered with a ``Plan`` or None. ``failed``: one that found no majority."""
+
+    for_clients = True
+
+    submission: Submission
+    failed: Plan | None
+
+    async def answer(self, node: CoreNode) -> Any:
+        engine = TasksExtension.of(node).engine
+        if self.failed is not None:
+            await engine.store.records.withdraw(self.failed.place)
+        return msgspec.msgpack.encode(await engine.plan(self.submission))
 
 
 class Submit(ControlRequest, frozen=True, tag="client-submit"):

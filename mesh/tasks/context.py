@@ -193,7 +193,7 @@ class TaskContext(BaseTaskContext):
             handle = ChildHandle[Any](children, operation.name, returns, partial(self._join, operation.name, prepared))
             return Blocking(handle, threads.RunningLoop()) if is_in_thread else handle
 
-        return self._operate(prepared.name if name is None else name, submit, arguments)
+        return self._operate(prepared.name if name is None else name, submit, arguments, is_child=True)
 
     def _join(self, child: str, prepared: Submission, returns: Any) -> Pending:
         attempt, thread = self._attempt, threads.waiting_thread()
@@ -358,12 +358,17 @@ class TaskContext(BaseTaskContext):
         return self._operate(name, work, (arguments, named))
 
     def _operate(
-        self, name: str | Callable[[], str], work: Callable[[Operation], Pending], arguments: Any = None
+        self,
+        name: str | Callable[[], str],
+        work: Callable[[Operation], Pending],
+        arguments: Any = None,
+        *,
+        is_child: bool = False,
     ) -> Pending:
         """Begin an operation; in a plain function, return its result. Whether it cleans up is seen here, in the
         caller's frame."""
         attempt, digest = self._attempt, digest_of(arguments) if self._is_restored_read else None
-        run = partial(self._run, name, work, digest=digest)
+        run = partial(self._run, name, work, digest=digest, is_child=is_child)
         if not self._is_plain:
             pending = run(attempt.why is not None and attempt.is_cleanup(sys.exception()))
             if asyncio._get_running_loop() is None and (step := STEP.get()) is not None:
@@ -388,6 +393,7 @@ class TaskContext(BaseTaskContext):
         work: Callable[[Operation], Pending],
         is_cleanup: bool,
         digest: int | None = None,
+        is_child: bool = False,
     ) -> Any:
         attempt = self._attempt
         if name is _unnamed:
@@ -397,7 +403,7 @@ class TaskContext(BaseTaskContext):
         if callable(name):
             key = name()
         elif digest is not None and STEP.get() is None:
-            key = attempt.reuse.use(name, digest, attempt.status)
+            key = attempt.reuse.use(name, digest, attempt.status, is_child=is_child)
         else:
             key = attempt.names.use(name, STEP.get())
         if len(attempt.names) == STEPS_WARNED:

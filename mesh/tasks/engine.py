@@ -28,7 +28,7 @@ from mesh.tasks.reasons import Reasons
 from mesh.tasks.schedule import Schedule
 from mesh.tasks.status import Status
 from mesh.tasks.store import TaskStore
-from mesh.tasks.submission import Submission, prepare
+from mesh.tasks.submission import Plan, Submission, prepare
 from mesh.tasks.wire import id_of
 from mesh.tasks.worker import Worker
 
@@ -114,17 +114,19 @@ class Engine(Reasons):
         id = (submission.id or self.new_id()) if key is None else id_of(namespace, name, key)
         if not is_admitted:
             self.admit(namespace, id)
-        start_ms = until_ms = None
-        if submission.ttl_ms or submission.delay_ms or submission.start_ms is not None or submission.agent:
+        at_ms, start_ms, until_ms = self._context.now_ms() if submission.at_ms is None else submission.at_ms, None, None
+        if (plan := submission.plan) is not None:
+            at_ms, start_ms, until_ms = plan.at_ms, plan.start_ms, plan.until_ms
+        elif submission.ttl_ms or submission.delay_ms or submission.start_ms is not None or submission.agent:
             start_ms, until_ms = await self._times(submission)
         version = submission.version
-        if version == "" and self.store._needs_format_2(namespace, name):
+        if version == "" and plan is None and self.store._needs_format_2(namespace, name):
             version = None  # an older member cannot ask for the function without a version
         entry = Submitted(
             name=name,
             namespace=namespace,
             stored=Raw(submission.stored),
-            at_ms=self._context.now_ms() if submission.at_ms is None else submission.at_ms,
+            at_ms=at_ms,
             by=submission.by or self.name,
             priority=submission.priority,
             version=version,
@@ -139,7 +141,8 @@ class Engine(Reasons):
         source, copies, is_new = await self.store.create(
             id,
             entry,
-            is_unique=key is not None or submission.id is not None,
+            is_unique=key is not None or (submission.id is not None and plan is None),
+            place=None if plan is None else plan.place,
             is_scheduled=submission.at_ms is not None or (is_first and key is None),
         )
         self._submitted.add()
@@ -154,6 +157,17 @@ class Engine(Reasons):
             ):
                 raise KeyTaken(key, id)
         return handle
+
+    async def plan(self, submission: Submission) -> Plan | None:
+        """Decide where and when, without creating anything. None if the task needs format 2, which has no such record.
+        The submission has a key or an id."""
+        name, namespace, key = submission.name, submission.namespace, submission.key
+        start_ms, until_ms = await self._times(submission)
+        if self.store._needs_format_2(namespace, name):
+            return None
+        id = submission.id or "" if key is None else id_of(namespace, name, key)
+        at_ms = await self.now_ms()
+        return Plan(self.store.records.place(id), at_ms, start_ms, until_ms)
 
     async def _times(self, submission: Submission) -> tuple[int | None, int | None]:
         """When it may start, and when it expires, by the shared clock."""

@@ -6,6 +6,7 @@ nothing. A call is taken for a second use if the function has read ``ctx.restore
 
 from __future__ import annotations
 
+import logging
 from typing import Any
 from zlib import crc32
 
@@ -15,6 +16,8 @@ from mesh.tasks.status import Status
 
 ITEMS_MAX, DEPTH_MAX, CHARS_MAX = 16, 4, 1000  # of the arguments, only so much is compared
 
+log = logging.getLogger("gossamer.tasks")
+
 
 class NameReuse:
     """The digests of the arguments of one attempt's calls, until a checkpoint records them."""
@@ -23,16 +26,20 @@ class NameReuse:
         self._names = names
         self._digests: dict[str, int] = {}
 
-    def use(self, name: str, digest: int, status: Status) -> str:
-        """As ``Names.use``, for a call outside of steps."""
+    def use(self, name: str, digest: int, status: Status, *, is_child: bool) -> str:
+        """As ``Names.use``, for a call outside of steps. A step only gets a warning: its arguments may rightly vary."""
         operation = self._names.use(name, None)
         while status.digests.get(operation, digest) != digest and operation in status.outcomes:
             if not status.has_failed(operation) or operation in status.begun:
-                raise NameInUse(
+                reuse = NameInUse(
                     f"the step {name!r} was used already before the last checkpoint, with other arguments: give each "
                     f"its own name, as in f'{name}-{{i}}'; a question and a child take `name=`. If it is the same "
                     "step, call it before you read `ctx.restored`"
                 )
+                if is_child:
+                    raise reuse
+                log.warning("the task %s gets a recorded result that may be wrong: %s", status.id, reuse)
+                break
             self._names.fail(operation)
             operation = self._names.use(name, None)
         if status.digests.get(operation) != digest:

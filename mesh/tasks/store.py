@@ -20,7 +20,7 @@ from mesh.records.labels import Query
 from mesh.records.log import birth_of
 from mesh.records.members import VERSION
 from mesh.records.records import CREATE_S, Records
-from mesh.records.wire import CREATED, Header
+from mesh.records.wire import CREATED, Header, Place
 from mesh.tasks import format_2
 from mesh.tasks.entries import Command, Ended, Migrated, Submitted, encode
 from mesh.tasks.failed_tasks import FailedTasks
@@ -179,22 +179,29 @@ class TaskStore:
     # -- creating ----------------------------------------------------------------------------------------------------
 
     async def create(
-        self, id: str, entry: Submitted, *, is_unique: bool, is_scheduled: bool
+        self, id: str, entry: Submitted, *, is_unique: bool, is_scheduled: bool, place: Place | None = None
     ) -> tuple[Source, int, bool]:
         """The journal of a new task, how many members have it, and True. ``is_unique``: if there is a task with this
         id, that one's, and False. Raises ``UnfitValue``, and ``KeepersUnreachable``: also if that task would be only on
         members that are down, unless a schedule says that it is new."""
         write = prepare(entry)
         await self._context.wait_for_mesh()
-        if not self._needs_format_2(entry.namespace, entry.name):
-            return await self._create(id, [write], is_unique=is_unique, is_new=is_scheduled, with_old=True)
+        if place is not None or not self._needs_format_2(entry.namespace, entry.name):
+            return await self._create(id, [write], is_unique=is_unique, is_new=is_scheduled, with_old=True, place=place)
         if is_unique and (found := await self.records.find(id, everywhere=True)).header is not None:
             return self._source(found.header), await self.records.copies_of(found.header), False
         record = await format_2.create(self._node, self.old(), id, write)
         return Format2Source(self._node, self.old(), record), max(1, record.copies), False
 
     async def _create(
-        self, id: str, writes: Sequence[Write], *, is_unique: bool, is_new: bool, with_old: bool
+        self,
+        id: str,
+        writes: Sequence[Write],
+        *,
+        is_unique: bool,
+        is_new: bool,
+        with_old: bool,
+        place: Place | None = None,
     ) -> tuple[Source, int, bool]:
         records, bodies, status = self.records, Bodies(), Status(id)
         for write in writes:
@@ -222,7 +229,7 @@ class TaskStore:
                 else:
                     why += f" (if it is lost for good: `gossamer retire {names[0]}`)"
                 raise KeepersUnreachable(id, [*map(NodeId, found.likely)], why)
-            elif (created := await records.create(id, bodies, head, is_unique=is_unique)) is not None:
+            elif (created := await records.create(id, bodies, head, is_unique=is_unique, place=place)) is not None:
                 if found is not None and found.silent:
                     records.twins.check_later(created[0].key, found.silent)
                 source = self._source(created[0])

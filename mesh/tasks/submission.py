@@ -15,11 +15,21 @@ from mesh.agents.records import check_word
 from mesh.agents.values.fields import has_fields
 from mesh.agents.values.hints import Unresolved
 from mesh.base.durations import positive_seconds, seconds
+from mesh.records.wire import Place
 from mesh.tasks import values
 from mesh.tasks.entries import NOTHING, PRIORITIES, Priority
 from mesh.tasks.errors import UnfitValue
 
 log = logging.getLogger("gossamer.tasks")
+
+
+class Plan(msgspec.Struct, frozen=True, array_like=True):
+    """What a node decides about a new task. Given this, all nodes create the same record."""
+
+    place: Place
+    at_ms: int
+    start_ms: int | None
+    until_ms: int | None
 
 
 class Submission(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -45,6 +55,7 @@ class Submission(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     by: str = ""
     id: str | None = None
     parent: str | None = None
+    plan: Plan | None = None
 
 
 def prepare(

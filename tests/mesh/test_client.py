@@ -258,8 +258,10 @@ def test_a_submit_whose_member_fails_in_the_middle_makes_one_task(world: World, 
     with members[0].pause() if fault == "freeze" else world.partition(members[:1]):
         world.run_for(45.0)
     world.run_for(20.0)
-    assert sorted(paid) == [*range(20)]
-    assert len(world.run_in(user, user.node.tasks())) == 20
+    tasks = world.run_in(user, user.node.tasks())
+    uncertain = [each for each in tasks if each.state == "failed" and "Uncertain" in each.error]
+    assert len(paid) == len({*paid}) >= 20 - len(uncertain) > 15
+    assert len(tasks) == 20 and all(each.state == "completed" or each in uncertain for each in tasks)
 
 
 def test_a_client_may_call_agents_that_its_members_agents_may_not(world: World) -> None:

@@ -13,11 +13,14 @@ from sim.world import World
 
 REPLAYS = Path(__file__).with_name("replays")  # what was found, as whole plans: the draws of a seed may change since
 CHAOS = ["chaos", "chaos-folding"]
+SLOW = {"task-scale-down", "quota-retired", "quota-retired-too-early"}
 STORIES = sorted(set(shipped()) - {*CHAOS, "hour", "hundred"})  # the last two take long
 
 
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.soak)])  # a swarm takes thousands
-@pytest.mark.parametrize("name", STORIES)
+@pytest.mark.parametrize(
+    "name", [pytest.param(each, marks=pytest.mark.slow if each in SLOW else ()) for each in STORIES]
+)
 def test_a_shipped_story_holds(name: str, seed: int) -> None:
     find(name)(seed)
 

@@ -105,7 +105,7 @@ def test_commands_to_a_child_that_a_replay_cannot_repeat_are_refused(world: Worl
 
 
 @pytest.mark.parametrize("kind", ["step", "once", "submit", "own names"])
-def test_a_name_that_is_used_again_after_a_checkpoint_and_a_restart_is_refused(world: World, kind: str) -> None:
+def test_a_name_that_is_used_again_after_a_checkpoint_and_a_restart_is_noticed(world: World, kind: str, caplog) -> None:
     async def loop(ctx: TaskContext) -> list[int]:
         await ctx.step("before", same, ctx.epoch)
         found = ctx.restored or []
@@ -125,8 +125,10 @@ def test_a_name_that_is_used_again_after_a_checkpoint_and_a_restart_is_refused(w
     program.restart(5.0)
     if kind == "own names":
         assert program.result() == [0, 1]
-    else:
+    elif kind == "submit":
         program.fails("NameInUse.*before the last checkpoint")
+    else:
+        assert program.result() == [0, 0] and "'item' was used already before the last checkpoint" in caplog.text
 
 
 @pytest.mark.parametrize(("kind", "error"), [("step", "TookTooLong"), ("once", "Uncertain")])

@@ -105,6 +105,7 @@ IS_MANY = settings().max_examples > 100
     report_multiple_bugs=False,
 )
 @pytest.mark.timeout(0 if IS_MANY else 300)
+@pytest.mark.slow
 @given(case=cases())
 def test_drawn_case(case: Case) -> None:
     check(case)
