@@ -42,6 +42,7 @@ class Schedule:
         self._node, self._clock, self._cron, self._tasks = node, clock, function.cron, tasks
         self._namespace, self._name = namespace, function.name
         self._arguments = function.arguments
+        self._late_ms = min(LATE_MS, function.offer.keep_ms // 2 or LATE_MS)  # later, the key may be forgotten
         self._version = None if function.arguments is None else function.version  # they may not fit another one
         self._last_key, self._run_key = f"{namespace}/{function.name}", f"{namespace}/{function.name}/run"
         self._own: dict[str, int] = {}  # what this node could not store, while writing to its disk fails
@@ -58,7 +59,7 @@ class Schedule:
                     since_s = asyncio.get_running_loop().time() - began if last is None else LOOK_EVERY_S
                     self._set(self._last_key, last := now - round(since_s * 1000))
                 if (due := self._cron.latest(last, now)) is not None:
-                    if now - due > LATE_MS and due != awaited:  # it may have stood still, while others ran it
+                    if now - due > self._late_ms and due != awaited:  # it may have stood still, while others ran it
                         awaited = due
                         await asyncio.sleep(SETTLE_S)
                     else:

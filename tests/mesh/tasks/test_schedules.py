@@ -152,3 +152,19 @@ def test_a_run_has_the_time_of_its_zone_and_the_arguments_of_its_definition(worl
     start(world, 2, define)
     run_to(world, 70.0)
     assert ran == [(1, [Path("in")])]
+
+
+def test_a_node_that_thaws_does_not_repeat_a_run_that_was_removed_already(world: World) -> None:
+    runs = []
+
+    def define(agent: Agent) -> None:
+        @agent.task("job", cron="1 0 * * *", keep=1)
+        async def job() -> None:
+            runs.append(world.now)
+
+    nodes = start(world, 3, define)
+    world.run_for(43.0 - world.now)
+    with nodes[0].pause():
+        world.run_for(26.0)
+    world.run_for(40.0)
+    assert len(runs) == 1
