@@ -37,8 +37,6 @@ class Store:
     not running.
 
     Internal: ``page``.
-
-    Internal: ``page``.
     """
 
     def __init__(self, name: str, services: Services, check: Callable[[], object]) -> None:
