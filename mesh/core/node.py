@@ -35,7 +35,7 @@ from mesh.transport.identity import Identity, Mesh, NodeId, verify
 from mesh.transport.mesh_keys import admission
 from mesh.transport.offload import offloaded
 
-DEFAULT_MESH = type("str", (str,), {})("default")  # equal to the name, and known as the one that nobody gave
+DEFAULT_MESH = type("str", (str,), {})("default")  # equal to the name, and distinct from one that was given
 SCOUT = b"scout"  # the purpose under which discovery's datagrams are signed
 LOOPBACK = "127.0.0.1"
 KNOWN = "known"  # a table: where others were reached
@@ -206,7 +206,7 @@ class CoreNode(SharedState, Messenger, Membership):
         runtime.delivery.begun.set()
 
     def _end(self, runtime: Runtime) -> None:
-        """From here on nobody may use the node; those who wait on it are told."""
+        """Close the extensions. From here on calls raise ``Closed``, and readers end."""
         for each in reversed([*self._extensions.values()]):
             each.close()
         self._remember(runtime)
@@ -316,7 +316,7 @@ class CoreNode(SharedState, Messenger, Membership):
 
     async def _watch_addresses(self, env: Env, listener: Listener, runtime: Runtime) -> None:
         """Tell the others when this host's addresses change, and look around again: another Wi-Fi, sleep, resume. And
-        write down whom it knows: after a power cut nobody else may."""
+        store the known members, which it needs after a power cut."""
         seen, ahead = listener.addresses, env.now() - env.mono()
         version = 0
         while True:

@@ -62,7 +62,7 @@ class Background(LoopThread):
         return thread.run(work)
 
     def finish(self, stop: Callable[[], Coroutine[Any, Any, Any]]) -> None:
-        """Refuse further work, and run ``stop`` if there was any in this process."""
+        """Refuse further work, and run ``stop`` if the thread runs in this process."""
         if not self._is_closed and (thread := _SHARED.thread) is not None:
             thread.run(stop)
         self._is_closed = True

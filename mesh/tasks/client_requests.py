@@ -125,7 +125,7 @@ class Submit(ControlRequest, frozen=True, tag="client-submit"):
 class Read(TaskRequest, frozen=True, tag="client-read"):
     """One method of ``Source``; answered with a view. ``pages``: how many the client has."""
 
-    what: Literal["open", "poll", "page", "wait", "wait-for-end"]
+    what: Literal["poll", "page", "wait", "wait-for-end"]
     pages: int = 0
 
     async def answer(self, node: CoreNode) -> Any:

@@ -266,7 +266,7 @@ def test_a_submit_whose_member_fails_in_the_middle_makes_one_task(world: World, 
 
 def test_a_client_may_call_agents_that_its_members_agents_may_not(world: World) -> None:
     (member,) = start(world, 1, define)
-    private = Agent("private", callers=["somebody else"])
+    private = Agent("private", callers=["manager"])
     private.capability("secret")(lambda: 7)
     member.node.add(private)
     user = connect(world, member)
