@@ -227,6 +227,10 @@ class Context:
         """Whether ``member`` is alive, or only suspected."""
         return self._runtime.stack.is_present(member)
 
+    def is_linked(self, member: NodeId) -> bool:
+        """Whether this node has a link to ``member``. Without one, other members relay what is sent to it."""
+        return self._runtime.delivery.out.is_near(member)
+
     def is_retired(self, member: NodeId) -> bool:
         """Whether ``member`` was retired, and has not returned."""
         return self._runtime.spaces.is_retired(member) and not self.is_present(member)

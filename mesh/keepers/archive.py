@@ -50,7 +50,7 @@ class Archive:
         self._loaded, self._members_changed = asyncio.Event(), asyncio.Event()
         self.store = RecordStore(node.store(names.store), self._on_written, clock(), bytes_max)
         self.store.on_damage = self._on_damage
-        self.questions = QuestionBatcher(node, names.ask, context.spawn, self._ask)
+        self.questions = QuestionBatcher(context, names.ask, self._ask)
         self._copies = Copies(node, names.push, placement, self.questions)
         self._watches = Watches(node.id, self.store, self._copies, self.questions)
         self.keeper = self.keeper_type(self.store, clock, self._watches.watch, self._watches.wake)

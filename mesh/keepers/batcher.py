@@ -5,19 +5,20 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
 
-from mesh.base.errors import Busy, Closed, HandlerFailed, MeshError
-from mesh.core.extension import Spawn
-from mesh.core.node import CoreNode
+from mesh.base.errors import Busy, Closed, HandlerFailed, MeshError, RequestTimeout
+from mesh.core.extension import Context
 from mesh.transport.identity import NodeId
 
 MESSAGE_BYTES_MAX = 255 << 10  # a body has 256 KiB
 WAITING_BYTES_MAX = 64 << 20  # for one member; beyond it, a question fails with ``Busy`` at once
 ANSWERED_S = 10.0
+RELAYED_S = 1.5  # a relayed request is sent again after this long: nobody reports that a link on its way has ended
 LATER = 7  # the code of an answer that did not fit into the reply: its question is asked again
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -72,13 +73,12 @@ class Batcher(Generic[Q, A]):
 
     def __init__(
         self,
-        node: CoreNode,
+        context: Context,
         name: str,
-        spawn: Spawn,
         here: Callable[[list[Q], NodeId], Awaitable[list[A]]],
         decode: Callable[[bytes], list[A]],
     ) -> None:
-        self._node, self._name, self._spawn, self._here, self._decode = node, name, spawn, here, decode
+        self._context, self._name, self._here, self._decode = context, name, here, decode
         self._queues: dict[NodeId, Queue] = {}
         self._answered = 0.0  # when the latest answered request was sent
 
@@ -91,7 +91,7 @@ class Batcher(Generic[Q, A]):
         queue = self._queues.get(member)
         if queue is None:
             queue = self._queues[member] = Queue(since=answer.get_loop().time())
-            self._spawn(self._work(member, queue), "questions to a keeper")
+            self._context.spawn(self._work(member, queue), "questions to a keeper")
         raw = raw or _encode(question)
         if queue.size + len(raw) > WAITING_BYTES_MAX:
             answer.set_result(Busy(member, self._name))
@@ -139,10 +139,10 @@ class Batcher(Generic[Q, A]):
     async def _outcomes(self, member: NodeId, questions: Sequence[Q], raws: Sequence[bytes]) -> Sequence[A | MeshError]:
         """Send ``questions`` in one request and return the answers. ``raws`` are their encodings."""
         try:
-            if member == self._node.id:
+            if member == self._context.id:
                 return await self._here([*questions], member)
             raw = _encode([*map(msgspec.Raw, raws)])
-            answers = self._decode(await self._node.request(member, self._name, raw, timeout=ANSWERED_S))
+            answers = self._decode(await self._request(member, raw))
             if len(answers) != len(questions):
                 raise msgspec.DecodeError(f"{len(answers)} answers to {len(questions)} questions")
             return answers
@@ -150,6 +150,12 @@ class Batcher(Generic[Q, A]):
             return [wrong] * len(questions)
         except msgspec.MsgspecError as wrong:
             return [HandlerFailed(member, self._name, f"its answer cannot be read: {wrong}")] * len(questions)
+
+    async def _request(self, member: NodeId, raw: bytes) -> Any:
+        if not self._context.is_linked(member):
+            with suppress(RequestTimeout):
+                return await self._context.request(member, self._name, raw, timeout=RELAYED_S)
+        return await self._context.request(member, self._name, raw, timeout=ANSWERED_S)
 
 
 def encode_reply(answers: Sequence[Coded]) -> bytes:

@@ -7,8 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeAlias
 
 from mesh.base.errors import MeshError, RequestTimeout
-from mesh.core.extension import Spawn
-from mesh.core.node import CoreNode
+from mesh.core.extension import Context
 from mesh.keepers.batcher import Batcher, Queue
 from mesh.keepers.wire import Answer, Question, decode_answers, encode
 from mesh.transport.identity import NodeId
@@ -22,9 +21,9 @@ class QuestionBatcher(Batcher[Question, Answer]):
     """Batches the questions of one archive. ``here`` answers for this node, and others answer the request ``name``."""
 
     def __init__(
-        self, node: CoreNode, name: str, spawn: Spawn, here: Callable[[list[Question], NodeId], Awaitable[list[Answer]]]
+        self, context: Context, name: str, here: Callable[[list[Question], NodeId], Awaitable[list[Answer]]]
     ) -> None:
-        super().__init__(node, name, spawn, here, decode_answers)
+        super().__init__(context, name, here, decode_answers)
         self._timer: asyncio.TimerHandle | None = None
 
     async def ask_all(

@@ -74,7 +74,7 @@ class Records:
     def __init__(self, node: CoreNode, context: Context, has_old: Callable[[], bool]) -> None:
         self._context, self._rng = context, context.rng("records")
         self.members = Members(context)
-        batcher = Batcher(node, ASK, context.spawn, self._ask, decode_answers)
+        batcher = Batcher(context, ASK, self._ask, decode_answers)
         self._client = Client(batcher, self.members)
         self._watches = Watches(self._client)
         self.keeper = Keeper(context, node.store(STORE), self.members, self._watches, has_old)

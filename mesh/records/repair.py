@@ -13,6 +13,7 @@ from contextlib import suppress
 
 from mesh.base.errors import MeshError, StorageFault
 from mesh.core.extension import Context
+from mesh.keepers.batcher import ANSWERED_S
 from mesh.records.client import Client
 from mesh.records.events import MajorityOverridden
 from mesh.records.keeper import Keeper
@@ -33,7 +34,7 @@ AGAIN_S = 0.1  # between looks while a member hands over
 JOBS_MAX = 128  # records that are worked on at once
 HINTS_MAX = 100_000  # records that wait for that; past it others ask again
 LEARNING_S = 5.0  # a copy that does not name this node yet is kept for this long after the last request
-STALLED_S = 5.0  # a hand-over ends when it has made no progress for this long
+STALLED_S = ANSWERED_S + 5.0  # a hand-over ends after this long without progress, so it outlasts a lost request
 
 log = logging.getLogger("gossamer.records")
 

@@ -132,7 +132,8 @@ class Writer(Reader):
     # -- keepers -----------------------------------------------------------------------------------------------------
 
     async def prepare(self, keepers: Sequence[bytes]) -> None:
-        """Return when all of ``keepers`` that are new have a verified copy. Raises ``NotWritten``; they go on fetching.
+        """Return when all of ``keepers`` that are new, and a majority of them, have a verified copy. Raises
+        ``NotWritten``; they go on fetching.
 
         A keeper without a copy cannot vote, so naming it first could cost the record its majority.
         """
@@ -141,6 +142,9 @@ class Writer(Reader):
             [each for each in keepers if each not in config.keepers],
             Fetch(self.header.key, config.members, True),
         )
+        if not is_majority(Config(tuple(keepers)), [*new, *_done(self._answers)]):
+            self._ask_to_fetch(self._answers)
+            raise NotWritten
         for pause in (*CATCH_UP_S, 0.0):
             answers = await self._client.poll(new, question)
             if any(answers.get(each) is None or answers[each].code is Code.REFUSED for each in new):

@@ -30,7 +30,7 @@ async def test_a_full_queue_answers_at_once_and_what_it_holds_is_still_asked() -
         asked.extend(questions)
         return [Answer(DONE) for _ in questions]
 
-    questions = QuestionBatcher(SimpleNamespace(id=ME), "keep", start_later, here)
+    questions = QuestionBatcher(SimpleNamespace(id=ME, spawn=start_later), "keep", here)
     raw = bytes(WAITING_BYTES_MAX // 4)
     answers = [questions.ask(ME, at, raw) for at in range(5)]
     assert answers[4].done() and isinstance(answers[4].result(), Busy)
@@ -60,5 +60,6 @@ async def test_answers_that_fit_only_without_the_markers_of_others_all_arrive() 
         requests += 1
         return encode_reply([answer] * len(decode_questions(raw))) if requests < 100 else b""
 
-    questions = QuestionBatcher(SimpleNamespace(id=ME, request=request), "keep", start_later, None)
+    context = SimpleNamespace(id=ME, request=request, spawn=start_later, is_linked=lambda member: True)
+    questions = QuestionBatcher(context, "keep", None)
     assert await asyncio.gather(*(questions.ask(OTHER, Read(f"r{at}", 0)) for at in range(30))) == [answer] * 30
