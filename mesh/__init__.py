@@ -75,6 +75,7 @@ if TYPE_CHECKING:
     from mesh.agents.errors import *  # noqa: F403
     from mesh.agents.events import *  # noqa: F403
     from mesh.agents.records import AgentRecord
+    from mesh.base import errors as errors
     from mesh.base.errors import *  # noqa: F403
     from mesh.base.state_config import StateConfig
     from mesh.core.config import NodeConfig
