@@ -21,6 +21,7 @@ class Node:
         self.table, self.name = table, name
         self.disk = Disk()
         self.backup: Disk | None = None
+        self.safe_at_backup: set[str] = set()
         self.start()
 
     def start(self) -> None:
@@ -76,13 +77,12 @@ def test_what_was_acknowledged_is_never_lost(storm: list[tuple[str, int, int]], 
                 table.link_all()
                 table.repair(1)
             case "backup":
-                node.backup = node.disk.copy()
-                safe_then = dict(safe)
+                node.backup, node.safe_at_backup = node.disk.copy(), set(safe)
             case "restore" if node.backup is not None:
                 node.peer.crash()
                 node.disk, node.backup = node.backup, None
                 # what only this disk had acknowledged since is gone with it: by the operator's hand, not by ours
-                safe = {key: by for key, by in safe.items() if by != who or key in safe_then}
+                safe = {key: by for key, by in safe.items() if by != who or key in node.safe_at_backup}
                 node.start()
                 table.heal()
                 table.link_all()
