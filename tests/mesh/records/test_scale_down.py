@@ -41,4 +41,5 @@ async def finish(node: SimNode, id: str) -> str:
     async for event in task.events():
         if event.question:
             await task.answer(True)
+            break
     return await task
