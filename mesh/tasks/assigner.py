@@ -133,6 +133,11 @@ class Assigner:
         for end in self._ends:
             end()
 
+    def count_delayed(self, namespace: str) -> int:
+        """How many of its tasks wait for their start time."""
+        heads = (each.head for each in self._open.values() if each.is_early)
+        return sum(each.namespace == namespace and each.state not in ENDED for each in heads)
+
     async def run(self) -> None:
         """Go on until this is cancelled."""
         while True:

@@ -120,7 +120,7 @@ class Children:
         if self._own.journal.lacks_majority() or (earlier is not None and self.engine.are_cut_off(earlier.keepers)):
             return False
         try:
-            self.engine.admit(submission.namespace, submission.id or "")
+            self.engine.admit(submission, submission.id or "")
         except TasksFull:
             return False
         return True
@@ -263,7 +263,7 @@ class Children:
         if end.state == "completed":
             return value
         kind = TaskCanceled if end.state == "canceled" else TaskFailed
-        failed = kind(end.id, self.started(name).task, end.state, end.error, is_child=True)
+        failed = kind(end.id, self.started(name).task, end.state, end.error, can_retry=False)
         error = UnknownTask(end.id) if end.state == "unknown" else failed
         attempt.errors.add(operation.name, error, "step", name)
         raise error

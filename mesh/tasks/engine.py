@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import builtins
 from collections.abc import Callable
 from typing import Any
@@ -32,6 +33,8 @@ from mesh.tasks.submission import Plan, Submission, prepare
 from mesh.tasks.wire import id_of
 from mesh.tasks.worker import Worker
 
+CLOCK_S = 0.5  # how long a task without `delay`, `at` or `ttl` waits for the shared clock; a guess, above a round trip
+
 
 class Engine(Reasons):
     """``old`` returns the records of format 2."""
@@ -54,6 +57,7 @@ class Engine(Reasons):
         self.worker = Worker(node, context, self)
         self.assigner = Assigner(node, context, self.store, directory, self.cancel_children)
         self._pending = PendingCount(node, context, records.members, self.assigner.queue.by_namespace.__getitem__)
+        self._delayed = PendingCount(node, context, records.members, self.assigner.count_delayed, is_delayed=True)
         self._assigning = context.spawn(self.assigner.run(), "tasks")
         metrics, queue = context.metrics, self.assigner.queue
         self._submitted = metrics.counter("tasks_submitted_total", "Tasks that were submitted on this node.")
@@ -98,9 +102,11 @@ class Engine(Reasons):
         """A task that a majority of its keepers has on disk. ``options``: those of ``submission.prepare``."""
         return await self.create(*prepare(name, arguments, **options))
 
-    def admit(self, namespace: str, id: str) -> None:
+    def admit(self, submission: Submission, id: str) -> None:
         """Count a task that is about to be created. Raises ``TasksFull``."""
-        self._pending.check(namespace, id)
+        if submission.delay_ms or submission.start_ms is not None:
+            self._delayed.check(submission.namespace, id)
+        self._pending.check(submission.namespace, id)
 
     async def create(
         self, submission: Submission, returns: Any = None, *, is_first: bool = False, is_admitted: bool = False
@@ -113,14 +119,13 @@ class Engine(Reasons):
         name, namespace, key = submission.name, submission.namespace, submission.key
         id = (submission.id or self.new_id()) if key is None else id_of(namespace, name, key)
         if not is_admitted:
-            self.admit(namespace, id)
-        at_ms, start_ms, until_ms = self._context.now_ms() if submission.at_ms is None else submission.at_ms, None, None
+            self.admit(submission, id)
         if (plan := submission.plan) is not None:
             at_ms, start_ms, until_ms = plan.at_ms, plan.start_ms, plan.until_ms
-        elif submission.ttl_ms or submission.delay_ms or submission.start_ms is not None or submission.agent:
-            start_ms, until_ms = await self._times(submission)
+        else:
+            at_ms, start_ms, until_ms = await self._times(submission)
         version = submission.version
-        if version == "" and plan is None and self.store._needs_format_2(namespace, name):
+        if version == "" and plan is None and self.store.needs_format_2(namespace, name):
             version = None  # an older member cannot ask for the function without a version
         entry = Submitted(
             name=name,
@@ -162,26 +167,34 @@ class Engine(Reasons):
         """Decide where and when, without creating anything. None if the task needs format 2, which has no such record.
         The submission has a key or an id."""
         name, namespace, key = submission.name, submission.namespace, submission.key
-        start_ms, until_ms = await self._times(submission)
-        if self.store._needs_format_2(namespace, name):
+        at_ms, start_ms, until_ms = await self._times(submission)
+        if self.store.needs_format_2(namespace, name):
             return None
         id = submission.id or "" if key is None else id_of(namespace, name, key)
-        at_ms = await self.now_ms()
         return Plan(self.store.records.place(id), at_ms, start_ms, until_ms)
 
-    async def _times(self, submission: Submission) -> tuple[int | None, int | None]:
-        """When it may start, and when it expires, by the shared clock."""
+    async def _times(self, submission: Submission) -> tuple[int, int | None, int | None]:
+        """When it was submitted, when it may start, and when it expires, by the shared clock."""
         await self._context.wait_for_mesh()
-        now_ms = await self.now_ms()
+        is_timed = submission.ttl_ms or submission.delay_ms or submission.start_ms is not None
+        now_ms = await (self.now_ms() if is_timed else self._rough_now_ms())
         start_ms = max(now_ms + submission.delay_ms, submission.start_ms or 0)
-        if (start_ms > now_ms or submission.agent) and self.store._needs_format_2(
-            submission.namespace, submission.name
-        ):
+        if (start_ms > now_ms or submission.agent) and self.store.needs_format_2(submission.namespace, submission.name):
             raise MeshError(
                 f"a member of an older version may run the task {submission.name!r}, and would ignore `delay`, `at` "
                 "and `agent`; nothing was submitted. Upgrade it: `gossamer doctor` names such members"
             )
-        return start_ms if start_ms > now_ms else None, start_ms + submission.ttl_ms if submission.ttl_ms else None
+        at_ms = now_ms if submission.at_ms is None else submission.at_ms
+        until_ms = start_ms + submission.ttl_ms if submission.ttl_ms else None
+        return at_ms, start_ms if start_ms > now_ms else None, until_ms
+
+    async def _rough_now_ms(self) -> int:
+        """For a time that only lists and the order of the queue use: this node's own, if the others are slow."""
+        try:
+            async with asyncio.timeout(CLOCK_S):
+                return await self.now_ms()
+        except TimeoutError:
+            return self._context.now_ms()
 
     def task(self, id: str, returns: Any = None) -> TaskHandle:
         """The task of that id, wherever it is."""

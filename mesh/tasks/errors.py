@@ -92,13 +92,13 @@ class TaskFailed(MeshError):
     """
 
     def __init__(
-        self, task: str, name: str, state: str, error: str, once: str | None = None, *, is_child: bool = False
+        self, task: str, name: str, state: str, error: str, once: str | None = None, *, can_retry: bool = True
     ) -> None:
-        """``once``: the name of the one whose failure has ended it. ``is_child``: it is retried with its parent."""
+        """``once``: the name of the one whose failure has ended it. ``can_retry``: the caller can send it again."""
         again = "; `await task.retry()` sends it again"
         if once is not None:
             again = f"; a `once` runs again only after `await task.resolve({once!r:.200}, run_again=True)`"
-        if is_child or state != "failed" or "task resolve" in error or again in error:
+        if not can_retry or state != "failed" or "task resolve" in error or again in error:
             again = ""
         super().__init__(f"the task {task} ({name}) was {state}: {error}{again}".replace("was failed", "has failed"))
         self.task, self.name, self.state, self.error = task, name, state, error
@@ -112,7 +112,14 @@ class TaskOver(MeshError):
     """The command ``do`` is not possible, because ``task`` is in the state ``state``. Nothing changed."""
 
     def __init__(self, task: str, state: str, do: str) -> None:
-        super().__init__(f"the task {task} is {state}: there is nothing to {do}; nothing changed")
+        text = f"the task {task} is {state}: there is nothing to {do}; nothing changed"
+        if state == "failed" and do in ("retry", "resolve"):
+            text = (
+                f"it is too late to {do} the failed task {task}: its `keep` is over, or its keepers hold too many or "
+                "too large failed tasks; nothing changed. Submit a new task. To keep more of them, raise "
+                "StateConfig.failed_tasks_max or finished_tasks_bytes_max"
+            )
+        super().__init__(text)
         self.task, self.state, self.do = task, state, do
 
 
@@ -125,12 +132,15 @@ class KeyTaken(MeshError):
 
 
 class TasksFull(MeshError):
-    """``namespace`` has reached its limit: ``pending`` tasks are waiting for an agent. Nothing was submitted."""
+    """``namespace`` has reached its limit: ``pending`` tasks are waiting for an agent, or for their start time.
+    Nothing was submitted."""
 
-    def __init__(self, namespace: str, pending: int) -> None:
+    def __init__(self, namespace: str, pending: int, *, is_delayed: bool = False) -> None:
+        what, remedy = "an agent", "Submit when some have ended, or start more agents"
+        if is_delayed:
+            what, remedy = "their start time", "Cancel some, or let a schedule submit them nearer to their time"
         super().__init__(
-            f"{pending} tasks of the namespace {namespace!r} wait for an agent already; nothing was submitted. "
-            "Submit when some have ended, or start more agents"
+            f"{pending} tasks of the namespace {namespace!r} wait for {what} already; nothing was submitted. {remedy}"
         )
         self.namespace, self.pending = namespace, pending
 

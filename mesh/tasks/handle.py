@@ -259,7 +259,7 @@ class TaskHandle(Generic[Result]):
                 return await source.load(status.end.stored)
         kind = TaskCanceled if status.state == "canceled" else TaskFailed
         once = next((each for each in status.end.clears if each in status.begun and status.has_failed(each)), None)
-        raise kind(self.id, status.task.name, status.state, status.error, once)
+        raise kind(self.id, status.task.name, status.state, status.error, once, can_retry=not status.is_final)
 
     async def events(self, after: int = 0) -> AsyncGenerator[TaskEvent, None]:
         """Iterate over the task's events with a number above ``after``, until it ends. Raises ``UnknownTask``."""

@@ -1,4 +1,4 @@
-"""Estimates how many tasks wait for an agent in the whole mesh."""
+"""Estimates how many tasks wait for an agent, or for their start time, in the whole mesh."""
 
 from __future__ import annotations
 
@@ -15,14 +15,20 @@ from mesh.tasks.errors import TasksFull
 from mesh.transport.identity import NodeId
 
 PENDING_MAX = 10_000  # of one namespace; beyond it something is wrong, and more of them only cost memory
+DELAYED_MAX = 100_000  # of one namespace; each is in its keepers' memory, and is looked at once a second
 ASK_EVERY_S = 1.0
 PENDING = "mesh/tasks/pending"  # a request: how many tasks of a namespace wait, of those that you coordinate
+DELAYED = "mesh/tasks/delayed"  # the same for those whose start time has not come
 
 
 class PendingCount:
-    """One node's estimate. ``count``: how many wait of those that this node coordinates."""
+    """One node's estimate. ``count``: how many wait of those that this node coordinates. ``is_delayed``: they wait
+    for their start time, and not for an agent."""
 
-    def __init__(self, node: CoreNode, context: Context, members: Members, count: Callable[[str], int]) -> None:
+    def __init__(
+        self, node: CoreNode, context: Context, members: Members, count: Callable[[str], int], is_delayed: bool = False
+    ) -> None:
+        self._is_delayed, self._request = is_delayed, DELAYED if is_delayed else PENDING
         self._node, self._members, self._clock, self._spawn = node, members, context.clock, context.spawn
         self._counts: dict[str, dict[NodeId, int]] = {}  # by namespace and coordinator
         self._total: dict[str, int] = {}  # in the whole mesh, by these
@@ -32,7 +38,7 @@ class PendingCount:
         async def answer(request: Request[str]) -> int:
             return count(request.body)
 
-        context.serve(PENDING, answer)
+        context.serve(self._request, answer)
 
     def check(self, namespace: str, id: str) -> None:
         """A task is about to be submitted. Raises ``TasksFull``."""
@@ -41,13 +47,13 @@ class PendingCount:
             self._asked[namespace] = self._clock()
             for keeper in self._members.place(id)[:1]:
                 self._spawn(self._ask(namespace, NodeId(keeper)), "count of tasks")
-        if total >= PENDING_MAX:
-            raise TasksFull(namespace, total)
+        if total >= (DELAYED_MAX if self._is_delayed else PENDING_MAX):
+            raise TasksFull(namespace, total, is_delayed=self._is_delayed)
         self._own[namespace] += 1
 
     async def _ask(self, namespace: str, keeper: NodeId) -> None:
         with suppress(MeshError):
-            count = await self._node.request(keeper, PENDING, namespace, timeout=ASK_EVERY_S)
+            count = await self._node.request(keeper, self._request, namespace, timeout=ASK_EVERY_S)
             alive = {*self._members.usable}
             known = self._counts.setdefault(namespace, {})
             known[keeper] = count

@@ -67,7 +67,7 @@ class TaskStore:
             if each.namespace == namespace and each.node.id in peers and any(offer.name == name for offer in each.tasks)
         }
 
-    def _needs_format_2(self, namespace: str, name: str) -> bool:
+    def needs_format_2(self, namespace: str, name: str) -> bool:
         """Whether a new task may have to run on an older member."""
         if not self._context.has_older_members:
             return False
@@ -186,7 +186,7 @@ class TaskStore:
         members that are down, unless a schedule says that it is new."""
         write = prepare(entry)
         await self._context.wait_for_mesh()
-        if place is not None or not self._needs_format_2(entry.namespace, entry.name):
+        if place is not None or not self.needs_format_2(entry.namespace, entry.name):
             return await self._create(id, [write], is_unique=is_unique, is_new=is_scheduled, with_old=True, place=place)
         if is_unique and (found := await self.records.find(id, everywhere=True)).header is not None:
             return self._source(found.header), await self.records.copies_of(found.header), False

@@ -11,6 +11,7 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
+import msgspec
 import pytest
 
 import gossamer
@@ -18,7 +19,10 @@ from gossamer import Agent, Call, Client, Conversation, MeshUnreachable, Node, N
 from gossamer.sim import World
 from mesh.control import client_server, error_values
 from mesh.control.extension import ClientsExtension
+from mesh.records.records import Records
+from mesh.records.wire import Place
 from mesh.tasks import client_requests
+from tests import inside
 from tests.mesh.cli.conftest import nodes  # noqa: F401
 from tests.mesh.cli.nodes import Nodes, read_until, until
 from tests.mesh.tasks.support import SECRET, start
@@ -262,6 +266,26 @@ def test_a_submit_whose_member_fails_in_the_middle_makes_one_task(world: World, 
     uncertain = [each for each in tasks if each.state == "failed" and "Uncertain" in each.error]
     assert len(paid) == len({*paid}) >= 20 - len(uncertain) > 15
     assert len(tasks) == 20 and all(each.state == "completed" or each in uncertain for each in tasks)
+
+
+def test_a_submit_whose_keepers_cannot_take_it_is_planned_again(world: World, monkeypatch) -> None:
+    a, *others = members = start(world, 5, define)
+    client, places, place = connect(world, a), [], Records.place
+
+    def on_full_disks_first(self: Records, id: str) -> Place:
+        found = place(self, id)
+        keepers = found.keepers if places else tuple(bytes(each.node.id) for each in members[:3])
+        places.append(msgspec.structs.replace(found, keepers=keepers))
+        return places[-1]
+
+    monkeypatch.setattr(Records, "place", on_full_disks_first)
+    with others[0].failing_disk(), others[1].failing_disk():
+        task = world.run_in(client, client.node.submit("job", {"asks": True}))
+        world.run_for(1.0)
+        kept = {header.key for each in members for header in inside.open_copies(each.node, task.id)}
+    assert len(places) > 1 and kept == {places[-1].key}, "the copy of the first plan is withdrawn"
+    world.run_in(client, task.answer(4))
+    assert world.run_in(client, task.result()) == {"x": 4}
 
 
 def test_a_client_may_call_agents_that_its_members_agents_may_not(world: World) -> None:

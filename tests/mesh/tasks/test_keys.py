@@ -99,6 +99,7 @@ def test_a_submit_whose_replies_are_lost_gives_one_task(world: World, keep: floa
         except NoQuorum as unknown:
             assert unknown.may_take_effect and keep < 6.0
 
+    world.run_in(a, a.node.tasks(since=1))  # it has read the shared clock, so the task is the first thing that it sends
     with world.one_way([b, c], a):
         submitting = world.start(try_to_submit())
         world.run_until(lambda: shop.ran["pay"], within=10.0)

@@ -18,7 +18,7 @@ from tests.mesh.tasks.support import Shop, holders_of, result_of, start, step_un
 def upgrade(world: World) -> Iterator[None]:
     """In this block tasks are written in format 2. Then all nodes are killed."""
     with (
-        patch.object(TaskStore, "_needs_format_2", return_value=True),
+        patch.object(TaskStore, "needs_format_2", return_value=True),
         patch.object(TaskStore, "may_migrate", return_value=False),
     ):
         yield

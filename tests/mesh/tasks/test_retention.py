@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from itertools import product
 
 import pytest
 
-from mesh import Agent, Fatal, Node, NodeConfig, StateConfig, TaskContext, TaskOver, UnknownTask
+from mesh import Agent, Fatal, Node, NodeConfig, StateConfig, TaskContext, TaskFailed, TaskOver, UnknownTask
 from mesh.records import listing, sealed
 from mesh.records.client import Client
 from mesh.records.wire import Offer
 from sim import SimNode, World
+from tests import inside
 from tests.mesh.tasks.support import events_named
 
 DAY = 86_400.0
@@ -35,7 +37,7 @@ def spawn(world: World, count: int, **limits: int) -> list[SimNode]:
                 raise Fatal("no")
             return bytes(size)
 
-        for task, keep in (("job", None), ("other", None), ("long", timedelta(days=30))):
+        for task, keep in (("job", None), ("other", None), ("brief", 2), ("long", timedelta(days=30))):
             agent.task(task, keep=keep)(job)
         return node
 
@@ -97,8 +99,13 @@ def test_beyond_their_limit_the_oldest_failed_tasks_can_only_be_read(world: Worl
     ids = run(world, a, 8, fails=True)
     world.run_for(20.0)
     assert listed(world, a, state="failed") == ids
-    with pytest.raises(TaskOver):
-        world.run(a.node.task(ids[4]).retry())
+    for command in (a.node.task(ids[4]).retry, partial(a.node.task(ids[4]).resolve, "pay")):
+        with pytest.raises(TaskOver, match="failed_tasks_max"):
+            world.run(command())
+    for id, can_retry in ((ids[4], False), (ids[5], True)):
+        with pytest.raises(TaskFailed) as failed:
+            world.run(a.node.task(id).result())
+        assert ("retry()" in str(failed.value)) == can_retry
     world.run(a.node.task(ids[5]).retry())
     assert "can no longer be retried" in caplog.text
 
@@ -179,6 +186,17 @@ def test_each_filter_gives_that_part_of_the_whole_list(world: World) -> None:
     world.run_for(10.0)
     new = run(world, a, 1)
     assert listed(world, a, since=timedelta(seconds=5)) == listed(world, a, since=5) == new
+
+
+def test_a_member_that_has_just_returned_lists_no_task_that_was_removed_meanwhile(world: World) -> None:
+    a, b, *_ = spawn(world, 5)
+    ids = run(world, b, 6, "brief", seconds=5.0)
+    assert any(inside.open_copies(a.node, id) for id in ids)
+    a.kill()
+    world.run_for(30.0)
+    assert listed(world, b) == []
+    a.restart()
+    assert listed(world, a) == []
 
 
 def test_a_list_with_a_limit_sends_no_more_than_it_needs(world: World, monkeypatch) -> None:

@@ -116,3 +116,16 @@ def test_a_step_waits_for_a_quota_without_a_slot(world: World) -> None:
     node.node.namespace().quota("model").grant(1)
     world.run(patient.result(), 3.0)
     assert node.node.namespace().quota("model").limit == 0
+
+
+def test_a_try_that_begins_again_after_a_restart_has_its_whole_time(world: World) -> None:
+    (node,) = start(world, 1, failing := Failing({"timeout": 10}, seconds=60, retries=0))
+    task = submit(world, node, "job")
+    world.run_for(7.0)
+    node.kill()
+    node.restart()
+    world.run_until(lambda: len(failing.tries) == 2)
+    began = world.now
+    with pytest.raises(TaskFailed, match="TookTooLong"):
+        result_of(world, node, task)
+    assert round(world.now - began) == 10

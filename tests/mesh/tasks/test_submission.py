@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import msgspec
 import pytest
 
-from gossamer import Agent, TaskFailed
+from gossamer import Agent, MeshError, TaskFailed, TasksFull
 from gossamer.sim import World
 from mesh.tasks.extension import TasksExtension
+from mesh.tasks.store import TaskStore
 from mesh.tasks.submission import Submission, prepare
 from tests.mesh.tasks.support import keepers_of, result_of, start
 
@@ -44,6 +46,52 @@ def test_a_delayed_task_starts_on_time_although_its_coordinator_dies(world: Worl
 
 async def _now_ms(node: Any) -> int:
     return await TasksExtension.of(node.node).engine.now_ms()
+
+
+@pytest.mark.parametrize("skew_s", [-3600.0, 3600.0])
+def test_a_wrong_clock_of_the_submitter_moves_no_time_of_a_task(world: World, skew_s: float) -> None:
+    a, b, _ = start(world, 3, starts := Starts(world))
+    a.skew(skew_s)
+    began, now_ms = world.now, world.run_in(b, _now_ms(b))
+    for options in ({}, {"delay": 3}, {"ttl": 5}):
+        world.run_in(a, a.node.submit("job", **options))
+    world.run_for(5.0)
+    assert [round(each - began) for each in starts] == [0, 0, 3]
+    for node in (a, b):
+        assert [round((each.at_ms - now_ms) / 1000) for each in world.run_in(node, node.node.tasks(since=60))] == [
+            0
+        ] * 3
+
+
+def test_too_many_delayed_tasks_are_refused_until_some_are_canceled(world: World, monkeypatch) -> None:
+    monkeypatch.setattr("mesh.tasks.pending_count.DELAYED_MAX", 3)
+    (node,) = start(world, 1, Starts(world))
+
+    def submit(**options: Any) -> Any:
+        world.run_for(1.1)
+        return world.run_in(node, node.node.submit("job", **options))
+
+    tasks = [submit(delay=600) for _ in range(4)]  # the count lags behind by one
+    for options in ({"delay": 600}, {"at": datetime(2100, 1, 1, tzinfo=UTC)}):
+        with pytest.raises(TasksFull, match=r"tasks of the namespace 'default' wait for their start time"):
+            submit(**options)
+    assert world.run(submit().result()) == "worker"
+    submit(delay=600, namespace="other")
+    for each in tasks[:2]:
+        world.run(each.cancel())
+    with suppress(TasksFull):  # the estimate is renewed by a submission
+        submit(delay=600)
+    assert submit(delay=600).state == "pending"
+
+
+@pytest.mark.parametrize("options", [{"delay": 5}, {"at": datetime(2100, 1, 1, tzinfo=UTC)}, {"agent": "worker"}])
+def test_what_an_older_member_would_ignore_is_refused(world: World, monkeypatch, options: dict[str, Any]) -> None:
+    (node,) = start(world, 1, Starts(world))
+    monkeypatch.setattr(TaskStore, "needs_format_2", lambda *_: True)
+    with pytest.raises(MeshError, match=r"older version.*nothing was submitted"):
+        world.run_in(node, node.node.submit("job", **options))
+    assert not world.run_in(node, node.node.tasks())
+    assert world.run(world.run_in(node, node.node.submit("job", delay=0, ttl=60)).result()) == "worker"
 
 
 def test_ttl_counts_from_the_start_time_and_a_delayed_task_can_be_canceled(world: World) -> None:
