@@ -22,7 +22,8 @@ from mesh.remote import local_node
 from mesh.remote.background import Background
 from mesh.remote.blobs import RemoteBlobs
 from mesh.remote.calls import RemoteAgents
-from mesh.remote.connection import TIMEOUT_S, Connection, Locate, Memory, locate_by_address
+from mesh.remote.connection import Connection
+from mesh.remote.failover import TIMEOUT_S, Locate, Memory, locate_by_address
 from mesh.remote.tasks import RemoteTasks
 from mesh.transport.base import Env
 from mesh.transport.system import host_name

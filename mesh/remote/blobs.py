@@ -10,7 +10,7 @@ from mesh.control.session import Kind, Lost
 from mesh.keepers.blobs import BlobRef, Blobs, Data, name_of
 from mesh.keepers.control import BlobDelete, BlobGet, BlobList, BlobUpload
 from mesh.keepers.sources import Bytes, File, evenly
-from mesh.remote.connection import Connection
+from mesh.remote.connection import Attempt, Connection
 from mesh.remote.errors import MeshUnreachable
 from mesh.transport.offload import offloaded
 
@@ -24,7 +24,8 @@ class RemoteBlobs(Blobs):
 
     async def _put(self, data: Data, copies: int, keep: float | None) -> BlobRef:
         connection = self._connection()
-        for attempt in connection.attempts():
+        attempt = Attempt()
+        while True:
             with attempt:
                 if isinstance(data, AsyncIterable):
                     parts = evenly(data)
@@ -45,14 +46,14 @@ class RemoteBlobs(Blobs):
                         raise MeshUnreachable(why, may_take_effect=True) from None
                     raise
                 return BlobRef(stored["ref"], stored["bytes"], stored["copies"])
-        raise AssertionError("the last attempt raises")
 
     async def delete(self, ref: BlobRef | str) -> bool:
         return bool(await self._connection().ask(BlobDelete(name_of(ref))))
 
     async def read(self, ref: BlobRef | str) -> AsyncGenerator[bytes, None]:
         connection, request, done = self._connection(), BlobGet(name_of(ref)), 0
-        for attempt in connection.attempts():
+        attempt = Attempt()
+        while True:
             with attempt:
                 async with connection.open(request) as channel:
                     at = 0
@@ -64,7 +65,8 @@ class RemoteBlobs(Blobs):
 
     async def __aiter__(self) -> AsyncIterator[BlobRef]:
         connection, seen = self._connection(), set[str]()
-        for attempt in connection.attempts():
+        attempt = Attempt()
+        while True:
             with attempt:
                 async with connection.open(BlobList()) as channel:
                     async for name, size in channel:

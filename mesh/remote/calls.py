@@ -17,7 +17,7 @@ from mesh.agents.records import AgentRecord
 from mesh.agents.results import as_type
 from mesh.base.errors import AnswerLost
 from mesh.control.session import Lost
-from mesh.remote.connection import Connection
+from mesh.remote.connection import Attempt, Connection
 from mesh.transport.identity import NodeId
 
 _END = object()
@@ -82,7 +82,8 @@ async def _call(
     connection = connect()
     clock, arguments, repeated = asyncio.get_running_loop().time, plain(arguments), 0
     deadline = None if timeout is None else clock() + timeout
-    for attempt in connection.attempts():
+    attempt = Attempt()
+    while True:
         with attempt:
             member = (await connection.session()).link.peer
             left = None if deadline is None else max(0.001, deadline - clock())
@@ -100,7 +101,6 @@ async def _call(
                 raise
             _end(conversation, outcome)
             return as_type(value, returns, f"the call of {capability!r}")
-    raise AssertionError("the last attempt raises")
 
 
 async def _stream(
@@ -109,7 +109,8 @@ async def _stream(
 ) -> AsyncGenerator[Any, None]:  # fmt: skip
     """See ``Node.call``. Raises ``AnswerLost`` if the member fails."""
     connection = connect()
-    for attempt in connection.attempts():
+    attempt = Attempt()
+    while True:
         with attempt:
             request = ClientStream(capability, plain(arguments), selected, _begin(connection, conversation))
             async with connection.open(request) as channel:

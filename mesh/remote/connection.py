@@ -1,131 +1,26 @@
-"""A client's connection to the mesh: it uses one member, and takes another when that one fails or stops."""
+"""A client's connection to the mesh: it sends requests to one member, and repeats them at another if that one fails."""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from contextlib import asynccontextmanager, closing, suppress
-from dataclasses import dataclass
-from itertools import islice
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Any, TypeAlias
 
 import msgspec
 
-from mesh.agents.client_requests import Changes, WatchMesh, from_plain
-from mesh.agents.records import AgentRecord
-from mesh.base.errors import Closed, MeshError, ValueRefused
-from mesh.control.session import Channel, Lost, Session
+from mesh.base.errors import ValueRefused
+from mesh.control.session import Channel, Lost
 from mesh.core.control_request import ControlRequest
-from mesh.core.membership import Member
-from mesh.core.node import system_env
-from mesh.remote.dialing import Failure, dial_any
 from mesh.remote.errors import MeshUnreachable
-from mesh.transport.address import read_addresses
-from mesh.transport.base import Env, Link
-from mesh.transport.identity import Mesh, NodeId
-from mesh.transport.mesh_keys import admission, spelled
-from mesh.transport.offload import offloaded
-from mesh.transport.process_forks import keep
-from mesh.transport.system import SystemEnv
-from mesh.transport.tasks import start_later
+from mesh.remote.failover import Failover
 
-TIMEOUT_S = 10.0  # how long a request waits for a member, by default
-SILENT_S = 5.0  # a member that sends nothing for this long has failed
-AGAIN_S, AGAIN_MAX_S = 0.05, 1.0  # between rounds over all addresses, doubled
-LOOK_S, LOOK_MAX_S = 2.0, 60.0  # between looks for a better member while its own is in a minority, doubled
-MEMBERS_TRIED_MAX = 8  # in one round, beside the addresses that were given
-FAILURES_SHOWN = 4
 TRIES_MAX = 8  # of one request, whose members keep failing
-
-Locate: TypeAlias = Callable[[], tuple[Mesh, tuple[str, ...]]]
-"""Returns the keys of the mesh and addresses of members. It may block, and raises ``MeshUnreachable``."""
-
-_LIVING: set[Connection] = set()  # asyncio holds their tasks only weakly
 
 Request: TypeAlias = ControlRequest | dict[str, Any]
 
 
-def locate_by_address(join: str | Iterable[str], mesh: str, secret: str | bytes | None) -> Locate:
-    """Raises ``ValueError`` and ``TypeError`` for an argument that cannot be used."""
-    if not (addresses := read_addresses(join)):
-        raise ValueError('join names no member: give "HOST:PORT", or leave it out for the node on this machine')
-    admission(mesh, secret=None, open=True)  # checks the name
-    if secret is not None and not spelled(secret):
-        raise ValueError("the secret is empty: make one with 'gossamer secret > FILE'")
-    return lambda: (admission(mesh, secret=secret, open=secret is None), addresses)
-
-
-@dataclass(slots=True)
-class Memory:
-    """What the connections of one client have last learned, for the next one: in another loop, or after a fork."""
-
-    mesh: Mesh | None = None
-    members: tuple[Member, ...] = ()
-
-
-class Connection:
-    """Belongs to the event loop on which it is created, and ends with it. Without ``env`` it uses the real world.
-
-    ``members`` and ``agents`` are what its member knows. ``timeout_s`` limits the wait for a member.
-    """
-
-    def __init__(self, env: Env | None, locate: Locate, timeout_s: float, memory: Memory) -> None:
-        self._memory, self._loop, self._owns_env = memory, asyncio.get_running_loop(), env is None
-        self.env, self._locate, self._timeout_s = env or system_env(), locate, timeout_s
-        self.members: dict[str, Member] = {}
-        self.agents: dict[str, AgentRecord] = {}
-        self.is_open, self.users = True, 0
-        self._given: tuple[str, ...] = ()
-        self._session: Session | None = None  # the one for new requests, once it has listed the members
-        self._sessions: dict[Session, None] = {}  # also those whose member is stopping, and finishes requests
-        self._last: NodeId | None = None
-        self._better: list[str] = []  # the address of a member that reaches more others than the last one
-        self._used: dict[str, int] = {}  # in which round an address took this client, and sent it away at once
-        self._trouble, self._is_hopeless, self._rounds = "no member has answered", False, 0
-        self._changed, self._is_wanted = asyncio.Event(), asyncio.Event()
-        keep(self)  # in a fork its sockets are closed already, and finalizers would only complain
-        _LIVING.add(self)
-        self._life = start_later(self._live(), "client")
-
-    async def close(self) -> None:
-        """End all sessions. Requests that wait raise ``Closed``."""
-        await asyncio.sleep(0)  # so that it has begun
-        self._life.cancel()
-        await asyncio.wait([self._life])
-
-    def drop(self) -> None:
-        """End it from any thread, without waiting. If its loop was closed under it, free its sockets and threads."""
-        if not self._loop.is_closed():
-            with suppress(RuntimeError):  # it was closed just now
-                self._loop.call_soon_threadsafe(self._life.cancel)
-        elif self.is_open and isinstance(self.env, SystemEnv) and self._owns_env:
-            self.is_open = False
-            _LIVING.discard(self)
-            self.env.abandon()
-
-    def known(self, what: str) -> Connection:
-        """Itself, once it has ``members`` and ``agents``. Raises ``Closed``."""
-        if self._session is None:
-            raise Closed(what, "the client is not connected yet; use it inside `async with`, or `await client.start()`")
-        return self
-
-    # -- requests ----------------------------------------------------------------------------------------------------
-
-    async def session(self, patience_s: float = 0.0) -> Session:
-        """The session for a new request. Raises ``MeshUnreachable`` after the timeout, or ``patience_s`` if that is
-        longer."""
-        asked_in = self._rounds
-        with suppress(TimeoutError):
-            async with asyncio.timeout(max(self._timeout_s, patience_s)):
-                while self._session is None or not self._session.is_open or self._session.is_leaving:
-                    if not self.is_open:
-                        raise Closed("this call", "the client was closed")
-                    if self._is_hopeless and self._rounds > asked_in:
-                        raise MeshUnreachable(self._trouble)
-                    self._is_wanted.set()
-                    await self._changed.wait()
-                return self._session
-        raise MeshUnreachable(self._trouble)
+class Connection(Failover):
+    """Sends each request to the member that is in use at that time."""
 
     @asynccontextmanager
     async def open(self, request: Request, patience_s: float = 0.0) -> AsyncIterator[Channel]:
@@ -142,143 +37,16 @@ class Connection:
 
     async def ask(self, request: Request, patience_s: float = 0.0) -> Any:
         """The answer to a request that is safe to repeat. Raises the member's error, and ``MeshUnreachable``."""
-        for attempt in self.attempts():
+        attempt = Attempt()
+        while True:
             with attempt:
                 async with self.open(request, patience_s) as channel:
                     return await channel.answer()
-        raise AssertionError("the last attempt raises")
-
-    def attempts(self) -> Iterator[Attempt]:
-        """``for attempt in attempts(): with attempt: …`` repeats its block at another member if this one fails."""
-        attempt = Attempt()
-        while True:
-            yield attempt
-
-    # -- members -----------------------------------------------------------------------------------------------------
-
-    async def _live(self) -> None:
-        pause = AGAIN_S
-        try:
-            while True:
-                if (session := await self._connect()) is not None and await self._watch(session):
-                    pause = AGAIN_S
-                    continue
-                self._rounds += 1
-                self._is_wanted.clear()
-                self._notify()
-                await asyncio.sleep(0 if self._is_hopeless else pause * (0.5 + self.env.rng("client").random()))
-                pause = min(2 * pause, AGAIN_MAX_S)
-                if self._is_hopeless:
-                    await self._is_wanted.wait()
-        finally:
-            self.is_open = False
-            _LIVING.discard(self)
-            if not self._loop.is_closed():
-                for each in [*self._sessions]:
-                    each.close()
-                self._notify()
-                if self._owns_env:
-                    await asyncio.sleep(0)  # links close in the next turn
-                    await self.env.close()
-
-    async def _connect(self) -> Session | None:
-        """Try each known address once."""
-        try:
-            self._memory.mesh, self._given = await offloaded(self.env, self._locate)
-        except MeshUnreachable as failed:
-            if self._memory.mesh is None:
-                self._trouble, self._is_hopeless = failed.why, False
-                return None
-        name, addresses, failures = self._memory.mesh.name, self._addresses(), dict[str, Failure]()
-        self._trouble = self._trouble if self._rounds else f"no answer from {', '.join(addresses[:FAILURES_SHOWN])}"
-        session = await self._dial(addresses, failures)
-        self._is_hopeless = all(each.is_final for each in failures.values())
-        shown = [f"{address}: {each.text}" for address, each in islice(failures.items(), FAILURES_SHOWN)]
-        self._trouble = f"no member of the mesh {name!r} was reached ({'; '.join(shown)})"
-        return session
-
-    async def _dial(self, addresses: list[str], failures: dict[str, Failure]) -> Session | None:
-        found: list[Session] = []
-
-        def on_link(link: Link) -> None:
-            found.append(session := Session(link, SILENT_S))
-            self._sessions[session] = None
-            session.on_close = lambda: self._sessions.pop(session, None)
-
-        assert self._memory.mesh is not None
-        await dial_any(self.env, self._memory.mesh, addresses, failures, on_link)
-        return found[0] if found else None
-
-    def _addresses(self) -> list[str]:
-        """Those that were given, then those of some other members. The one that has just failed comes last."""
-        rng, last = self.env.rng("client"), self.members.get(str(self._last))
-        others = [each for each in self._memory.members if each.id != self._last and each.state != "left"]
-        rng.shuffle(others)
-        others.sort(key=lambda each: each.state != "alive")
-        known = [address for each in others[:MEMBERS_TRIED_MAX] for address in each.addresses]
-        found = [*self._given, *known] if last is None else [*known, *self._given, *last.addresses]
-        better, self._better = self._better, []
-        return sorted(dict.fromkeys([*better, *found]), key=lambda each: self._used.get(each, 0))
-
-    async def _watch(self, session: Session) -> bool:
-        """Use ``session`` until it ends, or its member is stopping. Returns whether it was ever usable."""
-        channel, self._last = session.open(msgspec.msgpack.encode(WatchMesh())), session.link.peer
-        session.on_leaving = lambda: channel.fail(Lost())
-        looking = start_later(self._leave_minority(session), "client looks for a majority")
-        try:
-            async for plain in channel:
-                changes: Changes = from_plain(plain, Changes)
-                if self._session is not session:
-                    self._session, self.members, self.agents = session, {}, {}
-                _apply(self.members, changes.members)
-                _apply(self.agents, changes.agents)
-                if changes.members:
-                    self._memory.members = (*self.members.values(),)
-                self._notify()
-        except (MeshError, ValueError) as wrong:
-            self._trouble = f"the member at {session.link.remote} cannot serve this client: {wrong}"
-            session.close()
-            return False
-        except Lost:
-            pass
-        finally:
-            if not self._loop.is_closed():
-                looking.cancel()
-        channel.close()
-        if self._session is session:
-            self._used.clear()
-        else:
-            self._used[session.link.remote] = self._rounds + 1
-            session.close()
-        return self._session is session
-
-    async def _leave_minority(self, session: Session) -> None:
-        """A member that has lost half of the others may be the one that is cut off. Ask one of those, and change to it
-        if it reaches more."""
-        pause = LOOK_S
-        while True:
-            await asyncio.sleep(pause)
-            down = [each for each in self.members.values() if each.state == "down"]
-            alive = _alive(self.members.values())
-            if len(down) < alive:
-                pause = LOOK_S
-                continue
-            pause = min(2 * pause, LOOK_MAX_S)
-            some = self.env.rng("client").sample(down, min(len(down), MEMBERS_TRIED_MAX))
-            if (other := await self._dial([address for each in some for address in each.addresses], {})) is not None:
-                with suppress(Lost, MeshError, ValueError), closing(other):
-                    theirs: Changes = from_plain(await anext(other.open(msgspec.msgpack.encode(WatchMesh()))), Changes)
-                    if _alive(filter(None, theirs.members.values())) > alive:
-                        self._better = [other.link.remote]
-                        session.close()
-
-    def _notify(self) -> None:
-        changed, self._changed = self._changed, asyncio.Event()
-        changed.set()
 
 
 class Attempt:
-    """See ``Connection.attempts``. ``was_sent``: an earlier attempt may have had its effect."""
+    """``while True: with attempt: …`` repeats its block at another member if this one fails, at most ``TRIES_MAX``
+    times. ``was_sent``: an earlier attempt may have had its effect."""
 
     def __init__(self) -> None:
         self.was_sent, self.failures = False, 0
@@ -295,15 +63,3 @@ class Attempt:
             why = f"{TRIES_MAX} members in a row failed or stopped during this request"
             raise MeshUnreachable(why, may_take_effect=self.was_sent) from None
         return True
-
-
-def _alive(members: Iterable[Member]) -> int:
-    return sum(each.state in ("alive", "suspect") for each in members)
-
-
-def _apply(known: dict[str, Any], changes: dict[str, Any]) -> None:
-    for key, value in changes.items():
-        if value is None:
-            known.pop(key, None)
-        else:
-            known[key] = value

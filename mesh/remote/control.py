@@ -15,8 +15,9 @@ from mesh.control.errors import ConnectionLost, Misused, NoNode, Refused, Unansw
 from mesh.core.control_request import NotSo
 from mesh.remote.background import Background
 from mesh.remote.blobs import RemoteBlobs
-from mesh.remote.connection import TIMEOUT_S, Connection, Memory, locate_by_address
+from mesh.remote.connection import Attempt, Connection
 from mesh.remote.errors import MeshUnreachable
+from mesh.remote.failover import TIMEOUT_S, Memory, locate_by_address
 
 _END = object()
 
@@ -56,13 +57,13 @@ class RemoteControl(Client):
         if do == "blob-put":  # the member cannot read the files of this machine
             ref = await RemoteBlobs(lambda: self._connection).put(fields["path"], fields["copies"], keep=fields["keep"])
             return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
-        for attempt in self._connection.attempts():
+        attempt = Attempt()
+        while True:
             with attempt:
                 if attempt.was_sent and do not in READS:
                     raise ConnectionLost("the member failed before it answered", "the command may have taken effect")
                 async with self._connection.open({"do": do, **fields}) as channel:
                     return await channel.answer()
-        raise AssertionError("the last attempt raises")
 
     def stream(self, do: str, /, **fields: Any) -> Iterator[Any]:
         self._run(self._connection_is_up)
@@ -79,7 +80,8 @@ class RemoteControl(Client):
                 async for part in parts:
                     yield part
             return
-        for attempt in self._connection.attempts():
+        attempt = Attempt()
+        while True:
             with attempt:
                 if attempt.was_sent and do != "task-watch":
                     raise ConnectionLost("the member has failed or stopped", "run the command again")

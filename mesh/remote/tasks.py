@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from mesh.base.durations import to_seconds
 from mesh.records.errors import NoQuorum, NotWritten
-from mesh.remote.connection import Connection
+from mesh.remote.connection import Attempt, Connection
 from mesh.tasks import values
 from mesh.tasks.client_requests import List, Load, Note, Now, PlanTask, Read, Steer, Submit, View
 from mesh.tasks.entries import AnyEntry, Command, decode, encode, large_of
@@ -104,11 +104,11 @@ class RemoteSource:
         if large_of(stored) is None:
             return bytes(stored)
         connection = self._connection()
-        for attempt in connection.attempts():
+        attempt = Attempt()
+        while True:
             with attempt:
                 async with connection.open(Load(self.id, self.view.reader, bytes(stored))) as channel:
                     return b"".join([part async for part in channel])
-        raise AssertionError("the last attempt raises")
 
     async def note(self, name: str, value: Any) -> Any:
         return values.decode(await self._connection().ask(Note(self.id, self.view.reader, name, values.encode(value))))
@@ -152,7 +152,8 @@ class RemoteTasks(Reasons):
         raise NoQuorum(submission.id or "", {}, "a new task", may_take_effect=True)
 
     async def _create(self, connection: Connection, submission: Submission, returns: Any) -> TaskHandle:
-        for attempt in connection.attempts():
+        attempt = Attempt()
+        while True:
             with attempt:
                 if attempt.was_sent and (plan := submission.plan) is not None:
                     submission = replace(submission, plan=replace(plan, place=replace(plan.place, is_repeat=True)))
@@ -163,7 +164,6 @@ class RemoteTasks(Reasons):
                 handle: TaskHandle = TaskHandle(self, id, source, copies, returns)
                 await handle.read_on()
                 return handle
-        raise AssertionError("the last attempt raises")
 
     def task(self, id: str, returns: Any = None) -> TaskHandle:
         return TaskHandle(self, id, returns=returns)
@@ -179,7 +179,8 @@ class RemoteTasks(Reasons):
     async def list(self, **filters: Any) -> TaskList:
         connection, since = self._connection(), filters["since"]
         filters["since"] = since.astimezone() if isinstance(since, datetime) else to_seconds(since)
-        for attempt in connection.attempts():
+        attempt = Attempt()
+        while True:
             with attempt:
                 async with connection.open(List(filters)) as channel:
                     *pages, last = [each async for each in channel]
@@ -187,4 +188,3 @@ class RemoteTasks(Reasons):
                 found.silent = tuple(each for id, each in connection.members.items() if id in last["silent"])
                 found.has_more, found.is_complete = last["has_more"], last["is_complete"]
                 return found
-        raise AssertionError("the last attempt raises")
