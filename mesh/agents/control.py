@@ -49,7 +49,8 @@ class Pools(ControlRequest, frozen=True, tag="pools"):
 
 
 class Wanted(ControlRequest, frozen=True):
-    """The base class of calls: the function of an agent, and its arguments."""
+    """The base class of calls: the function of an agent, and its arguments. ``is_external``: the call is not made
+    on behalf of this node's agents."""
 
     for_clients = delays_stop = True
 
@@ -58,6 +59,7 @@ class Wanted(ControlRequest, frozen=True):
     version: Name | None = None
     namespace: Name = "default"
     agent: Name | None = None
+    is_external: bool = False
 
 
 class Call(Wanted, frozen=True, tag="call"):
@@ -69,7 +71,7 @@ class Call(Wanted, frozen=True, tag="call"):
     async def answer(self, node: CoreNode) -> Any:
         return await AgentsExtension.of(node).call(
             self.capability, self.arguments, timeout=self.timeout, retries=self.retries, version=self.version,
-            namespace=self.namespace, agent=self.agent,
+            namespace=self.namespace, agent=self.agent, is_external=self.is_external,
         )  # fmt: skip
 
 
@@ -77,7 +79,9 @@ class ExplainCall(Wanted, frozen=True, tag="explain-call"):
     """Which agents would be asked, the best first, and why."""
 
     async def answer(self, node: CoreNode) -> Any:
-        return AgentsExtension.of(node).explain(self.capability, version=self.version, namespace=self.namespace)
+        return AgentsExtension.of(node).explain(
+            self.capability, version=self.version, namespace=self.namespace, is_external=self.is_external
+        )
 
 
 class CallStream(Wanted, ControlStream, frozen=True, tag="call-stream"):
@@ -86,7 +90,7 @@ class CallStream(Wanted, ControlStream, frozen=True, tag="call-stream"):
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         answers = AgentsExtension.of(node).call(
             self.capability, self.arguments, stream=True, version=self.version, namespace=self.namespace,
-            agent=self.agent,
+            agent=self.agent, is_external=self.is_external,
         )  # fmt: skip
         async with aclosing(answers):
             async for item in answers:

@@ -142,7 +142,7 @@ def call(
     from mesh.control.errors import ControlError, Refused
 
     out, given = Output(json=as_json), read_input(words, files)
-    wanted = {"capability": capability, "version": version, "namespace": namespace, "agent": agent}
+    wanted: dict[str, Any] = {"capability": capability, "version": version, "namespace": namespace, "agent": agent}
 
     def send(client: Any, arguments: Any) -> None:
         if is_stream:
@@ -152,6 +152,7 @@ def call(
             out.value(client.ask("call", arguments=arguments, **limits, **wanted))
 
     with client_of(data, mesh) as client:
+        wanted["is_external"] = not _is_chosen(client, data)
         if is_explained:
             columns = ("agent", "node", "score", "performance", "match", "free", "reason")
             out.table(client.ask("explain-call", **wanted), columns)
@@ -178,6 +179,15 @@ def call(
             # A function of `agent.on` lists no schema. It has not run, and may take the word as a text.
             with client_of(data, mesh) as again:  # a stream ends its connection
                 send(again, arguments.or_text)
+
+
+def _is_chosen(client: Any, data: Path | None) -> bool:
+    """Whether ``--data`` has named this very node. A crew's folder, which has no key, stands for any of its nodes."""
+    if data is None or client.data is None:
+        return False
+    from mesh.transport.keyfile import KEY_FILE
+
+    return bool((client.data / KEY_FILE).exists())
 
 
 def _print_items(out: Output, items: Iterator[Any]) -> None:

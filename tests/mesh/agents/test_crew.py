@@ -189,6 +189,25 @@ async def test_a_line_that_is_too_long_ends_nothing(capsys) -> None:
     assert "after it" in out and "left out" in out and "exit code 0" in out
 
 
+@pytest.mark.slow
+def test_a_command_that_names_no_node_of_a_star_may_call_all_agents(crew) -> None:
+    roles = "[agents.analyst]\nfile = 'worker.py'\nconfig.factor = 3\n[agents.manager]\nfile = 'boss.py'"
+    crew.write_text(f"topology = 'star'\ncenter = 'manager'\n{roles}")  # the first node is not the center
+    volume = str(crew.parent / "volume")
+    with Nodes(crew.parent) as nodes:
+        process = nodes.spawn("run", str(crew), "--no-discovery", "--data", volume)
+        try:
+            until(lambda: nodes.run("call", "times", "4", "--data", "manager").stdout == "12\n")
+            address = nodes.json("status", "--data", "analyst")["addresses"][0]
+            for options in ((), ("--data", volume), ("--join", address)):
+                assert nodes.json("call", "times", "4", *options) == 12
+            assert "only" not in nodes.run("call", "times", "--explain").stdout
+            assert "by manager only" in nodes.run("call", "times", "--explain", "--data", "analyst").stdout
+        finally:
+            process.terminate()  # a kill would leave its processes behind
+            process.communicate()
+
+
 def test_a_crew_runs_and_ends_together(crew) -> None:
     home = {**environment(), "XDG_STATE_HOME": str(crew.parent)}
     command = [sys.executable, "-m", "mesh.cli"]
