@@ -325,6 +325,7 @@ if TYPE_CHECKING:
     from mesh.state.replica.watch import Watch
     from mesh.state.space import Space, Transaction
     from mesh.state.store import Scan, Store
+    from mesh.tasks.child_records import ChildTask
     from mesh.tasks.context import TaskContext
     from mesh.tasks.errors import (
         AlreadyAnswered,
@@ -346,8 +347,8 @@ if TYPE_CHECKING:
     )
     from mesh.tasks.handle import TaskHandle
     from mesh.tasks.listing import TaskList, TaskSummary
-    from mesh.tasks.status import ChildTask, TaskEvent
     from mesh.tasks.status import Status as TaskStatus
+    from mesh.tasks.status import TaskEvent
     from mesh.tasks.step_options import StepOptions
     from mesh.tasks.timeline import TimelineEntry
     from mesh.transport.base import Env
@@ -369,7 +370,7 @@ else:
         "BlockingNode": "mesh.blocking_types.BlockingNode",
         "Bounded": "crdt.Bounded",
         "Capability": "mesh.agents.records.Capability",
-        "ChildTask": "mesh.tasks.status.ChildTask",
+        "ChildTask": "mesh.tasks.child_records.ChildTask",
         "BlockingClient": "mesh.blocking_types.BlockingClient",
         "Client": "mesh.client.Client",
         "MeshUnreachable": "mesh.remote.errors.MeshUnreachable",

@@ -39,7 +39,7 @@ CORES = (
     "mesh/protocol/*",
     "mesh/messaging/calls/idempotency.py", "mesh/messaging/content/metadata.py",
     *(f"mesh/tasks/{each}.py" for each in ("entries", "status", "decisions", "replay", "queue", "wire", "errors")),
-    "mesh/tasks/failures.py", "mesh/tasks/timeline.py",
+    "mesh/tasks/failures.py", "mesh/tasks/timeline.py", "mesh/tasks/child_records.py",
     "mesh/agents/cron.py", "mesh/records/log.py", "mesh/records/wire.py",
     *(f"mesh/keepers/{each}.py" for each in ("base", "wire", "log", "chunks")),
     "mesh/state/base/records.py", "mesh/state/base/early_frames.py", "mesh/state/disk/pieces.py",
@@ -47,7 +47,7 @@ CORES = (
     *(f"mesh/state/replica/{each}.py" for each in ("forks", "backup", "own_log", "retirement", "rejected_writes")),
     *(f"mesh/state/replica/{each}.py" for each in ("base", "folding", "bridge", "spooled_logs")),
     *(f"mesh/state/replica/{each}.py" for each in ("new_document", "joining", "rebuilding")),
-    "mesh/core/diagnosis.py", "mesh/cli/values.py",
+    "mesh/core/diagnosis.py", "mesh/cli/values.py", "mesh/base/escaping.py",
 )  # fmt: skip
 
 # Named by a core only as a type of what it is given; a draw from the global generator is caught as a call.

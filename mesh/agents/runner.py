@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import aclosing
@@ -22,6 +21,7 @@ from mesh.agents.values.plain import plain
 from mesh.agents.waiting import HOLDER
 from mesh.agents.wire import FULL, INVALID, OK, Answer, Ask, as_body, handler_name
 from mesh.base.errors import AnotherThread
+from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
 from mesh.messaging.content.received import Request
 from mesh.transport.identity import NodeId
@@ -32,7 +32,7 @@ START_WAIT_S = 5.0  # calls wait at most this long for a plain `on_start` functi
 
 _NO_LOOP = ("no running event loop", "There is no current event loop")  # how asyncio's errors in a thread begin
 
-log = logging.getLogger("gossamer.agents")
+log = escaping_logger("gossamer.agents")
 
 
 class Runner:

@@ -11,7 +11,9 @@ import traceback
 from collections.abc import Callable, Iterator
 from typing import Any, Generic, TypeVar
 
-log = logging.getLogger("gossamer")
+from mesh.base.loggers import escaping_logger
+
+log = escaping_logger("gossamer")
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 

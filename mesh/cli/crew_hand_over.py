@@ -11,12 +11,12 @@ from dataclasses import replace
 
 from mesh import Node
 from mesh.base.errors import NotConfirmed
+from mesh.base.escaping import escape
 from mesh.cli.crew_data import HANDED_OVER
 from mesh.cli.crew_joining import addresses_of
 from mesh.cli.output import EventLines
 from mesh.cli.stopping import handle_signals
 from mesh.cli.up import UpOptions, start_node, stop_node, surface
-from mesh.cli.values import escape
 from mesh.control.errors import ControlError
 from mesh.records.extension import RecordsExtension
 

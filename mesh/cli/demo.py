@@ -14,11 +14,11 @@ from typing import Any
 
 import click
 
+from mesh.base.escaping import escape
 from mesh.cli.demo_failover import failover
 from mesh.cli.demo_nodes import Cluster, NodeProcess, eventually
 from mesh.cli.group import Command
 from mesh.cli.output import Output, complain
-from mesh.cli.values import escape
 from mesh.control.errors import ControlError
 
 WAIT_S = 60.0  # time limit of a condition: it usually takes under a second, but 7 s on a busy machine

@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from mesh import Node
+from mesh.base.escaping import escape
 from mesh.cli.output import EventLines
-from mesh.cli.values import escape
 from mesh.control.node_requests import Process, diagnosis
 from mesh.core.diagnosis import OUTCOMES, host_of, whom
 from mesh.protocol.facts import (

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import sys
 
-from mesh.cli.values import escape_lines
+from mesh.base.escaping import escape_lines
 
 FORMAT = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import nullcontext, suppress
 
-from mesh.cli.values import escape
+from mesh.base.escaping import escape
 from mesh.control.connection import Client
 from mesh.control.errors import ControlError
 

@@ -166,7 +166,7 @@ def status(data: Path | None, mesh: str | None, as_json: bool) -> None:
     if as_json:
         out.value(fields)
         return
-    from mesh.cli.values import escape
+    from mesh.base.escaping import escape
 
     for key, value in fields.items():
         if value is not False:
@@ -186,7 +186,7 @@ def doctor(data: Path | None, mesh: str | None, as_json: bool) -> int:
 
     Exit 0 if all is well (notes are harmless), 1 if something is wrong or no other member is alive.
     """
-    from mesh.cli.values import escape
+    from mesh.base.escaping import escape
     from mesh.core.diagnosis import Finding, diagnose
 
     with client_of(data, mesh) as client:

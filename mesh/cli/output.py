@@ -8,7 +8,8 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Any, TextIO
 
-from mesh.cli.values import escape, escape_lines, show, show_lines, to_json
+from mesh.base.escaping import escape, escape_lines
+from mesh.cli.values import show, show_lines, to_json
 
 STYLES = {"alive": "green", "suspect": "yellow", "down": "red", "left": "dim"}  # of a member's state, on a terminal
 

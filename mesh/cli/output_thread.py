@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TextIO
 
-from mesh.cli.values import escape_lines
+from mesh.base.escaping import escape_lines
 from mesh.transport.system import aside
 
 BACKLOG_BYTES_MAX = 1 << 20  # of lines that wait for a slow reader

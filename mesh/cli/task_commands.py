@@ -192,10 +192,10 @@ def answer(
 
     An answer with fields can be given as approved=yes note="looks good".
     """
+    from mesh.base.escaping import escape
     from mesh.cli.schemas import Expected
     from mesh.cli.spelling import choices
     from mesh.cli.task_details import open_questions
-    from mesh.cli.values import escape
     from mesh.control.errors import Refused
 
     if not words and not files:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import shlex
 from typing import Any
 
+from mesh.base.escaping import escape
 from mesh.cli.output import Output
 from mesh.cli.task_history import print_history
-from mesh.cli.values import escape, show_lines
+from mesh.cli.values import show_lines
 
 PROVISIONAL = "only a minority of the task's keepers has this end; it may change when the others are reached"
 VALUE_CHARS_MAX = 2000  # of a value: about one screen

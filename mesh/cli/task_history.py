@@ -7,8 +7,9 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
+from mesh.base.escaping import escape
 from mesh.cli.output import Output
-from mesh.cli.values import escape, show_lines
+from mesh.cli.values import show_lines
 
 LINES_MAX = 60  # of the timeline, and of the tree; --json prints all
 TEXT_CHARS_MAX = 100

@@ -6,9 +6,10 @@ import sys
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
+from mesh.base.escaping import escape
 from mesh.cli.output import Output
 from mesh.cli.task_details import PROVISIONAL
-from mesh.cli.values import escape, show_lines
+from mesh.cli.values import show_lines
 
 if TYPE_CHECKING:
     from typing import Self

@@ -21,6 +21,7 @@ from typing import Any
 from crdt.core.errors import CrdtError
 from mesh import Agent, Message, Node
 from mesh.base.errors import DataOfAnotherMesh, MeshError, UnknownDataFormat
+from mesh.base.escaping import escape
 from mesh.cli.crew_data import is_running
 from mesh.cli.crew_joining import turn_to_start
 from mesh.cli.crew_settings import NodeSettings
@@ -28,7 +29,7 @@ from mesh.cli.event_lines import EventPrinter
 from mesh.cli.gateways import Gateways, prepare
 from mesh.cli.output import EventLines, complain
 from mesh.cli.stopping import LINGER_S, exit_soon, handle_signals
-from mesh.cli.values import escape, show
+from mesh.cli.values import show
 from mesh.control import data_directories
 from mesh.control.errors import ControlError, Misused
 from mesh.control.server import ControlServer

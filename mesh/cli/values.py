@@ -1,4 +1,4 @@
-"""Parses VALUE on the command line, and escapes text for terminals."""
+"""Parses VALUE on the command line, and formats values for terminals."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ import binascii
 import json
 import math
 import re
-import unicodedata
 from collections.abc import Iterable, Mapping
 from typing import Any
+
+from mesh.base.escaping import escape as escape
 
 DEPTH_MAX = 64  # of what is read or shown here; replicated values are bounded tighter, by the protocol
 
@@ -84,37 +85,12 @@ def to_json(value: Any, *, indent: int | None = None) -> str:
     return json.dumps(plain(value), ensure_ascii=True, indent=indent, allow_nan=False).replace("\x7f", "\\u007f")
 
 
-def escape(text: str) -> str:
-    """``text`` as one line that cannot move a cursor, change a colour, or reorder what stands beside it.
-
-    Control, format (bidirectional overrides among them), surrogate, private and line-breaking characters become
-    escapes as Python writes them; all other characters stay.
-    """
-    if text.isascii() and text.isprintable():
-        return text
-    return "".join(_shown(each) for each in text)
-
-
-def escape_lines(text: str) -> str:
-    """``text`` of several lines, each safe to show: ``escape``, but for line ends and tabs."""
-    return "".join(part if part in {"\n", "\t"} else escape(part) for part in re.split(r"([\n\t])", text))
-
-
 def show_lines(value: Any) -> str:
     """As ``show``, but a text keeps its lines, its tabs, and the spaces and joiners that languages and emoji need."""
     if not isinstance(value, str):
         return to_json(value)
     parts = _HARMLESS.split(value.replace("\r\n", "\n"))
     return "".join(part if number % 2 else escape(part) for number, part in enumerate(parts))
-
-
-def _shown(character: str) -> str:
-    if character == " " or not unicodedata.category(character).startswith(("C", "Z")):
-        return character
-    code = ord(character)
-    if code < 0x100:
-        return f"\\x{code:02x}"
-    return f"\\u{code:04x}" if code < 0x10000 else f"\\U{code:08x}"
 
 
 def show(value: Any) -> str:

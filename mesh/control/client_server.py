@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from typing import Any
 
 import msgspec
 
 from mesh.base.errors import Busy, Closed
+from mesh.base.loggers import escaping_logger
 from mesh.control import requests
 from mesh.control.error_values import EXPECTED, to_value
 from mesh.control.session import Channel, Kind, Lost, Session
@@ -20,7 +20,7 @@ CLIENTS_MAX = 512  # half of the usual limit of open files; a further client is 
 REQUESTS_MAX = 20_000  # of one client at a time, such as waits for tasks; further ones raise ``Busy``
 SILENT_S = 60.0  # a client whose event loop is blocked for longer connects again
 
-log = logging.getLogger("gossamer.clients")
+log = escaping_logger("gossamer.clients")
 
 
 class ClientServer:

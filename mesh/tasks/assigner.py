@@ -7,7 +7,6 @@ owner whether it still runs the task, and continues. An agent without a free slo
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import defaultdict
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
@@ -22,6 +21,7 @@ from msgspec.structs import replace
 
 from mesh.agents.directory import Directory
 from mesh.base.errors import MeshError, NoHandler
+from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.keepers.base import Record
@@ -47,7 +47,7 @@ ANSWER_S = 5.0
 GRANT_S = 0.5  # a node that got a task from the former coordinator writes its start within this time
 ORPHAN_S = 3.0  # a node that has just come may add its agents within this time
 
-log = logging.getLogger("gossamer.tasks")
+log = escaping_logger("gossamer.tasks")
 
 Agent = tuple[NodeId, str, str, str]  # node, namespace, agent and task
 

@@ -9,7 +9,6 @@ After a retry of the parent, a child that has no result is *stale*. It runs agai
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import Context as Variables
@@ -21,17 +20,19 @@ from msgspec.structs import replace
 from mesh.agents.errors import UnexpectedResult
 from mesh.agents.results import as_type
 from mesh.base.errors import Closed
+from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
 from mesh.keepers.errors import KeepersUnreachable
 from mesh.tasks import values
 from mesh.tasks.attempt import Attempt
+from mesh.tasks.child_records import Child
 from mesh.tasks.entries import Awaited, ChildCreated, ChildEnded, ChildGivenUp, ChildStarted, Joined
 from mesh.tasks.errors import TaskCanceled, TaskFailed, TaskOver, TasksFull, UnknownTask
 from mesh.tasks.handle import TaskHandle
 from mesh.tasks.operations import outcome_of
 from mesh.tasks.ownership import Ownership
 from mesh.tasks.replay import Operation
-from mesh.tasks.status import Child, Outcome, Status
+from mesh.tasks.status import Outcome, Status
 from mesh.tasks.submission import Submission
 from mesh.transport.tasks import start_later
 
@@ -43,7 +44,7 @@ CANCELS_AT_ONCE = 32
 
 T = TypeVar("T")
 
-log = logging.getLogger("gossamer.tasks")
+log = escaping_logger("gossamer.tasks")
 
 
 class Children:

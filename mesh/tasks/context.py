@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable
 from datetime import datetime, timedelta
@@ -13,6 +12,7 @@ from typing import Any, ParamSpec, TypeVar, cast, overload
 from mesh.agents import threads
 from mesh.agents.task_function import BaseTaskContext
 from mesh.base import durations
+from mesh.base.loggers import escaping_logger
 from mesh.core.blocking import Blocking
 from mesh.tasks import operations, submission, values
 from mesh.tasks.attempt import STEP, Attempt
@@ -35,13 +35,14 @@ P = ParamSpec("P")
 T = TypeVar("T")
 Pending = Coroutine[Any, Any, Any]
 
-log = logging.getLogger("gossamer.tasks")
+log = escaping_logger("gossamer.tasks")
 
 
 class TaskContext(BaseTaskContext):
     """Gives a running task its steps, timers, questions and children.
 
-    Annotate a parameter with this class to receive it. In a plain ``def``, the methods block and need no ``await``.
+    Annotate a parameter with this class to receive it. In a plain ``def``, the methods block and need no ``await``;
+    type checkers know that if the annotation is ``gossamer.blocking.BlockingTaskContext``.
 
     After a restart, the function runs again from its first line. Each step, question and sleep that has already
     finished returns or raises what it did before. They are identified by name, so use each name only once in a run.
@@ -57,9 +58,10 @@ class TaskContext(BaseTaskContext):
         self._children = children
         self._attempt, self._is_plain, self._loop = attempt, is_plain, asyncio.get_running_loop()
         status = attempt.status
-        self.id, self.parent = status.id, status.task.parent
-        self.attempt = len(status.attempts) + 1
-        self.epoch = attempt.own.epoch
+        self.id: str = status.id
+        self.parent: str | None = status.task.parent
+        self.attempt: int = len(status.attempts) + 1
+        self.epoch: int = attempt.own.epoch
         self._restored, self._is_restored_read = restored, False
 
     @property

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 
 from mesh.base.errors import MeshError, StorageFault
+from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
 from mesh.records.index import size_of
 from mesh.records.labels import label_of
@@ -24,7 +24,7 @@ SEAL_S = 10.0  # a record whose keepers take longer is tried again at the next l
 AT_ONCE = 100
 DISK_SHARE = 4  # they may take a quarter of what sealed records may, in addition to those
 
-log = logging.getLogger("gossamer.tasks")
+log = escaping_logger("gossamer.tasks")
 
 
 class FailedTasks:

@@ -6,17 +6,17 @@ nothing. A call is taken for a second use if the function has read ``ctx.restore
 
 from __future__ import annotations
 
-import logging
 from typing import Any
 from zlib import crc32
 
+from mesh.base.loggers import escaping_logger
 from mesh.tasks.errors import NameInUse
 from mesh.tasks.replay import Names, bounded_names
 from mesh.tasks.status import Status
 
 ITEMS_MAX, DEPTH_MAX, CHARS_MAX = 16, 4, 1000  # of the arguments, only so much is compared
 
-log = logging.getLogger("gossamer.tasks")
+log = escaping_logger("gossamer.tasks")
 
 
 class NameReuse:

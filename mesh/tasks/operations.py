@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import logging
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache, partial
 from math import inf
@@ -13,6 +12,7 @@ from typing import Any
 from msgspec import Raw
 
 from mesh.agents.values.hints import Unresolved
+from mesh.base.loggers import escaping_logger
 from mesh.tasks import failures, values
 from mesh.tasks.attempt import STEP, Attempt
 from mesh.tasks.entries import (
@@ -42,7 +42,7 @@ SLEEP_RECORDED_S = 1.0  # a shorter sleep that is cut short begins anew
 CALLERS = ("mesh.work", "mesh.node", "mesh.agents.namespace")  # their methods return the type that ``returns=`` names
 CONFIRM_AFTER_S = (0.1, 1.0, 1.0)  # a ``once`` whose start was committed longer ago asks the majority again
 
-log = logging.getLogger("gossamer.tasks")
+log = escaping_logger("gossamer.tasks")
 
 
 @lru_cache(256)

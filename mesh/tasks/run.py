@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import traceback
 from collections.abc import Awaitable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -16,6 +15,7 @@ from mesh.agents.agent import HERE
 from mesh.agents.parameters import ArgumentsRefused
 from mesh.agents.task_function import TaskFunction, choose
 from mesh.base.errors import Closed
+from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.keepers.errors import KeepersUnreachable, UnknownRecord
@@ -45,7 +45,7 @@ REJECTED_WITHIN_MS = 30_000  # a task that has waited longer may have been valid
 
 T = TypeVar("T")
 
-log = logging.getLogger("gossamer.tasks")
+log = escaping_logger("gossamer.tasks")
 
 
 class Run:

@@ -7,13 +7,13 @@ can be made up for, and that of the last run, which is left to finish.
 from __future__ import annotations
 
 import asyncio
-import logging
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from mesh.agents.cron import when
 from mesh.agents.task_function import TaskFunction
 from mesh.base.errors import MeshError, StorageFault
+from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
 from mesh.keepers.errors import KeepersUnreachable
 from mesh.records.clock import SharedClock
@@ -29,7 +29,7 @@ LOOK_EVERY_S = 30.0  # clocks are set, and machines sleep
 LATE_MS = 10_000
 AHEAD_MS = 5000  # a stored time that is further in the future comes from a wrong clock
 
-log = logging.getLogger("gossamer.tasks")
+log = escaping_logger("gossamer.tasks")
 
 
 class Schedule:

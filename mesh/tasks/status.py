@@ -14,6 +14,7 @@ import msgspec
 from msgspec import Raw
 
 from mesh.base.errors import MeshError
+from mesh.tasks.child_records import Child, ChildRecords, ChildTask
 from mesh.tasks.entries import (
     NAMED,
     NOTHING,
@@ -101,31 +102,6 @@ class Attempt:
     at_ms: int
     step: str = ""
     traceback: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class ChildTask:
-    """One of ``TaskStatus.children``. ``name`` is its name in the parent, and ``task`` that of its function.
-
-    ``state`` is the state in which it ended. It is None until the parent has seen that; ``node.task(id)`` knows more.
-    """
-
-    name: str
-    id: str
-    task: str
-    detached: bool
-    state: str | None
-
-
-@dataclass(slots=True)
-class Child:
-    """What a journal has of a child. ``joins``: the waits in which the function has seen its end."""
-
-    started: ChildStarted
-    is_created: bool = False
-    is_given_up: bool = False
-    end: ChildEnded | None = None
-    joins: set[str] = field(default_factory=set)
 
 
 Settling: TypeAlias = StepCompleted | StepFailed | Answered | TimedOut | TimerFired | ChildCreated | Joined
@@ -222,8 +198,7 @@ class Status:
     waits: dict[str, None] = field(default_factory=dict)  # what the current attempt waits for
     unnamed: dict[str, None] = field(default_factory=dict)  # timers and waits for children without a name of their own
     failed_tries: dict[str, tuple[int, TryFailed]] = field(default_factory=dict)  # of open steps: how many, the last
-    child_records: dict[str, Child] = field(default_factory=dict)
-    attached: dict[str, Child] = field(default_factory=dict)  # those that are open, and not detached
+    child_records: ChildRecords = field(default_factory=ChildRecords)
     retries: int = 0  # how often it was sent again
     timed: list[AnyEntry] = field(default_factory=list)  # the last entries, for the timeline
     omitted: int = 0  # such entries before these
@@ -297,10 +272,12 @@ class Status:
     @property
     def children(self) -> list[ChildTask]:
         """The tasks that this one has submitted with ``ctx.submit``, in that order."""
-        found = ((each.started, each.end) for each in self.child_records.values() if each.is_created)
-        return [
-            ChildTask(it.name, it.id, it.task, it.is_detached, None if end is None else end.state) for it, end in found
-        ]
+        return self.child_records.created()
+
+    @property
+    def attached(self) -> dict[str, Child]:
+        """The children that must be canceled at its end."""
+        return self.child_records.attached
 
     def is_stale(self, child: Child) -> bool:
         """Whether the task was sent again since it started ``child``, which has no end that counts."""
@@ -577,18 +554,13 @@ class Status:
         children = self.child_records
         match entry:
             case ChildStarted(name=name):
-                if name not in children or children[name].started.id != entry.id:
-                    children[name] = Child(entry)
-                children[name].started, self.frontier = entry, name
-                if not entry.is_detached and children[name].end is None:
-                    self.attached[name] = children[name]
+                children.start(entry)
+                self.frontier = name
             case ChildCreated(name=name) if name in children:
                 children[name].is_created = True
                 self._settle(name, entry, name)
-            case ChildEnded(name=name) if name in children and children[name].started.id == entry.id:
-                if children[name].end is None:
-                    children[name].end = entry
-                    self.attached.pop(name, None)
+            case ChildEnded(name=name):
+                if children.end(entry):
                     self._work_event(f"{name}: {entry.state}")
             case Awaited(operation=operation) if operation not in self.outcomes:
                 self._note_timer(operation)
@@ -650,11 +622,7 @@ class Status:
     def _retry(self) -> None:
         assert self.end is not None
         self._forget(self.end.clears, with_children=True)
-        for name, child in self.child_records.items():
-            if child.end is not None and child.end.state != "completed" and not (child.joins or child.is_given_up):
-                child.end = None  # nothing that stays has followed from it
-                if not child.started.is_detached:
-                    self.attached[name] = child
+        self.child_records.reopen()
         self.failed_tries.clear()
         self.retries += 1
         self.end, self.is_retried, self.request = None, True, NO_REQUEST

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from datetime import datetime, timedelta
 from functools import cache
@@ -15,12 +14,13 @@ from mesh.agents.records import check_word
 from mesh.agents.values.fields import has_fields
 from mesh.agents.values.hints import Unresolved
 from mesh.base.durations import positive_seconds, seconds
+from mesh.base.loggers import escaping_logger
 from mesh.records.wire import Place
 from mesh.tasks import values
 from mesh.tasks.entries import NOTHING, PRIORITIES, Priority
 from mesh.tasks.errors import UnfitValue
 
-log = logging.getLogger("gossamer.tasks")
+log = escaping_logger("gossamer.tasks")
 
 
 class Plan(msgspec.Struct, frozen=True, array_like=True):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -12,6 +11,7 @@ import msgspec
 from mesh.agents.runner import Runner
 from mesh.agents.task_function import TaskFunction, choose
 from mesh.base.errors import MeshError
+from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.messaging.content.received import Request
@@ -35,7 +35,7 @@ OFFER_S = 0.05  # an offer comes within this time (guess: a round trip through t
 SETTLE_S = 0.02  # changes of members often come together
 RELEASE_S = 2.0  # a node that stops waits this long for the next of its releases to be written
 
-log = logging.getLogger("gossamer.tasks")
+log = escaping_logger("gossamer.tasks")
 
 
 class Worker:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import sys
 from typing import Any
 
+from mesh.base.escaping import escape_lines
 from mesh.cli.output import say
-from mesh.cli.values import escape_lines
 
 
 class Bar:

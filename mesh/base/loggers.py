@@ -1,0 +1,25 @@
+"""Loggers for lines and tracebacks that quote text from users or peers."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+
+from mesh.base.escaping import escape_lines
+
+
+def escaping_logger(name: str) -> logging.Logger:
+    """The logger of that name. Its records reach the program's handlers with control characters escaped."""
+    logger = logging.getLogger(name)
+    logger.addFilter(_escape)
+    return logger
+
+
+def _escape(record: logging.LogRecord) -> bool:
+    with suppress(Exception):  # a value of the program that cannot be formatted: its handler reports that
+        if record.exc_info:  # formatters print ``exc_text`` if it is set
+            record.exc_text = escape_lines(logging.Formatter().formatException(record.exc_info))
+        text = record.getMessage()
+        if (escaped := escape_lines(text)) != text:
+            record.msg, record.args = escaped, ()
+    return True
