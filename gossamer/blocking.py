@@ -1,5 +1,6 @@
 """The types of the blocking form, for annotations: ``BlockingSpace`` is the ``Space`` of a ``with Node(…)`` block, and
-likewise for ``BlockingTaskHandle``, ``BlockingCounter`` and the others."""
+likewise for ``BlockingTaskHandle``, ``BlockingCounter`` and the others. ``BlockingTaskContext`` is the context of a
+task that is a plain ``def``."""
 
 from typing import TYPE_CHECKING
 
@@ -14,4 +15,6 @@ else:
         cls = getattr(gossamer, name.removeprefix("Blocking"), None) if name.startswith("Blocking") else None
         if not isinstance(cls, type) or not is_loop_bound(cls):
             raise AttributeError(f"module 'gossamer.blocking' has no attribute {name!r}")
+        if cls in (gossamer.TaskContext, gossamer.StepOptions):  # they need no proxy
+            return cls
         return blocking_class(cls)

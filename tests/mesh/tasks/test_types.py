@@ -12,7 +12,7 @@ from typing import Any, assert_type
 import pytest
 
 from gossamer import Agent, Node, TaskContext, TaskHandle, UnexpectedResult
-from gossamer.blocking import BlockingTaskHandle
+from gossamer.blocking import BlockingTaskContext, BlockingTaskHandle
 
 LOCAL: dict[str, Any] = {"mesh": "types-of-tasks", "listen": "127.0.0.1:0", "discovery": False}
 agent = Agent("worker")
@@ -46,6 +46,15 @@ async def book(ctx: TaskContext) -> list[Page]:
     fourth = assert_type(await assert_type(await ctx.submit(page, 4), TaskHandle[Page]), Page)
     fifth = assert_type(await (await ctx.submit("page", 5, name="fifth", returns=Page)), Page)
     return [await turn(each) for each in (third, fourth, fifth)]
+
+
+@agent.task("leaflet", retries=0)
+def leaflet(ctx: BlockingTaskContext) -> list[Page]:
+    ctx.sleep(0)
+    first = assert_type(ctx.step("first", page, 1), Page)
+    second = assert_type(ctx.options(timeout=60).once("second", turn, first), Page)
+    child = assert_type(ctx.submit(page, 3), BlockingTaskHandle[Page])
+    return [first, second, child.result()]
 
 
 async def only_for_the_type_checker(ctx: TaskContext, task: TaskHandle) -> None:
@@ -87,5 +96,6 @@ def test_results_have_their_types_without_asyncio() -> None:
         task = assert_type(node.submit(page, 1), BlockingTaskHandle[Page])
         assert assert_type(task.result(), Page) == Page(1)
         assert assert_type(node.submit(book).result(), list[Page])[0] == Page(4)
+        assert node.submit(leaflet).result() == [Page(1), Page(2), Page(3)]
         assert assert_type(node.task(task.id, returns=Page).result(), Page) == Page(1)
         assert assert_type(node.call("page", 1, returns=Page), Page) == Page(1)
