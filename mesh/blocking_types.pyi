@@ -51,6 +51,8 @@ from mesh.node import Node
 from mesh.protocol.facts import Fact
 from mesh.state.members.quorum import Level
 from mesh.state.replica.rejected_writes import LostWrite
+from mesh.tasks.context import P
+from mesh.tasks.context import T as T__
 from mesh.tasks.entries import Priority
 from mesh.tasks.handle import Result
 from mesh.tasks.handle import T as T_
@@ -58,6 +60,8 @@ from mesh.tasks.listing import TaskList
 from mesh.tasks.status import State
 from mesh.tasks.status import Status
 from mesh.tasks.status import TaskEvent
+from mesh.tasks.step_options import P as P_
+from mesh.tasks.step_options import T as T___
 from mesh.transport.identity import NodeId
 from mesh.work import T
 from os import PathLike
@@ -91,8 +95,10 @@ __all__ = [
     "BlockingScan",
     "BlockingSet",
     "BlockingSpace",
+    "BlockingStepOptions",
     "BlockingStore",
     "BlockingSubscription",
+    "BlockingTaskContext",
     "BlockingTaskHandle",
     "BlockingText",
     "BlockingTransaction",
@@ -1172,3 +1178,160 @@ class BlockingQuota:
     def ledger(self) -> Any: ...
     @property
     def reclaimer(self) -> Any: ...
+
+class BlockingTaskContext:
+    @property
+    def restored(self) -> Any: ...
+    @overload
+    def step(
+        self, name: str, function: Callable[P, Awaitable[T__]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T__: ...
+    @overload
+    def step(self, name: str, function: Callable[P, T__], /, *arguments: P.args, **named: P.kwargs) -> T__: ...
+    @overload
+    def once(
+        self, name: str, function: Callable[P, Awaitable[T__]], /, *arguments: P.args, **named: P.kwargs
+    ) -> T__: ...
+    @overload
+    def once(self, name: str, function: Callable[P, T__], /, *arguments: P.args, **named: P.kwargs) -> T__: ...
+    def options(
+        self,
+        *,
+        retries: int | None = None,
+        timeout: float | timedelta | None = None,
+        backoff: float | timedelta = 1.0,
+        fatal: type[BaseException] | Iterable[type[BaseException]] = ...,
+    ) -> BlockingStepOptions: ...
+    @overload
+    def submit(
+        self,
+        task: Callable[..., Awaitable[T__]],
+        /,
+        arguments: Any = None,
+        *,
+        name: str | None = None,
+        detached: bool = False,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        namespace: str | None = None,
+        priority: Priority | None = None,
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        returns: None = None,
+    ) -> BlockingTaskHandle[T__]: ...
+    @overload
+    def submit(
+        self,
+        task: Callable[..., T__],
+        /,
+        arguments: Any = None,
+        *,
+        name: str | None = None,
+        detached: bool = False,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        namespace: str | None = None,
+        priority: Priority | None = None,
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        returns: None = None,
+    ) -> BlockingTaskHandle[T__]: ...
+    @overload
+    def submit(
+        self,
+        task: str | Callable[..., Any],
+        /,
+        arguments: Any = None,
+        *,
+        name: str | None = None,
+        detached: bool = False,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        namespace: str | None = None,
+        priority: Priority | None = None,
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        returns: type[T__],
+    ) -> BlockingTaskHandle[T__]: ...
+    @overload
+    def submit(
+        self,
+        task: str | Callable[..., Any],
+        /,
+        arguments: Any = None,
+        *,
+        name: str | None = None,
+        detached: bool = False,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        namespace: str | None = None,
+        priority: Priority | None = None,
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        returns: Any = None,
+    ) -> BlockingTaskHandle[Any]: ...
+    def checkpoint(self, value: Any, replicas: int = 2, *, strict: bool = False) -> int: ...
+    def safe_point(self) -> None: ...
+    def sleep(self, seconds: float | timedelta, name: str | None = None) -> None: ...
+    @overload
+    def ask(
+        self,
+        question: str,
+        data: Any,
+        returns: type[T__],
+        timeout: float | timedelta | None = None,
+        *,
+        name: str | None = None,
+    ) -> T__: ...
+    @overload
+    def ask(
+        self,
+        question: str,
+        data: Any = None,
+        *,
+        returns: type[T__],
+        timeout: float | timedelta | None = None,
+        name: str | None = None,
+    ) -> T__: ...
+    @overload
+    def ask(
+        self,
+        question: str,
+        data: Any = None,
+        returns: Any = None,
+        timeout: float | timedelta | None = None,
+        *,
+        name: str | None = None,
+    ) -> Any: ...
+    def progress(self, fraction: float, text: str | None = None) -> None: ...
+    def emit(self, value: Any) -> None: ...
+    @property
+    def id(self) -> str: ...
+    @property
+    def parent(self) -> str | None: ...
+    @property
+    def attempt(self) -> int: ...
+    @property
+    def epoch(self) -> int: ...
+
+class BlockingStepOptions:
+    @overload
+    def step(
+        self, name: str, function: Callable[P_, Awaitable[T___]], /, *arguments: P_.args, **named: P_.kwargs
+    ) -> T___: ...
+    @overload
+    def step(self, name: str, function: Callable[P_, T___], /, *arguments: P_.args, **named: P_.kwargs) -> T___: ...
+    @overload
+    def once(
+        self, name: str, function: Callable[P_, Awaitable[T___]], /, *arguments: P_.args, **named: P_.kwargs
+    ) -> T___: ...
+    @overload
+    def once(self, name: str, function: Callable[P_, T___], /, *arguments: P_.args, **named: P_.kwargs) -> T___: ...

@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from typing import Any
 
 from mesh.base.errors import MeshError, StorageFault
 from mesh.core.extension import Context
@@ -60,8 +61,15 @@ class Repair:
         self._ticked = self._stirred = self._resumed = context.clock()
         self._has_other_members = asyncio.Event()
         self.on_tick: Callable[[], object] = lambda: None
-        self.close = context.on_members(self._has_other_members.set)
+        self._unwatch = context.on_members(self._has_other_members.set)
+        self._background: list[Any] = []
         keeper.on_behind = self.compare
+
+    def close(self) -> None:
+        """The node stops. Its store is closed from now on, so nothing that reads it may take another step."""
+        self._unwatch()
+        for each in self._background:
+            each.cancel()
 
     @property
     def was_frozen(self) -> bool:
@@ -97,7 +105,7 @@ class Repair:
             self.compare(key)
         sealed = self._context.spawn(self._sealed.run(), "sealed records")
         retention = self._context.spawn(self._retention.run(), "retention of records")
-        ticks = 0
+        self._background, ticks = [sealed, retention], 0
         try:
             while True:
                 is_busy = self._store.open and any(map(self._members.is_stopping, self._incarnations))

@@ -16,7 +16,7 @@ from mesh.records.keeper import Keeper
 LOOK_EVERY_S = 2.0
 TURN = 64  # records that are evicted in one turn of the event loop
 YOUNG_MS = 60_000  # a task that ended within this time is not evicted, so that a waiting caller gets its result
-REPORT_EVERY_S = 60.0
+REPORT_EVERY_S, WARN_EVERY_S = 60.0, 3600.0  # an event, and a warning
 DISKLESS_BYTES_MAX = 64 << 20  # the limit on a node that keeps its records in memory
 
 log = logging.getLogger("gossamer.records")
@@ -34,6 +34,7 @@ class Retention:
     def __init__(self, context: Context, keeper: Keeper) -> None:
         self._context, self._keeper, self._store, self._index = context, keeper, keeper.store, keeper.store.index
         self._unreported, self._age_s, self._reported_at = 0, 0, -inf
+        self._warned_at = -inf
         metrics = context.metrics
         self._evicted = metrics.counter("tasks_evicted_total", "Finished tasks that this node has removed early.")
         metrics.gauge("tasks_finished_bytes", "Disk that finished tasks take on this node.", lambda: self._index.size)
@@ -79,11 +80,12 @@ class Retention:
         if not self._unreported or self._context.clock() - self._reported_at < REPORT_EVERY_S:
             return
         limit = bytes_max_of(self._context)
-        if self._reported_at == -inf:
+        if self._context.clock() - self._warned_at >= WARN_EVERY_S:
+            self._warned_at = self._context.clock()
             log.warning(
-                "finished tasks take more than %d bytes on this node, so the oldest are removed early, and their keys "
-                "can run again. Raise StateConfig.finished_tasks_bytes_max (without `data=` it is at most %d), or give "
-                "frequent tasks a shorter `keep=`", limit, DISKLESS_BYTES_MAX,
+                "finished tasks take more than %d bytes on this node, so they are removed %d s after their end, and "
+                "their keys can run again. Raise StateConfig.finished_tasks_bytes_max (without `data=` it is at most "
+                "%d), or give frequent tasks a shorter `keep=`", limit, self._age_s, DISKLESS_BYTES_MAX,
             )  # fmt: skip
         self._context.emit(TasksEvicted(self._unreported, self._age_s, limit))
         self._unreported, self._reported_at = 0, self._context.clock()

@@ -94,6 +94,25 @@ def test_at_the_limit_those_that_ended_first_are_removed_and_reported(world: Wor
         world.run(a.node.task(ids[0]).refresh())
 
 
+def test_the_warning_of_early_removal_is_repeated_once_in_a_while(world: World, caplog, monkeypatch) -> None:
+    monkeypatch.setattr("mesh.records.retention.WARN_EVERY_S", 200.0)
+    (a,), warnings = spawn(world, 1, finished_tasks_bytes_max=1), []
+    for _ in range(4):
+        run(world, a, 1)
+        world.run_for(70.0)
+        warnings.append(caplog.text.count("s after their end"))
+    assert warnings == [1, 1, 1, 2]
+
+
+async def test_a_node_that_stops_while_its_records_open_logs_no_error(caplog) -> None:
+    for turns in range(8):
+        async with Node(secret="a secret", listen="127.0.0.1:0", discovery=False) as node:
+            node.task("0" * 20)
+            for _ in range(turns):
+                await asyncio.sleep(0)
+    assert not [each for each in caplog.records if each.levelname == "ERROR"]
+
+
 def test_beyond_their_limit_the_oldest_failed_tasks_can_only_be_read(world: World, caplog) -> None:
     a, *_ = spawn(world, 3, failed_tasks_max=3)
     ids = run(world, a, 8, fails=True)
