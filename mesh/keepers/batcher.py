@@ -18,7 +18,7 @@ from mesh.transport.identity import NodeId
 MESSAGE_BYTES_MAX = 255 << 10  # a body has 256 KiB
 WAITING_BYTES_MAX = 64 << 20  # for one member; beyond it, a question fails with ``Busy`` at once
 ANSWERED_S = 10.0
-RELAYED_S = 1.5  # a relayed request is sent again after this long: nobody reports that a link on its way has ended
+RELAYED_S = 1.5  # a relayed request is sent again after this long, since a loss on its way is not reported
 LATER = 7  # the code of an answer that did not fit into the reply: its question is asked again
 
 _encode = msgspec.msgpack.Encoder().encode
