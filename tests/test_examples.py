@@ -85,6 +85,7 @@ def test_the_chat(processes: list[subprocess.Popen[str]], tmp_path: Path) -> Non
         typing.join()
 
 
+@pytest.mark.slow
 def test_the_work_queue_survives_its_worker(processes: list[subprocess.Popen[str]], tmp_path: Path) -> None:
     """The worker is killed amid its jobs; the next one ends them, and the count is exact."""
     around = {"WORK_SECRET": uuid.uuid4().hex, "WORK_DATA": str(tmp_path)}
@@ -97,6 +98,7 @@ def test_the_work_queue_survives_its_worker(processes: list[subprocess.Popen[str
     lines_until(processes[1], "100 jobs done")
 
 
+@pytest.mark.slow
 def test_the_sensors_are_all_read(processes: list[subprocess.Popen[str]]) -> None:
     """Three rooms publish; whoever watches sees all three."""
     around = {"SENSORS_SECRET": uuid.uuid4().hex}

@@ -55,6 +55,7 @@ def objects(doc: Document) -> int:
     return count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loses_disks", [False, True])
 def test_two_hundred_rounds_of_churn_cost_no_more_room_than_ten(loses_disks: bool) -> None:
     """Every ten rounds a node may lose its disk and go on under a new name; somebody closes its old log, and of a past

@@ -73,6 +73,7 @@ class Writer:
         assert not self._thread.is_alive()
 
 
+@pytest.mark.slow
 def test_nothing_acknowledged_is_lost_over_many_kills(three: Loopback) -> None:
     """All three write; somebody is killed at a random moment and started again; and so on."""
     rng = random.Random(os.environ.get("GOSSAMER_SEED"))

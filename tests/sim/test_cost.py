@@ -88,6 +88,7 @@ def test_the_second_writes_of_many_are_small_already() -> None:
         assert state.bytes < 500 * state.frames
 
 
+@pytest.mark.slow
 def test_many_that_write_at_once_send_small_frames_and_several_in_a_message() -> None:
     """Each change named all other writers, 3 KB here, and most frames were a message of their own."""
     count = 40

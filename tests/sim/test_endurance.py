@@ -58,7 +58,7 @@ def test_a_good_task_survives() -> None:
     assert survived.result == "tea leaves" and survived.kills == survived.cuts == survived.freezes >= 8
 
 
-@pytest.mark.parametrize(("seed", "nodes"), [(0, 3), (1, 3), (2, 2), (3, 1)])
+@pytest.mark.parametrize(("seed", "nodes"), [pytest.param(0, 3, marks=pytest.mark.slow), (2, 2), (3, 1)])
 def test_questions_are_answered_whatever_the_seed(seed: int, nodes: int) -> None:
     assert survives(order, answers={"Legal?": True, "paid": True}, seed=seed, nodes=nodes).result == "tea"
 

@@ -53,17 +53,20 @@ def alone() -> list[Result]:
     return found
 
 
+@pytest.mark.slow
 def test_threads_that_start_processes_find_the_same(alone: list[Result]) -> None:
     with ThreadPoolExecutor(1) as executor:
         assert list(swarm(NAME, SEEDS, executor=executor)) == alone
 
 
+@pytest.mark.slow
 def test_a_lost_batch_is_tried_again_and_a_broken_executor_replaced(alone: list[Result]) -> None:
     executor = Failing(most=4)
     assert list(swarm(NAME, SEEDS, executor=executor)) == alone
     assert executor.taken == 4
 
 
+@pytest.mark.slow
 def test_a_seed_that_ends_its_process_breaks_and_the_others_run() -> None:
     with ThreadPoolExecutor(1) as executor:
         results = list(swarm(f"{__file__}::ends-its-process", range(4), executor=executor))

@@ -178,6 +178,7 @@ PHONE = """<iframe src="run.html" style="width:390px;height:1500px;border:0"></i
 }</script>"""
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(CHROMIUM is None, reason="no chromium here to open the page with")
 def test_on_a_phone_it_fits_and_each_event_says_what_happened(tmp_path: Path) -> None:
     told, recorder = find("chaos"), Recorder()

@@ -13,7 +13,7 @@ from sim.world import World
 
 REPLAYS = Path(__file__).with_name("replays")  # what was found, as whole plans: the draws of a seed may change since
 CHAOS = ["chaos", "chaos-folding"]
-SLOW = {"task-scale-down", "quota-retired", "quota-retired-too-early"}
+SLOW = {"bursts", "task-scale-down", "quota-retired", "quota-retired-too-early"}
 STORIES = sorted(set(shipped()) - {*CHAOS, "hour", "hundred"})  # the last two take long
 
 
@@ -188,6 +188,7 @@ def test_found_who_waited_for_the_other_side_of_a_cut_looks_whether_it_went_on()
     find("tasks")(1000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [64, 97])
 def test_found_a_newcomer_whose_first_neighbour_is_behind_reads_no_old_messages(seed: int) -> None:
     find("newcomers")(seed)

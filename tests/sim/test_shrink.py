@@ -85,6 +85,7 @@ def test_a_plan_of_everything_is_the_run_itself(seed: int) -> None:
     assert again.trace_hash == whole.trace_hash and whole.plan().faults
 
 
+@pytest.mark.slow
 def test_removing_one_fault_leaves_all_before_it_unchanged() -> None:
     """Of the real node, under many faults: whichever fault goes, the trace up to its beginning is the same."""
     wholes = (STORM.tell(seed, keep_trace=True) for seed in range(99))
@@ -102,6 +103,7 @@ def test_removing_one_fault_leaves_all_before_it_unchanged() -> None:
         assert without.trace_hash != whole.trace_hash
 
 
+@pytest.mark.slow
 def test_removing_one_operation_leaves_all_before_it_unchanged() -> None:
     whole = chaos.tell(2, keep_trace=True)
     assert whole.world is not None

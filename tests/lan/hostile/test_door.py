@@ -7,6 +7,8 @@ import contextlib
 import random
 import struct
 
+import pytest
+
 from mesh.transport.system import SystemEnv
 from tests.lan.hostile.liar import Liar
 from tests.lan.hostile.stranger import BOMBS, UPGRADE, Raw, Stranger, secret_mesh, websocket_frame
@@ -72,6 +74,7 @@ async def test_websocket_nonsense_and_giant_frames(shared: Loopback) -> None:
         assert max(await asyncio.gather(*(raw.end(7.0) for raw in raws))) < 1024
 
 
+@pytest.mark.slow
 async def test_messagepack_bombs_as_the_first_message(shared: Loopback, env: SystemEnv) -> None:
     """Of 1 KiB and of 1 MiB, instead of a hello."""
 
@@ -86,6 +89,7 @@ async def test_messagepack_bombs_as_the_first_message(shared: Loopback, env: Sys
         await asyncio.gather(*(thrown(bomb) for bomb in [*filter(None, BOMBS), *giants]))
 
 
+@pytest.mark.slow
 async def test_slow_ones_and_three_hundred_half_open(shared: Loopback, env: SystemEnv) -> None:
     """Hundreds that begin and do not go on, at every stage, some a byte at a time: an honest one gets in meanwhile,
     nobody is kept waiting, and all of them are gone within the handshake's patience."""

@@ -28,6 +28,7 @@ def idle(name: str) -> Agent:
     return agent
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_300_agents_that_nobody_calls_cost_no_more_than_30() -> None:
     with World(seed=7) as world:

@@ -28,6 +28,7 @@ def run(*arguments: str, env: dict[str, str]) -> subprocess.Popen[str]:
     return subprocess.Popen(arguments, env=env, cwd=ROOT, stdout=subprocess.PIPE, text=True)
 
 
+@pytest.mark.slow
 def test_all_questions_are_answered_though_a_worker_is_killed(home, tmp_path) -> None:
     (tmp_path / "questions.txt").write_text("\r\n".join(QUESTIONS * 20), encoding="utf-8")
     mesh, answers = home["QUESTIONS_MESH"], []

@@ -15,6 +15,7 @@ mesh.protocol.record.PROTOCOL_VERSION = 1
 """
 
 
+@pytest.mark.slow
 def test_an_older_member_is_named_until_it_is_upgraded(nodes: Nodes) -> None:
     (nodes.folder / "older.py").write_text(OLDER)
     nodes.start("ann", program=None)
@@ -30,6 +31,7 @@ def test_an_older_member_is_named_until_it_is_upgraded(nodes: Nodes) -> None:
     assert "older" not in nodes.run("doctor", "--data", "ann").stdout
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="needs Linux to limit the files of a process")
 def test_a_full_member_is_named_until_it_can_write(nodes: Nodes) -> None:
     nodes.start("ann", program=None)

@@ -28,6 +28,7 @@ def test_a_grace_period_that_is_no_time_is_refused(nodes: Nodes, grace: str) -> 
     assert done.returncode == 2 and "--grace" in done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_running_step_finishes_and_another_node_continues(nodes: Nodes, number: int) -> None:
     ann = nodes.start("ann", "--grace", LONG)

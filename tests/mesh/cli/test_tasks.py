@@ -21,6 +21,7 @@ def suggestions(shown: str) -> list[list[str]]:
     return [shlex.split(line)[1:] for line in shown.splitlines() if line.lstrip().startswith("gossamer ")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("value", "result", "effects"), [('{"n": 1}', {"n": 1}, 1), ("null", None, 1), ("", "charged", 2)]
 )
@@ -99,6 +100,7 @@ def test_submit_warns_of_a_single_copy_and_watch_says_why_nothing_happens(nodes:
     assert nodes.json("task", "submit", "paint", "--data", "ann")["copies"] == 2
 
 
+@pytest.mark.slow
 def test_without_a_majority_an_end_is_provisional_and_an_answer_fails(nodes: Nodes) -> None:
     nodes.start("ann")
     others = [nodes.start(name, program=None) for name in ("bob", "cal")]

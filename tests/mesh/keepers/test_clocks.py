@@ -14,6 +14,7 @@ from tests.mesh.keepers.disks import holders, noise
 DATA, DAY_S = noise(1), 86_400.0
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from([0.0, -DAY_S, DAY_S, -45.0, 45.0]), min_size=5, max_size=5))
 @settings(max_examples=12, deadline=None)
 def test_the_time_is_kept_whatever_the_clocks_also_when_copies_move(offsets: list[float]) -> None:

@@ -16,6 +16,7 @@ DATA = noise(1, 2 * CHUNK_BYTES + 2000)
 PARTS = (2, 3, 4)
 
 
+@pytest.mark.slow
 @given(
     parts=st.lists(st.sampled_from([(), (0,), (1,)]), min_size=3, max_size=3),
     others=st.lists(st.sets(st.sampled_from([HEADER, 1])), min_size=2, max_size=2),

@@ -19,6 +19,7 @@ async def listed(node) -> list[str]:
     return [str(each) async for each in node.blobs]
 
 
+@pytest.mark.slow
 @given(
     offsets=st.lists(st.sampled_from([0.0, -DAY_S, DAY_S]), min_size=4, max_size=4),
     steps=st.lists(st.tuples(st.sampled_from(["put", "delete", "away"]), st.integers(0, 3)), max_size=10),

@@ -36,6 +36,7 @@ def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
     return [each.getMessage() for each in caplog.records if "this node stops" in each.getMessage()]
 
 
+@pytest.mark.slow
 @given(
     seed=st.integers(0, 1000),
     delays=st.lists(st.sampled_from([0.0, 0.001, 0.003, 0.01, 0.03, 0.3, 0.6]), min_size=8, max_size=8),

@@ -206,6 +206,7 @@ def test_a_damaged_copy_is_replaced_by_another(world: World, mesh) -> None:
         assert [entry.body for entry in world.run(records(mesh[1].node).read(id)).entries] == ["first", *bodies]
 
 
+@pytest.mark.slow
 @given(
     shape=st.sampled_from([(90_000, 0), (5000, 30), (700, 1000), (3, 160_000)]),
     owner=st.sampled_from(["a", "o" * 64]),

@@ -92,6 +92,7 @@ async def fell_again_and_again(one: End, taker: End) -> None:
     one.say("enough")
 
 
+@pytest.mark.slow
 async def test_kill_9_of_either_side_loses_nothing_and_repeats_nothing(tmp_path: Path) -> None:
     ports = free_ports(2)
     sender, taker = End("send", tmp_path, *ports), End("take", tmp_path, *reversed(ports))

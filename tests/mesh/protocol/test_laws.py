@@ -88,6 +88,7 @@ class Watcher:
         box.run = checked  # type: ignore[method-assign]
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(story=steps, seed=st.integers(0, 1 << 16))
 def test_after_the_faults_all_agree_on_who_lives_and_what_was_written(story: list[Step], seed: int) -> None:

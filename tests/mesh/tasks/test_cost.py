@@ -103,6 +103,7 @@ def test_disks_have_no_more_than_finished_tasks_may_take_while_a_member_is_away(
     assert [world.run(keys(each.node)) for each in nodes[:2]] == [["removed"], ["removed"]]
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_a_task_costs_its_keepers_and_its_owner_and_nobody_else(world: World) -> None:
     nodes, asked = world.spawn(30), Counter[str]()  # requests that each node was asked for a task
