@@ -14,11 +14,12 @@ import msgspec
 from mesh.agents.conversation import Conversation
 from mesh.agents.directory import Directory, Offer
 from mesh.agents.errors import NoProvider, ProvidersBusy
+from mesh.agents.large_values import Transfer, Transfers, fits_message, pack
 from mesh.agents.provider_choice import LIMIT_USUAL, SECOND, Provider, Scheduler
 from mesh.agents.records import Entry, may_call
 from mesh.agents.results import as_type
 from mesh.agents.values.plain import plain
-from mesh.agents.wire import FULL, INVALID, Answer, Ask, as_body, handler_name
+from mesh.agents.wire import FULL, INVALID, SENT, Answer, Ask, as_body, handler_name
 from mesh.base.errors import (
     AnswerLost,
     BodyInvalid,
@@ -31,6 +32,7 @@ from mesh.base.errors import (
     UnknownMember,
 )
 from mesh.core.extension import Context
+from mesh.protocol.record import PROTOCOL_VERSION
 from mesh.transport.identity import NodeId
 
 ASKED_MAX = 8  # providers that one call asks, refusals included
@@ -82,6 +84,7 @@ class Caller:
         self._context, self._node, self._directory = context, context.node, directory
         self._rng, self._clock = context.rng("agents"), context.clock
         self.scheduler = Scheduler[Key]()
+        self._transfers = Transfers(context)
 
     async def call(
         self, selector: Selector, arguments: Any, *, timeout: float | None, retries: int | None, key: str = "",
@@ -109,13 +112,13 @@ class Caller:
                 continue
             node, entry, capability = offer
             left = None if deadline is None else max(0.001, deadline - self._clock())
-            started_ns = self._record_start(offer)
+            started_ns, transfer = self._record_start(offer), self._transfers.open()
             try:
-                raw = await self._node.request(
-                    node, handler_name(entry.namespace, entry.name, capability.name), self._body(selector, arguments),
-                    timeout=left, key=key,
-                )  # fmt: skip
-                answer = msgspec.convert(raw, Answer)
+                name = handler_name(entry.namespace, entry.name, capability.name)
+                body = self._body(selector, arguments, node, transfer)
+                answer = msgspec.convert(await self._node.request(node, name, body, timeout=left, key=key), Answer)
+                if answer.code == SENT:
+                    answer = msgspec.structs.replace(answer, value=_received(transfer, offer))
             except (MeshError, msgspec.ValidationError) as failed:
                 self._record_end(offer, started_ns, failed)
                 self._check_retry(offer, tries, failed, retries)
@@ -131,6 +134,8 @@ class Caller:
                     tries.refusals.append(str(answer.value))
                     continue
                 return as_type(self._value(offer, selector, answer), returns, f"the call of {selector.capability!r}")
+            finally:
+                self._transfers.close(transfer)
 
     async def _wait_for_directory(self, selector: Selector, timeout: float | None) -> None:
         """A node that has just started may not have met the others, or not have their agents yet."""
@@ -236,23 +241,25 @@ class Caller:
 
     # -- asking ------------------------------------------------------------------------------------------------------
 
-    def _body(self, selector: Selector, arguments: Any) -> list[Any]:
-        conversation = selector.conversation
-        if conversation is not None and not conversation.id:
-            conversation.id = f"{self._rng.getrandbits(128):032x}"
-        if conversation is None:
-            return as_body(Ask(plain(arguments), is_external=selector.is_external))
-        conversation.sent = len(conversation.observed)
-        return as_body(
-            Ask(
-                plain(arguments),
-                conversation.id,
-                conversation.saved,
-                plain(conversation.observed),
-                conversation.interrupted,
-                selector.is_external,
+    def _body(self, selector: Selector, arguments: Any, provider: NodeId, transfer: Transfer) -> list[Any]:
+        """Large arguments go into ``transfer``, unless the provider is too old to fetch them: then sending fails."""
+        peer, replace = self._context.peers.get(provider), msgspec.structs.replace
+        is_current = peer is not None and peer.version >= PROTOCOL_VERSION
+        ask = Ask(plain(arguments), is_external=selector.is_external, transfer=transfer.id if is_current else 0)
+        if (conversation := selector.conversation) is not None:
+            conversation.id = conversation.id or f"{self._rng.getrandbits(128):032x}"
+            conversation.sent = len(conversation.observed)
+            ask = replace(
+                ask,
+                conversation=conversation.id,
+                saved=conversation.saved,
+                observed=plain(conversation.observed),
+                interrupted=conversation.interrupted,
             )
-        )
+        if is_current and not fits_message(as_body(ask)):
+            transfer.arguments = pack(ask.arguments, "the arguments")
+            ask = replace(ask, arguments=None, is_large=True)
+        return as_body(ask)
 
     def _value(self, offer: Offer, selector: Selector, answer: Answer) -> Any:
         """Return the function's result. Raises ``BodyInvalid``."""
@@ -313,6 +320,7 @@ class Answers:
         self._tries = _Attempts()
         self._items: AsyncGenerator[Any, None] | None = None  # of the current provider
         self._answer: Answer | None = None  # its first item, which confirms that it accepted the call
+        self._transfer: Transfer | None = None
         self._is_over = False
 
     def __aiter__(self) -> Answers:
@@ -332,12 +340,14 @@ class Answers:
             while self._answer is None or self._items is None:
                 await self._ask()
             item = await anext(self._items)
-            if (conversation := self._selector.conversation) is None:
+            if (conversation := self._selector.conversation) is None and not self._answer.value:
                 return item
             match item:
                 case [item]:
                     return item
-                case [None, saved]:
+                case [] if self._transfer is not None:
+                    return _received(self._transfer, self._offer)
+                case [None, saved] if conversation is not None:
                     conversation.saved = saved
                 case _:
                     raise HandlerFailed(self._offer[0], self._offer[2].name, "an item of its answer cannot be read")
@@ -356,7 +366,9 @@ class Answers:
             await caller._wait_for_directory(self._selector, None)
             self._offer = node, entry, capability = caller._next(self._selector, tries)
             name = handler_name(entry.namespace, entry.name, capability.name)
-            self._items = caller._node.stream(node, name, caller._body(self._selector, self._arguments))
+            self._transfer = caller._transfers.open()
+            body = caller._body(self._selector, self._arguments, node, self._transfer)
+            self._items = caller._node.stream(node, name, body)
             self._started_ns, self._loop = caller._record_start(self._offer), asyncio.get_running_loop()
         try:
             answer = msgspec.convert(await anext(self._items, None), Answer)
@@ -373,6 +385,8 @@ class Answers:
 
     def _release(self, outcome: Answer | Exception | None) -> None:
         """Record that the call to the current provider has ended, or is no longer read."""
+        if self._transfer is not None:
+            self._caller._transfers.close(self._transfer)
         if self._items is not None:
             self._items = None
             self._caller._record_end(self._offer, self._started_ns, outcome)
@@ -390,6 +404,13 @@ class Answers:
         if self._items is not None:
             with suppress(RuntimeError):  # its loop is closed, so there is nothing left to update
                 self._loop.call_soon_threadsafe(self._release, self._answer)
+
+
+def _received(transfer: Transfer, offer: Offer) -> Any:
+    """Return the large result that the provider has sent ahead of its answer."""
+    if transfer.results.empty():
+        raise HandlerFailed(offer[0], offer[2].name, "its answer refers to a result that it has not sent")
+    return transfer.results.get_nowait()
 
 
 def _key(offer: Offer) -> Key:

@@ -15,12 +15,13 @@ import msgspec
 from mesh.agents import threads
 from mesh.agents.agent import HERE, Agent, Function, Loop, Work
 from mesh.agents.call import Call
+from mesh.agents.large_values import fetch_arguments, fits_message, send_result
 from mesh.agents.parameters import ArgumentsRefused
 from mesh.agents.provider_choice import LIMIT_USUAL
 from mesh.agents.records import Entry, may_call
 from mesh.agents.values.plain import plain
 from mesh.agents.waiting import HOLDER
-from mesh.agents.wire import FULL, INVALID, OK, Answer, Ask, as_body, handler_name
+from mesh.agents.wire import FULL, INVALID, OK, SENT, Answer, Ask, as_body, handler_name
 from mesh.base.errors import AnotherThread
 from mesh.core.node import CoreNode
 from mesh.messaging.content.received import Request
@@ -128,11 +129,17 @@ class Runner:
         thread_ends: list[asyncio.Future[None]] = []
         try:
             try:
-                call, given = _read(function, request)
+                ask, call, given = await self._read(function, request)
             except ArgumentsRefused as wrong:
                 return as_body(Answer(INVALID, str(wrong), self.running))
-            value = await threads.call(function.call, (), given, thread_ends.append)
-            return as_body(Answer(OK, plain(value), self.running, [plain(call.saved)] if call.is_new else None))
+            value = plain(await threads.call(function.call, (), given, thread_ends.append))
+            saved = [plain(call.saved)] if call.is_new else None
+            answer = as_body(Answer(OK, value, self.running, saved))
+            # The answer under a key is stored for repeats, so it has to contain the result.
+            if not ask.transfer or request.key or fits_message(answer):
+                return answer
+            await send_result(self._node, request.sender, ask.transfer, value)
+            return as_body(Answer(SENT, None, self.running, saved))
         finally:
             if thread_ends and not thread_ends[0].done():  # the caller gave up, and the thread still uses the slot
                 thread_ends[0].add_done_callback(lambda _: self._end(function))
@@ -146,20 +153,35 @@ class Runner:
         self._begin(function)
         try:
             try:
-                call, given = _read(function, request)
+                ask, call, given = await self._read(function, request)
             except ArgumentsRefused as wrong:
                 yield as_body(Answer(INVALID, str(wrong), self.running))
                 return
-            yield as_body(Answer(OK, None, self.running))
+            yield as_body(Answer(OK, bool(ask.transfer) or None, self.running))
             async with aclosing(function.call(**given)) as items:
                 async for item in items:
-                    yield [plain(item)] if call.conversation else plain(item)
+                    value = plain(item)
+                    if ask.transfer and not fits_message([value]):
+                        await send_result(self._node, request.sender, ask.transfer, value)
+                        yield []
+                    else:
+                        yield [value] if ask.transfer or call.conversation else value
             if call.conversation and call.is_new:
                 yield [None, plain(call.saved)]
         except SystemExit as error:
             raise threads.as_runtime_error(error) from error
         finally:
             self._end(function)
+
+    async def _read(self, function: Function, request: Request[Any]) -> tuple[Ask, Call, dict[str, Any]]:
+        """The body, the call, and the arguments for ``function``. Raises ``ArgumentsRefused``."""
+        try:
+            ask = msgspec.convert(request.body, Ask)
+        except msgspec.ValidationError as wrong:
+            raise ArgumentsRefused(f"this is no call of an agent: {wrong}") from None
+        arguments = await fetch_arguments(self._node, request.sender, ask.transfer) if ask.is_large else ask.arguments
+        call = Call(request.sender, request.deadline, ask.conversation, ask.saved, ask.observed, ask.interrupted)
+        return ask, call, function.parameters.read(arguments, call)
 
     def _begin(self, function: Function) -> None:
         HERE.set(self._node)
@@ -280,18 +302,6 @@ def _is_external(request: Request[Any]) -> bool:
         return msgspec.convert(request.body, Ask).is_external
     except msgspec.ValidationError:
         return False
-
-
-def _read(function: Function, request: Request[Any]) -> tuple[Call, dict[str, Any]]:
-    """The call, and the arguments for ``function``. Raises ``ArgumentsRefused``."""
-    try:
-        ask = msgspec.convert(request.body, Ask)
-    except msgspec.ValidationError as wrong:
-        raise ArgumentsRefused(f"this is no call of an agent: {wrong}") from None
-    call = Call(
-        request.sender, request.deadline, ask.conversation, ask.saved, ask.observed, interrupted=ask.interrupted
-    )  # fmt: skip
-    return call, function.parameters.read(ask.arguments, call)
 
 
 async def _on_loop(work: Callable[[], Any]) -> Any:

@@ -13,6 +13,7 @@ DRAIN = "mesh/drain"  # a request to a node: True lets its agents finish their c
 LOAD = "mesh/load"  # a request to a node: the running calls and free slots of each function of its agents
 
 OK, FULL, INVALID = 0, 1, 2  # FULL: nothing ran, ask another provider; INVALID: the arguments are wrong everywhere
+SENT = 3  # like OK, but the result was too large for the answer, and the caller has received it already
 
 
 def handler_name(namespace: str, agent: str, function: str) -> str:
@@ -21,7 +22,11 @@ def handler_name(namespace: str, agent: str, function: str) -> str:
 
 
 class Ask(msgspec.Struct, array_like=True, frozen=True):
-    """The body of a call. ``is_external``: a client or a command makes it, and not the agents of the sender."""
+    """The body of a call. ``is_external``: a client or a command makes it, and not the agents of the sender.
+
+    ``transfer``: the number under which the caller takes large results, or 0. ``is_large``: the provider has to fetch
+    the arguments under that number. See ``large_values``.
+    """
 
     arguments: Any
     conversation: Annotated[str, Meta(max_length=128)] = ""
@@ -29,14 +34,16 @@ class Ask(msgspec.Struct, array_like=True, frozen=True):
     observed: list[Any] = []
     interrupted: bool = False
     is_external: bool = False
+    transfer: int = 0
+    is_large: bool = False
 
 
 class Answer(msgspec.Struct, array_like=True, frozen=True):
     """The result of a call: ``value`` is the return value, or an error message.
 
     ``running`` is the provider's current number of calls. ``saved`` is a list of one value if the function saved one. A
-    stream's first item is an answer without a value. In a conversation, each further item is wrapped in a list, and a
-    list of None and the saved value follows the last one.
+    stream's first item is an answer. If its value is True, and in a conversation, each further item is wrapped in a
+    list. An empty list stands for a large item. A list of None and the saved value follows the last one.
     """
 
     code: int

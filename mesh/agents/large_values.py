@@ -1,0 +1,120 @@
+"""Carries the arguments and results of calls that do not fit into one message.
+
+All state is at the caller, and ends with the call. The provider fetches large arguments from it, and sends a large
+result to it before it answers. So nothing is stored, and nothing has to expire.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from typing import Any
+
+import msgspec
+
+from mesh.core.extension import Context
+from mesh.core.node import CoreNode
+from mesh.messaging.content.received import Request
+from mesh.transport.codec import encode_value
+from mesh.transport.errors import ValueRefused
+from mesh.transport.identity import NodeId
+
+VALUE_BYTES_MAX = 4 << 20  # as MessagePack: of the arguments of a call, its result, or one item of its stream
+CHUNK_BYTES = 128 << 10
+ARGUMENTS, RESULT = "mesh/call-arguments", "mesh/call-result"
+
+
+def fits_message(body: Any) -> bool:
+    try:
+        encode_value(body)
+    except ValueRefused:
+        return False
+    return True
+
+
+def pack(value: Any, what: str) -> bytes:
+    """Encode plain values. Raises ``ValueRefused``, which names ``what``."""
+    try:
+        raw = msgspec.msgpack.encode(value)
+    except (OverflowError, RecursionError, UnicodeEncodeError) as wrong:
+        raise ValueRefused(f"it cannot be encoded ({wrong})", what) from None
+    if len(raw) > VALUE_BYTES_MAX:
+        raise ValueRefused(
+            f"{len(raw)} bytes are above the limit of {VALUE_BYTES_MAX >> 20} MiB; pass a URL, or the name of a blob",
+            what,
+        )
+    return raw
+
+
+@dataclass(slots=True)
+class Transfer:
+    """The large values of one request to one provider. A stream's next large item waits until ``results`` is empty."""
+
+    id: int
+    arguments: bytes = b""
+    results: asyncio.Queue[Any] = field(default_factory=lambda: asyncio.Queue(1))
+
+
+class Transfers:
+    """The caller's side: the transfers of its running calls."""
+
+    def __init__(self, context: Context) -> None:
+        self._rng = context.rng("agents transfers")  # a counter would repeat after a restart
+        self._open: dict[int, Transfer] = {}
+        context.serve(ARGUMENTS, self._send_arguments)
+        context.serve(RESULT, self._receive_result)
+
+    def open(self) -> Transfer:
+        id = self._rng.getrandbits(62) + 1
+        self._open[id] = Transfer(id)
+        return self._open[id]
+
+    def close(self, transfer: Transfer) -> None:
+        self._open.pop(transfer.id, None)
+
+    def _find(self, id: int) -> Transfer:
+        if id not in self._open:
+            raise ValueRefused("the caller no longer waits for this call")
+        return self._open[id]
+
+    async def _send_arguments(self, request: Request[int]) -> AsyncGenerator[bytes, None]:
+        for chunk in _chunks(self._find(request.body).arguments):
+            yield chunk
+
+    async def _receive_result(self, request: Request[AsyncIterator[Any]]) -> None:
+        transfer = self._find(await anext(request.body))
+        await transfer.results.put(await _joined(request.body))
+
+
+async def fetch_arguments(node: CoreNode, caller: NodeId, transfer: int) -> Any:
+    """Raises what ``node.stream`` raises."""
+    chunks: AsyncGenerator[bytes, None] = node.stream(caller, ARGUMENTS, transfer)
+    async with aclosing(chunks):
+        return await _joined(chunks)
+
+
+async def send_result(node: CoreNode, caller: NodeId, transfer: int, value: Any) -> None:
+    """Return when the caller has ``value``. The function's own time limit applies. Raises ``ValueRefused``, and what
+    ``node.request`` raises."""
+    raw = pack(value, "the result")
+
+    async def items() -> AsyncGenerator[Any, None]:
+        for each in (transfer, *_chunks(raw)):
+            yield each
+
+    await node.request(caller, RESULT, items(), timeout=None)
+
+
+def _chunks(raw: bytes) -> list[bytes]:
+    return [raw[at : at + CHUNK_BYTES] for at in range(0, len(raw), CHUNK_BYTES)]
+
+
+async def _joined(chunks: AsyncIterable[bytes]) -> Any:
+    raw = bytearray()
+    async for chunk in chunks:
+        raw += chunk
+        if len(raw) > VALUE_BYTES_MAX:
+            raise ValueRefused(f"a value has at most {VALUE_BYTES_MAX} bytes")
+    return msgspec.msgpack.decode(raw)
