@@ -12,7 +12,7 @@ from msgspec import UNSET
 
 from mesh.agents.call import Call
 from mesh.agents.values.conversion import Mismatch
-from mesh.agents.values.converter import Converter, schema_of
+from mesh.agents.values.converter import Converter, converter_of, schema_of
 from mesh.agents.values.differences import differences
 from mesh.agents.values.fields import is_structure, keys_of
 from mesh.agents.values.hints import field_types
@@ -68,7 +68,7 @@ class Parameters:
             returned = (*get_args(returned), Any)[0]
         try:
             self.schema = self._fields.schema()
-            self.result = schema_of(returned)
+            self.result = converter_of(returned).schema(for_results=True)
         except TypeError as wrong:
             text = str(wrong).split("\n")[0]
             raise TypeError(f"no arguments can be checked against the annotations of {function!r}: {text}") from None

@@ -45,12 +45,13 @@ class Converter:
                 raise Mismatch(f"{wrong.text} (to pass a `BlobRef` as a text, use `str(ref)`)", wrong.path) from None
             raise
 
-    def schema(self, *, for_answers: bool = False) -> dict[str, Any]:
+    def schema(self, *, for_answers: bool = False, for_results: bool = False) -> dict[str, Any]:
         """The JSON schema, with the type itself at the top. Raises ``TypeError``.
 
         ``for_answers``: with all that a node needs to check a value without having the type.
+        ``for_results``: of what a model writes, which may have other keys than what it reads.
         """
-        return SchemaWriter(for_answers).of(self.root)
+        return SchemaWriter(for_answers, for_results).of(self.root)
 
 
 def _is_blob_ref(value: Any) -> bool:

@@ -6,7 +6,7 @@ import re
 import sys
 from collections import abc
 from contextlib import suppress
-from datetime import datetime, time
+from datetime import datetime, time, timedelta
 from decimal import Decimal
 from enum import Flag
 from functools import lru_cache
@@ -33,8 +33,8 @@ _TIME_FORMATS = {datetime: "date-time", time: "time"}
 class SchemaWriter:
     """Writes one schema. The definitions of all its parts are collected at the top, where references point."""
 
-    def __init__(self, for_answers: bool) -> None:
-        self._for_answers = for_answers
+    def __init__(self, for_answers: bool, for_results: bool) -> None:
+        self._for_answers, self._for_results = for_answers, for_results
         self._defs: dict[str, Any] = {}
         self._names: dict[Form, str] = {}
         self._open: set[Form] = set()
@@ -177,6 +177,8 @@ class SchemaWriter:
         try:
             if self._for_answers and hasattr(cls, "__pydantic_core_schema__"):
                 return self._hoisted(cls.model_json_schema(schema_generator=_answer_generator()))
+            if self._for_results and hasattr(cls, "__pydantic_core_schema__"):
+                return self._hoisted(cls.model_json_schema(schema_generator=_result_generator(), mode="serialization"))
             if hasattr(cls, "__pydantic_core_schema__") and any(each.cls is Decimal for each in forms_of(cls)):
                 return self._hoisted(cls.model_json_schema(schema_generator=_decimal_generator()))
             return self._hoisted(cls.model_json_schema())
@@ -237,6 +239,35 @@ def _decimal_generator() -> type:
             return found
 
     return DecimalSchema
+
+
+@lru_cache(1)
+def _result_generator() -> type:
+    """pydantic's schema generator, for what ``plain`` makes of ``model_dump()`` rather than for pydantic's own JSON."""
+
+    class ResultSchema(sys.modules["pydantic.json_schema"].GenerateJsonSchema):  # type: ignore[misc]
+        by_alias: bool
+
+        def model_schema(self, schema: Any) -> Any:
+            outer, self.by_alias = self.by_alias, bool(schema["cls"].model_config.get("serialize_by_alias"))
+            try:
+                return super().model_schema(schema)
+            finally:
+                self.by_alias = outer
+
+        def ser_schema(self, schema: Any) -> Any:
+            return None if schema.get("when_used", "").startswith("json") else super().ser_schema(schema)
+
+        def bytes_schema(self, schema: Any) -> Any:
+            return msgspec.json.schema(bytes)
+
+        def decimal_schema(self, schema: Any) -> Any:
+            return msgspec.json.schema(Decimal)
+
+        def timedelta_schema(self, schema: Any) -> Any:
+            return msgspec.json.schema(timedelta)
+
+    return ResultSchema
 
 
 @lru_cache(1)

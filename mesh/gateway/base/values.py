@@ -1,4 +1,7 @@
-"""Converts the parts of a message to the arguments of a function, and its result to a message."""
+"""Converts the parts of a message to the arguments of a function, and its result to a message.
+
+Values arrive from the mesh as plain values, in which a ``Part`` is a dict. The function's annotation says which it is.
+"""
 
 from __future__ import annotations
 
@@ -9,13 +12,31 @@ from typing import Any
 
 import msgspec
 
+from mesh.agents.large_values import VALUE_BYTES_MAX, pack
+from mesh.agents.values.plain import plain
+from mesh.gateway.base.schemas import Schema, is_part, is_untyped, items_of, options_of, takes
 from mesh.messaging.content.part import Part
+from mesh.transport.errors import ValueRefused
 
+REQUEST_BYTES_MAX = 2 * VALUE_BYTES_MAX  # holds the largest value as JSON, where a file takes a third more
 PART_FIELDS = frozenset(Part.__struct_fields__)
+DECLARED = "gossamer.result"  # in the metadata of a last part: its data is the declared result, and files came with it
 
 
 class NoParameter(ValueError):
-    """Part of a message matches no parameter of the function."""
+    """A message cannot become the arguments of the function. It is the client's error."""
+
+
+class TooLarge(NoParameter):
+    """A value has more than ``VALUE_BYTES_MAX``."""
+
+
+def check_size(value: Any, what: str) -> None:
+    """Raise ``TooLarge`` if ``value`` may not pass a gateway. ``what`` names it, as in "the result"."""
+    try:
+        pack(plain(value), what)
+    except ValueRefused as refused:
+        raise TooLarge(str(refused)) from None
 
 
 def to_json(value: Any) -> Any:
@@ -43,33 +64,80 @@ def _finite(value: Any) -> Any:
     return [_finite(each) for each in value] if isinstance(value, list | tuple) else value
 
 
-def as_parts(value: Any) -> list[Part] | None:
-    """``value`` as parts, if it is one or a list of them."""
-    found = value if isinstance(value, list) else [value]
-    if not found or not all(isinstance(each, dict) and each and each.keys() <= PART_FIELDS for each in found):
-        return None
-    try:
-        return msgspec.convert(found, list[Part])
-    except (msgspec.ValidationError, ValueError):
-        return None
+# -- results ---------------------------------------------------------------------------------------------------------
 
 
-def to_parts(value: Any) -> list[Part]:
-    """Convert a return value to parts: parts unchanged, text as text, and anything else as data."""
+def to_parts(value: Any, schema: Schema | None = None) -> list[Part]:
+    """Convert a value to parts: parts unchanged, text as text, anything else as data, and None to no part.
+
+    ``schema`` is that of its type, such as ``Offer.result``. Without one, see ``parts_in``.
+    """
     if value is None:
         return []
-    if (parts := as_parts(value)) is not None:
+    if (parts := parts_in(value, schema)) is not None:
         return parts
     return [Part(text=value) if isinstance(value, str) else Part(data=value)]
 
 
-def to_arguments(parts: Sequence[Part], schema: Mapping[str, Any], also: Mapping[str, str]) -> dict[str, Any]:
+def to_reply(value: Any, schema: Schema | None = None) -> list[Part]:
+    """Like ``to_parts``, for a message or an artifact, which has at least one part. None becomes an empty text."""
+    return to_parts(value, schema) or [Part(text="")]
+
+
+def parts_in(value: Any, schema: Schema | None = None) -> list[Part] | None:
+    """The parts that ``value`` consists of by its type, or None if it is text or data.
+
+    Where no type is declared, as for ``ctx.emit``, a value is data unless it is a file, or a list of parts with a file.
+    """
+    schema = schema or {}
+    is_list = isinstance(value, list | tuple)
+    items = value if is_list else [value]
+    wanted = items_of(schema, schema) if is_list else options_of(schema, schema)
+    if any(map(is_part, wanted)) or any(isinstance(each, Part) for each in items):
+        return as_parts([Part(text=each) if is_list and isinstance(each, str) else each for each in items])
+    if (parts := as_parts(value)) is None:
+        return None
+    has_file = any(each.raw is not None or each.media_type or each.filename for each in parts)
+    return parts if DECLARED in parts[-1].metadata or (has_file and any(map(is_untyped, wanted))) else None
+
+
+def as_parts(value: Any) -> list[Part] | None:
+    """Read a value whose type is known to allow ``Part`` or a list of them. None if it is something else."""
+    found = value if isinstance(value, list | tuple) else [value]
+    if not found or not all(isinstance(each, Part) or _has_part_fields(each) for each in found):
+        return None
+    try:
+        return msgspec.convert(found, list[Part], builtin_types=(bytes,))
+    except (msgspec.ValidationError, ValueError):
+        return None
+
+
+def _has_part_fields(value: Any) -> bool:
+    return isinstance(value, dict) and value.keys() <= PART_FIELDS
+
+
+# -- arguments -------------------------------------------------------------------------------------------------------
+
+
+def to_arguments(parts: Sequence[Part], schema: Schema, also: Mapping[str, str]) -> dict[str, Any]:
     """The arguments for a function with this JSON schema.
 
-    A data part that is an object supplies arguments by name. The rest goes to the first free parameter that accepts it,
-    as parts or else as text. ``also`` has the message's own fields, for parameters of these names.
-    Raises ``NoParameter``.
+    A data part that is an object supplies arguments by name. The rest goes to the free parameters that accept it, as
+    parts or as text. ``also`` has the message's own fields, for parameters of these names. Raises ``NoParameter``.
     """
+    given = _only_part(parts) if is_part(schema) else _by_name(parts, schema, also)
+    check_size(given, "the arguments")
+    return given
+
+
+def _only_part(parts: Sequence[Part]) -> dict[str, Any]:
+    """A function whose only parameter is a ``Part`` takes its fields, like those of any other structure."""
+    if len(parts) != 1:
+        raise NoParameter(f"the function takes one part, and the message has {len(parts)}. Send only the file")
+    return dict(plain(parts[0]))
+
+
+def _by_name(parts: Sequence[Part], schema: Schema, also: Mapping[str, str]) -> dict[str, Any]:
     properties = schema.get("properties", {})
     given: dict[str, Any] = {}
     rest = []
@@ -81,49 +149,37 @@ def to_arguments(parts: Sequence[Part], schema: Mapping[str, Any], also: Mapping
     free = [name for name in properties if name not in given and name not in also]
     free.sort(key=lambda name: name not in schema.get("required", ()))
     if rest:
-        given |= _assign(rest, properties, free, schema)
+        given |= _assign(rest, {name: properties[name] for name in free}, schema)
     return given | {name: value for name, value in also.items() if name in properties and name not in given}
 
 
-def _assign(
-    rest: list[Part], properties: Mapping[str, Any], free: list[str], schema: Mapping[str, Any]
-) -> dict[str, Any]:
-    for name in free:
-        wanted = properties[name]
-        if _is_part(wanted.get("items", {}), schema):
-            return {name: rest}
-        if _is_part(wanted, schema) and len(rest) == 1:
-            return {name: rest[0]}
-    if all(each.text is not None for each in rest):
-        text = "\n".join(each.text or "" for each in rest)
-        for name in free:
-            if _takes(properties[name], "string"):
-                return {name: text}
-        if not properties:
-            return {}  # any text calls a function without parameters
+def _assign(rest: list[Part], free: Mapping[str, Any], schema: Schema) -> dict[str, Any]:
+    """Text goes with the files, unless a parameter for text is required or comes first, or the files leave no room."""
+    texts = [each.text for each in rest if each.text is not None]
+    others = [each for each in rest if each.text is None]
+    whole = _as_files(rest, free, schema)
+    name = next((name for name, each in free.items() if takes(each, "string", schema)), None)
+    if texts and name is not None:
+        is_first = whole is None or name in schema.get("required", ()) or min((name, *whole), key=[*free].index) == name
+        files = _as_files(others, {key: each for key, each in free.items() if key != name}, schema)
+        if is_first and files is not None:
+            return {name: "\n".join(texts), **files}
+    if whole is not None:
+        return whole
+    if not others and not schema.get("properties"):
+        return {}  # any text calls a function without parameters
     if len(rest) == 1 and rest[0].data is not None and free:
-        return {free[0]: rest[0].data}
-    names = ", ".join(properties) or "none"
+        return {next(iter(free)): rest[0].data}
+    names = ", ".join(schema.get("properties", ())) or "none"
     raise NoParameter(f"the function takes no such message; its parameters are: {names}. Send them by name, as data")
 
 
-def _is_part(wanted: Any, schema: Mapping[str, Any]) -> bool:
-    """Whether a schema is that of ``Part``."""
-    if isinstance(wanted, dict) and "$ref" in wanted:
-        wanted = schema.get("$defs", {}).get(wanted["$ref"].removeprefix("#/$defs/"), {})
-    return isinstance(wanted, dict) and wanted.get("title") == Part.__name__ and {*wanted["properties"]} == PART_FIELDS
-
-
-def _takes(wanted: Any, kind: str) -> bool:
-    """Whether a schema accepts values of this JSON type."""
-    if not isinstance(wanted, dict):
-        return bool(wanted)
-    choices = wanted.get("anyOf", [wanted])
-    return any(
-        ("type" not in each and "$ref" not in each) or kind in (each.get("type"), *_many(each)) for each in choices
-    )
-
-
-def _many(schema: Mapping[str, Any]) -> Sequence[str]:
-    kinds = schema.get("type")
-    return kinds if isinstance(kinds, list) else ()
+def _as_files(parts: list[Part], free: Mapping[str, Any], schema: Schema) -> dict[str, Any] | None:
+    """Give one part to each parameter of the type ``Part``, and the rest to a list. None if some are left over."""
+    given: dict[str, Any] = {}
+    for name, wanted in free.items():
+        if parts and any(map(is_part, items_of(wanted, schema))):
+            given[name], parts = parts, []
+        elif parts and any(map(is_part, options_of(wanted, schema))):
+            given[name], *parts = parts
+    return None if parts else given
