@@ -1,20 +1,31 @@
-"""The capabilities of one namespace, as a gateway calls them."""
+"""One caller's access to the mesh: the capabilities of its namespace, and its own tasks."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
+
+import msgspec
 
 from mesh.agents.conversation import Conversation
 from mesh.agents.directory import SPACE
 from mesh.agents.extension import AgentsExtension
 from mesh.agents.records import Capability
 from mesh.core.node import CoreNode
+from mesh.gateway.base.task_owners import VIA, Origin, Scope, origin_in
+from mesh.tasks.errors import UnknownTask
 from mesh.tasks.extension import TasksExtension
 
+if TYPE_CHECKING:
+    from mesh.tasks.engine import Engine
+    from mesh.tasks.handle import TaskHandle
+
 CALL_S = 300.0  # time limit of an external call: the default limit of an agent's function
+SEARCHED_MAX = 20_000  # a list of tasks looks at this many of the newest in a namespace, and as many open ones
+LISTED_MAX = 1000  # and has at most this many of them, the open ones first
+ID_CHARS_MAX = 128  # no task has a longer id; of such a text only the beginning is looked up and shown
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,10 +41,20 @@ class Offer:
     arguments: dict[str, Any] = field(default_factory=dict)
     result: dict[str, Any] = field(default_factory=dict)
     agents: tuple[str, ...] = ()
+    idempotent: bool = False  # at all of its providers
+
+
+class Identity(Protocol):
+    """A client of a gateway, like ``Caller``."""
+
+    @property
+    def name(self) -> str: ...
+    @property
+    def namespace(self) -> str: ...
 
 
 class Event(Protocol):
-    """An event of a task, like ``TaskEvent``."""
+    """An event of a task, like ``TaskEvent``. ``value`` is the value itself, also a large one."""
 
     @property
     def seq(self) -> int: ...
@@ -81,16 +102,31 @@ class MeshAccess(Protocol):
 
 
 class NodeAccess:
-    """Implements ``MeshAccess`` with a node in this process."""
+    """Implements ``MeshAccess`` with a node in this process. A gateway creates it with ``for_caller``.
 
-    def __init__(self, node: CoreNode, namespace: str = "default") -> None:
-        self._node, self._namespace = node, namespace
+    Every operation on a task begins with ``task``, so a task of another caller raises ``UnknownTask`` everywhere.
+    """
+
+    def __init__(self, node: CoreNode, namespace: str = "default", *, agent: str = "") -> None:
+        """The access of a member. With ``agent``, only the agents of that name answer."""
+        self._node, self.scope = node, Scope(namespace, agent=agent)
+
+    @classmethod
+    def for_caller(cls, node: CoreNode, caller: Identity, *, is_known: bool, agent: str = "") -> NodeAccess:
+        """The access of a gateway's client. ``is_known``: the gateway authenticates its clients."""
+        access = cls(node)
+        access.scope = Scope(caller.namespace, caller.name, is_known, agent)
+        return access
+
+    @property
+    def _engine(self) -> Engine:
+        return TasksExtension.of(self._node).engine
 
     async def offers(self) -> dict[str, Offer]:
         agents = [
             each
-            for each in AgentsExtension.of(self._node).list(namespace=self._namespace)
-            if not each.stale and each.state == "active"
+            for each in AgentsExtension.of(self._node).list(namespace=self.scope.namespace)
+            if not each.stale and each.state == "active" and self.scope.agent in ("", each.name)
         ]
         tasks = offers_of(((agent.name, agent.tags, each) for agent in agents for each in agent.tasks), is_task=True)
         return tasks | offers_of(
@@ -98,34 +134,77 @@ class NodeAccess:
         )
 
     async def call(self, name: str, arguments: Any, conversation: Conversation | None = None) -> Any:
-        return await AgentsExtension.of(self._node).call(
-            name, arguments, namespace=self._namespace, timeout=CALL_S, conversation=conversation
+        return await self._call(name, arguments, timeout=CALL_S, conversation=conversation)
+
+    async def stream(
+        self, name: str, arguments: Any, conversation: Conversation | None = None
+    ) -> AsyncGenerator[Any, None]:
+        async with aclosing(self._call(name, arguments, stream=True, conversation=conversation)) as items:
+            async for item in items:
+                yield item
+
+    def _call(self, name: str, arguments: Any, **options: Any) -> Any:
+        return AgentsExtension.of(self._node).call(
+            name, arguments, namespace=self.scope.namespace, agent=self.scope.agent or None, **options
         )
 
-    async def stream(self, name: str, arguments: Any) -> AsyncGenerator[Any, None]:
-        answers = AgentsExtension.of(self._node).call(name, arguments, namespace=self._namespace, stream=True)
-        try:
-            async for item in answers:
-                yield item
-        finally:
-            await answers.aclose()
-
     async def submit(self, name: str, arguments: Any) -> str:
-        return (await TasksExtension.of(self._node).engine.submit(name, arguments, namespace=self._namespace)).id
+        return (await self.create(name, arguments)).id
+
+    async def create(
+        self, name: str, arguments: Any, *, key: str | None = None, context: str = "", message: bytes = b""
+    ) -> TaskHandle:
+        """Submit a task, and record its owner. ``context`` and ``message`` are stored with it; see ``Origin``."""
+        scope, about = self.scope, None
+        if scope.caller is not None:
+            origin = Origin(scope.caller, scope.namespace, context, message, scope.agent)
+            about = msgspec.to_builtins(origin, builtin_types=(bytes,))
+        return await self._engine.submit(
+            name, arguments, key=key, namespace=scope.namespace, about=about, by=scope.by, agent=self._agent_for(name)
+        )
+
+    def _agent_for(self, task: str) -> str | None:
+        """An older member cannot run a task that names its agent, so it is named there only if that matters."""
+        scope = self.scope
+        if not scope.agent or self._engine.store.may_migrate(scope.namespace, task):
+            return scope.agent or None
+        agents = AgentsExtension.of(self._node).list(namespace=scope.namespace)
+        offering = {agent.name for agent in agents for each in agent.tasks if each.name == task}
+        return None if offering == {scope.agent} else scope.agent
+
+    async def task(self, id: str) -> TaskHandle:
+        """Return a task with its current status. Raises ``UnknownTask``, also if this caller may not see it."""
+        task = self._engine.task(id[: ID_CHARS_MAX + 1])
+        submitted = (await task.refresh()).task
+        if not self.scope.may_see(submitted.namespace, submitted.agent, origin_in(submitted.about)):
+            raise UnknownTask(id)
+        return task
+
+    async def task_ids(self) -> list[str]:
+        """Return the ids of the tasks that may be this caller's. ``task`` decides that for each.
+
+        Tasks of older gateways look like those of members here. They come last, so they displace none of its own.
+        """
+        found = {}
+        for is_open in (True, False):
+            listed = await self._engine.list(namespace=self.scope.namespace, is_open=is_open, limit=SEARCHED_MAX)
+            found |= {each.id: each.by for each in listed}
+        own = [id for id, by in found.items() if by == self.scope.by]
+        return [*own, *(id for id, by in found.items() if not by.endswith(VIA))][:LISTED_MAX]
 
     async def events(self, id: str, after: int = 0) -> AsyncGenerator[Event, None]:
-        async with aclosing(TasksExtension.of(self._node).engine.task(id).events(after)) as events:
+        async with aclosing((await self.task(id)).events(after)) as events:
             async for event in events:
                 yield event
 
     async def questions(self, id: str) -> list[str]:
-        return [each.name for each in (await TasksExtension.of(self._node).engine.task(id).refresh()).open_questions]
+        return [each.name for each in (await self.task(id)).known.open_questions]
 
     async def answer(self, id: str, value: Any, question: str | None = None) -> None:
-        await TasksExtension.of(self._node).engine.task(id).answer(value, question=question)
+        await (await self.task(id)).answer(value, self.scope.caller or "", question=question)
 
     async def cancel(self, id: str) -> None:
-        await TasksExtension.of(self._node).engine.task(id).cancel()
+        await (await self.task(id)).cancel(self.scope.caller or "")
 
     def changes(self) -> AsyncIterator[Any]:
         return aiter(self._node.space(SPACE).watch())
@@ -147,7 +226,8 @@ def offers_of(described: Iterable[Described], *, is_task: bool = False) -> dict[
         else:
             offer = known
         agents = known.agents if known else ()
-        found[each.name] = replace(offer, agents=agents if agent in agents else (*agents, agent))
+        idempotent = each.idempotent and (known is None or known.idempotent)
+        found[each.name] = replace(offer, agents=agents if agent in agents else (*agents, agent), idempotent=idempotent)
     return dict(sorted(found.items()))
 
 

@@ -1,0 +1,60 @@
+"""Which external caller a task belongs to, and who may see it."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+VIA = " (gateway client)"  # after the caller's name in ``by``, which lists of tasks have without reading each task
+
+
+class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a gateway stores as the ``about`` of a task. Gateways of all releases read and write this form.
+
+    ``context`` is the id of its A2A conversation, and ``message`` the one that started it, as protobuf. ``agent`` is
+    the agent that the caller addressed, or "" for any.
+    """
+
+    caller: str
+    namespace: str
+    context: str
+    message: bytes = b""
+    agent: str = ""
+
+
+def origin_in(about: Any) -> Origin | None:
+    """Return the origin in the ``about`` of a task, or None if a member submitted it."""
+    with suppress(msgspec.ValidationError):
+        return msgspec.convert(about, Origin)
+    return None
+
+
+class Scope(msgspec.Struct, frozen=True):
+    """Who asks, and for which agent ("" for any).
+
+    ``caller`` is None for a member of the mesh. ``is_known`` is false at a gateway that admits everyone.
+    """
+
+    namespace: str = "default"
+    caller: str | None = None
+    is_known: bool = True
+    agent: str = ""
+
+    @property
+    def by(self) -> str:
+        """The submitter that is recorded with a task; "" stands for the node."""
+        return "" if self.caller is None else self.caller + VIA
+
+    @property
+    def sees_members(self) -> bool:
+        """Whether it sees the tasks that members have submitted."""
+        return self.caller is None or not self.is_known
+
+    def may_see(self, namespace: str, agent: str | None, origin: Origin | None) -> bool:
+        """Whether a task of this namespace, for this agent and of this origin exists for the one who asks."""
+        addressed = agent if origin is None else origin.agent
+        if namespace != self.namespace or (self.agent and addressed and addressed != self.agent):
+            return False
+        return self.sees_members if origin is None else self.caller in (None, origin.caller)
