@@ -16,6 +16,18 @@ F = TypeVar("F", bound=Callable[..., Any])
 def gateway_options(function: F) -> F:
     """Add the options for the addresses of gateways, and for the authentication of their clients."""
     for option in (
+        click.option(
+            "--proxy", "proxies", metavar="NETWORK", multiple=True,
+            help="Trust the X-Forwarded headers of this IP address or network, besides loopback. May be repeated.",
+        ),
+        click.option(
+            "--public-url", metavar="URL", default=None,
+            help="Where clients reach the gateways through a proxy, such as https://example.com/team.",
+        ),
+        click.option(
+            "--host", "hosts", metavar="NAME", multiple=True,
+            help="A further host name that gateways without tokens accept. May be repeated.",
+        ),
         click.option("--no-auth", is_flag=True, help="Let in all who reach a gateway at another address."),
         click.option(
             "--client-ca", type=PathName(dir_okay=False), default=None,

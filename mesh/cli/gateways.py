@@ -42,6 +42,9 @@ class Gateways:
     tls_key: Path | None = None
     client_ca: Path | None = None
     no_auth: bool = False
+    hosts: tuple[str, ...] = ()
+    public_url: str | None = None
+    proxies: tuple[str, ...] = ()
 
     @property
     def callers(self) -> Any:
@@ -112,7 +115,10 @@ async def _opened(
 ) -> AsyncIterator[Endpoint]:
     address = getattr(options, kind)
     try:
-        made = gateway(node, address, tokens=callers, no_auth=options.no_auth, tls=tls)
+        made = gateway(
+            node, address, tokens=callers, no_auth=options.no_auth, tls=tls, hosts=options.hosts,
+            public_url=options.public_url, proxies=options.proxies,
+        )  # fmt: skip
     except ValueError as wrong:
         text = str(wrong)
         for call, typed in AS_TYPED.items():

@@ -6,15 +6,18 @@ import logging
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from dataclasses import replace
 from os import PathLike
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
+from urllib.parse import urlsplit
 
 from mesh.core.node import CoreNode
 from mesh.gateway.http.admission import Admission, Limits
 from mesh.gateway.http.callers import Anyone, Caller, Callers, Tokens
 from mesh.gateway.http.outbound import Outbound
+from mesh.gateway.http.proxies import Proxies, PublicAddress
 from mesh.gateway.http.request_checks import LOOPBACK_HOSTS, App, RequestChecks
 from mesh.gateway.http.server import address_of, listen, serving
 from mesh.gateway.http.tls import Certificates, Tls
@@ -31,6 +34,9 @@ class Endpoint(ABC):
     - ``no_auth``: allow other addresses without authentication. Every client that reaches them is admitted.
     - ``tls``: the server certificate, and the authorities whose client certificates count like tokens.
     - ``hosts``: further host names that a gateway without tokens accepts in requests.
+    - ``public_url``: the URL at which clients reach the gateway through a proxy, such as ``https://example.com/team``.
+      Without it, each request's ``Host`` and ``X-Forwarded-`` headers give that address.
+    - ``proxies``: the IP addresses and networks whose ``X-Forwarded-`` headers count, besides loopback.
     - ``limits``: limits on the size, rate and number of requests.
     - ``outbound``: the addresses that the gateway may connect to on behalf of a client.
 
@@ -43,15 +49,20 @@ class Endpoint(ABC):
         self, node: CoreNode, address: str = "127.0.0.1:0", *,
         tokens: str | PathLike[str] | Mapping[str, Caller] | Callers | None = None, no_auth: bool = False,
         tls: Tls | None = None, hosts: Iterable[str] = (), limits: Limits | None = None,
-        outbound: Outbound | None = None,
+        outbound: Outbound | None = None, public_url: str | None = None, proxies: Iterable[str] = (),
     ) -> None:  # fmt: skip
         self._node, self._address, self._tls = node, read_address(address), tls
         self._admission = Admission(callers_of(tokens, self._address, no_auth=no_auth, tls=tls), limits)
         host = split_address(self._address)[0]
-        self._hosts = (*LOOPBACK_HOSTS, f"[{host}]" if ":" in host else host, *hosts)
+        self._hosts = (*LOOPBACK_HOSTS, f"[{host}]" if ":" in host else host, *_several(hosts))
         self._outbound = outbound or Outbound()
         self._opened: AsyncExitStack | None = None
         self.address = ""  # set once it listens
+        self._resource = urlsplit(self.url).path
+        fixed = None if public_url is None else PublicAddress.parse(public_url)
+        if fixed is not None:  # it may be given with ``/mcp`` or without
+            fixed = replace(fixed, prefix=fixed.prefix.removesuffix(self._resource))
+        self._proxies = Proxies(_several(proxies), fixed)
 
     @property
     def is_known(self) -> bool:
@@ -80,7 +91,10 @@ class Endpoint(ABC):
             opened.callback(listening.close)
             self.address = address_of(listening)
             app = await opened.enter_async_context(self._application())
-            guard = RequestChecks(app, self._admission, hosts=self._hosts, public=self.public, explain=self._explain)
+            guard = RequestChecks(
+                app, self._admission, hosts=self._hosts, public=self.public, explain=self._explain,
+                proxies=self._proxies, resource=self._resource,
+            )  # fmt: skip
             await opened.enter_async_context(serving(guard, listening, self._tls))
             opened.callback(self._before_close)
             self._opened = opened.pop_all()
@@ -91,6 +105,10 @@ class Endpoint(ABC):
     ) -> None:
         if self._opened is not None:
             await self._opened.aclose()
+
+
+def _several(given: Iterable[str]) -> Iterable[str]:
+    return (given,) if isinstance(given, str) else given
 
 
 def callers_of(

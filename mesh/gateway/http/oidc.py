@@ -51,6 +51,7 @@ class Oidc:
         url = urlsplit(issuer)
         if url.scheme != "https" and not (url.scheme == "http" and is_loopback(url.netloc)):
             raise ValueError(f"a provider is named by its URL, such as https://login.example.com, not {issuer!r}")
+        self.issuer = issuer
         self._issuer, self._audience, self._claim = issuer, audience, claim
         self._namespaces = dict(namespaces or {})
         self._keys: dict[str, Any] = {}

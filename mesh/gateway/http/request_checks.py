@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable, Iterable, MutableMapping
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping
 from typing import Any, TypeAlias
-from urllib.parse import urlsplit
+from urllib.parse import quote, unquote
 
 from mesh.gateway.http.admission import Admission, Refused
+from mesh.gateway.http.proxies import FORWARDED, PUBLIC_URL, Proxies, PublicAddress, public_url, without_port
+from mesh.gateway.http.refusal_log import RefusalLog
+from mesh.gateway.http.resource_metadata import ResourceMetadata, is_metadata
 from mesh.gateway.http.tls import Certificates
 
 Scope: TypeAlias = MutableMapping[str, Any]
@@ -23,6 +27,8 @@ JSON = ("application/json", "application/a2a+json")
 BODY_S = 30.0  # time limit for a body to arrive
 CLOSE = {"connection": "close"}  # the rest of the body is not read
 
+log = logging.getLogger("gossamer.gateway")
+
 
 def plain(_path: str, _status: int, text: str) -> Any:
     """The JSON of a refusal."""
@@ -35,48 +41,98 @@ class RequestChecks:
     ``hosts`` are the names under which the gateway is reached. If callers need no token, a request for another name is
     refused, and so is one from a web page of another site. Otherwise any page that a user of this machine opens could
     call agents. ``public`` are the paths that may be read without a token; their scope then has no caller. ``explain``
-    builds the JSON of a refusal from the path, status and text.
+    builds the JSON of a refusal from the path, status and text. ``resource`` is the path that clients call.
+
+    The application gets the request as its client wrote it: with the public scheme and host, and the prefix as
+    ``root_path``. So its redirects lead to the public address.
     """
 
     def __init__(
         self, app: App, admission: Admission, *, hosts: Iterable[str] = LOOPBACK_HOSTS, public: Iterable[str] = (),
-        explain: Explain = plain,
+        explain: Explain = plain, proxies: Proxies | None = None, resource: str = "",
     ) -> None:  # fmt: skip
         self._app, self._admission, self._explain = app, admission, explain
-        self._hosts, self._public = frozenset(each.lower() for each in hosts), tuple(public)
+        self._proxies, self._resource = proxies or Proxies(), resource
+        self._own_hosts = frozenset([without_port(self._proxies.fixed.host)] if self._proxies.fixed else [])
+        self._hosts, self._public = self._own_hosts | {without_port(each) for each in hosts}, tuple(public)
+        self._refusals = RefusalLog()
+        self._has_warned = False
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
             if scope["type"] == "lifespan":
                 await self._app(scope, receive, send)
             return
+        headers, path = _headers(scope), scope["path"]
         try:
-            headers = {key.decode("latin-1").lower(): value.decode("latin-1") for key, value in scope["headers"]}
+            path = self._locate(scope, headers)
             self._check_origin(headers)
             _check_content_type(headers)
-            is_public = scope["method"] == "GET" and scope["path"].endswith(self._public)
+            metadata = self._metadata() if is_metadata(path) else None
+            is_public = scope["method"] == "GET" and (metadata is not None or path.endswith(self._public))
             scope[CALLER], who = await self._admission.admit(headers, scope, is_public=is_public)
         except Refused as refused:
-            await self._refuse(scope, send, refused)
+            await self._refuse(scope, path, send, refused)
+            return
+        if metadata is not None:
+            await _answer(send, 200, metadata.document(public_url(scope)), {})
             return
         with self._admission.opened(who):
             try:
                 body = await self._read(headers, receive)
             except Refused as refused:
-                await self._refuse(scope, send, refused)
+                await self._refuse(scope, path, send, refused)
             else:
                 await self._app(scope, _replay(body, receive), send)
 
+    def _locate(self, scope: Scope, headers: dict[str, str]) -> str:
+        """Put the client's address and the public one into ``scope``. Returns the path below the prefix."""
+        peer, port = scope.get("client") or ("", 0)
+        if not self._has_warned and not self._proxies.trusts(peer) and any(each in headers for each in FORWARDED):
+            self._has_warned = True
+            log.warning(
+                "forwarded headers from %s are ignored: if it is your proxy, name it in --proxy or proxies=", peer
+            )
+        scope["client"] = self._proxies.client(peer, headers), port
+        hosts = None if self._admission.callers.scheme else self._hosts
+        named = {**headers, "host": headers.get("host") or "localhost"}  # HTTP/1.0 needs none
+        try:
+            address = self._proxies.address(peer, scope.get("scheme", "http"), named, hosts)
+        except ValueError as wrong:
+            raise Refused(400, f"the header Host or an X-Forwarded header is invalid: {wrong}") from None
+        path = self._below(unquote(address.prefix), scope["path"])
+        _rewrite(scope, address, path)
+        return path
+
+    def _below(self, prefix: str, path: str) -> str:
+        """Return ``path`` without a last ``/``, and without ``prefix`` unless the proxy has removed that already.
+
+        A prefix such as ``/agents`` or ``/mcp`` also begins paths of the gateway itself. Its routes then decide.
+        """
+        path = path.rstrip("/") or "/"
+        if not prefix or not f"{path}/".startswith(f"{prefix}/"):
+            return path
+        rest = path.removeprefix(prefix) or "/"
+        return path if self._is_route(path) and not self._is_route(rest) else rest
+
+    def _is_route(self, path: str) -> bool:
+        routes = [each for each in getattr(self._app, "routes", ()) if hasattr(each, "endpoint")]  # not the mounts
+        return any(each.path_regex.match(path) for each in routes)
+
+    def _metadata(self) -> ResourceMetadata | None:
+        issuer = getattr(self._admission.callers, "issuer", "")
+        return ResourceMetadata(issuer, self._resource) if issuer else None
+
     def _check_origin(self, headers: dict[str, str]) -> None:
         """Refuse a request that is for another host, or that a web page of another site sent."""
-        scheme, host, hosts = self._admission.callers.scheme, _name(headers.get("host", "")), self._hosts
+        scheme, host, hosts = self._admission.callers.scheme, without_port(headers.get("host", "")), self._hosts
         if scheme == Certificates.scheme:
-            hosts = frozenset((host,))  # browsers send certificates by themselves; TLS has checked the host
+            hosts = self._own_hosts | {host}  # browsers send certificates by themselves; TLS has checked the host
         elif scheme:
             return  # a web page does not have the token
         if host not in hosts:
-            raise Refused(421, "this gateway is not reached under that name")
-        if (origin := headers.get("origin")) and _name(urlsplit(origin).netloc) not in hosts:
+            raise Refused(421, "this gateway is not reached under that name: add it with --host or hosts=")
+        if (origin := headers.get("origin")) and without_port(origin.partition("://")[2]) not in hosts:
             raise Refused(403, "web pages of other sites may not call agents")
 
     async def _read(self, headers: dict[str, str], receive: Receive) -> bytes:
@@ -96,12 +152,39 @@ class RequestChecks:
             raise Refused(413, f"a request has at most {limit} bytes", CLOSE)
         return bytes(parts)
 
-    async def _refuse(self, scope: Scope, send: Send, refused: Refused) -> None:
-        body = json.dumps(self._explain(scope["path"], refused.status, str(refused))).encode()
-        fields = {"content-type": "application/json", "content-length": str(len(body)), **refused.headers}
-        raw = [(key.encode(), value.encode()) for key, value in fields.items()]
-        await send({"type": "http.response.start", "status": refused.status, "headers": raw})
-        await send({"type": "http.response.body", "body": body})
+    async def _refuse(self, scope: Scope, path: str, send: Send, refused: Refused) -> None:
+        headers = dict(refused.headers)
+        if refused.status != 401:  # the ``Callers`` log why they refuse a token
+            self._refusals.add(f"{refused} (status {refused.status}, from {scope['client'][0]})")
+        elif (metadata := self._metadata()) is not None:
+            has_token = "authorization" in _headers(scope)
+            headers["www-authenticate"] = metadata.challenge(public_url(scope), has_token=has_token)
+        await _answer(send, refused.status, self._explain(path, refused.status, str(refused)), headers)
+
+
+def _headers(scope: Scope) -> dict[str, str]:
+    """Return the headers by name. A proxy may append to a forwarded header by adding another line of that name."""
+    found: dict[str, str] = {}
+    for key, raw in scope["headers"]:
+        name, value = key.decode("latin-1").lower(), raw.decode("latin-1")
+        found[name] = f"{found[name]},{value}" if name in found and name in FORWARDED else value
+    return found
+
+
+def _rewrite(scope: Scope, address: PublicAddress, path: str) -> None:
+    """Make ``scope`` that of a request for ``path`` at ``address``."""
+    scope[PUBLIC_URL], scope["scheme"], scope["root_path"] = str(address), address.scheme, unquote(address.prefix)
+    if (whole := scope["root_path"] + path) != scope["path"]:
+        scope["path"], scope["raw_path"] = whole, quote(whole).encode()
+    scope["headers"] = [(b"host", address.host.encode()), *(each for each in scope["headers"] if each[0] != b"host")]
+
+
+async def _answer(send: Send, status: int, value: Any, headers: Mapping[str, str]) -> None:
+    body = json.dumps(value).encode()
+    fields = {"content-type": "application/json", "content-length": str(len(body)), **headers}
+    raw = [(key.encode(), text.encode()) for key, text in fields.items()]
+    await send({"type": "http.response.start", "status": status, "headers": raw})
+    await send({"type": "http.response.body", "body": body})
 
 
 def _check_content_type(headers: dict[str, str]) -> None:
@@ -123,9 +206,3 @@ def _replay(body: bytes, receive: Receive) -> Receive:
         return {"type": "http.request", "body": body, "more_body": False}
 
     return read
-
-
-def _name(host: str) -> str:
-    """``host`` without its port."""
-    bare, colon, port = host.lower().rpartition(":")
-    return bare if colon and port.isdecimal() else host.lower()

@@ -1,0 +1,35 @@
+"""Logs why requests are refused, at a rate that strangers cannot raise."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+
+PERIOD_S = 60.0
+LINES_MAX = 10  # in one period; further refusals are counted, and the next line has their number
+CAUSE_CHARS_MAX = 300
+
+log = logging.getLogger("gossamer.gateway")
+
+
+class RefusalLog:
+    """Logs each cause once in a period, so that a client that keeps trying does not hide the others."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._began = clock()
+        self._logged: set[str] = set()
+        self._omitted = 0
+
+    def add(self, cause: str) -> None:
+        """Report one refusal. ``cause`` may contain text of the client."""
+        if (now := self._clock()) - self._began >= PERIOD_S:
+            self._began, self._logged = now, set()
+        cause = "".join(each if each.isprintable() else "?" for each in cause[:CAUSE_CHARS_MAX])
+        if cause in self._logged or len(self._logged) >= LINES_MAX:
+            self._omitted += 1
+            return
+        self._logged.add(cause)
+        omitted, self._omitted = self._omitted, 0
+        log.warning("a request was refused: %s%s", cause, f" ({omitted} more were not logged)" if omitted else "")
