@@ -40,12 +40,15 @@ def pack(value: Any, what: str) -> bytes:
         raw = msgspec.msgpack.encode(value)
     except (OverflowError, RecursionError, UnicodeEncodeError) as wrong:
         raise ValueRefused(f"it cannot be encoded ({wrong})", what) from None
-    if len(raw) > VALUE_BYTES_MAX:
-        raise ValueRefused(
-            f"{len(raw)} bytes are above the limit of {VALUE_BYTES_MAX >> 20} MiB; pass a URL, or the name of a blob",
-            what,
-        )
+    check_bytes(len(raw), what)
     return raw
+
+
+def check_bytes(size: int, what: str) -> None:
+    """Raise ``ValueRefused`` if ``size`` is above the limit."""
+    if size > VALUE_BYTES_MAX:
+        limit = f"the limit of {VALUE_BYTES_MAX >> 20} MiB"
+        raise ValueRefused(f"{size} bytes are above {limit}; pass a URL, or the name of a blob", what)
 
 
 @dataclass(slots=True)
@@ -115,6 +118,5 @@ async def _joined(chunks: AsyncIterable[bytes]) -> Any:
     raw = bytearray()
     async for chunk in chunks:
         raw += chunk
-        if len(raw) > VALUE_BYTES_MAX:
-            raise ValueRefused(f"a value has at most {VALUE_BYTES_MAX} bytes")
+        check_bytes(len(raw), "the value")
     return msgspec.msgpack.decode(raw)

@@ -49,7 +49,7 @@ class SchemaWriter:
         return {**top, **({"$defs": self._defs} if self._defs else {})}
 
     def _describe(self, form: Form) -> dict[str, Any]:
-        if form.is_native and not self._for_answers:
+        if form.is_native and not self._for_answers and not any(map(_is_flag, form.below())):
             with suppress(TypeError, KeyError):  # some versions convert types that they cannot describe
                 found = self._from_msgspec(form.annotation)
                 self._add_time_formats(form, found, set())
@@ -83,7 +83,7 @@ class SchemaWriter:
                 return self._custom(form.cls)
             case "leaf":
                 return self._leaf(form)
-            case "choice" if form.cls is not None and issubclass(form.cls, Flag):
+            case "choice" if _is_flag(form):
                 return {"type": "integer", "minimum": 0, "maximum": sum(each.value for each in form.choices)}
             case "choice":
                 return {"enum": plain(list(form.choices))}
@@ -208,6 +208,11 @@ class SchemaWriter:
         return name
 
 
+def _is_flag(form: Form) -> bool:
+    """msgspec and pydantic list the members of a ``Flag``, and leave out their combinations."""
+    return form.kind == "choice" and form.cls is not None and issubclass(form.cls, Flag)
+
+
 def _references(part: Any) -> list[str]:
     if isinstance(part, dict):
         part = list(part.values())
@@ -257,6 +262,9 @@ def _result_generator() -> type:
 
         def ser_schema(self, schema: Any) -> Any:
             return None if schema.get("when_used", "").startswith("json") else super().ser_schema(schema)
+
+        def enum_schema(self, schema: Any) -> Any:
+            return {"type": "integer"} if issubclass(schema["cls"], Flag) else super().enum_schema(schema)
 
         def bytes_schema(self, schema: Any) -> Any:
             return msgspec.json.schema(bytes)

@@ -4,51 +4,122 @@ from __future__ import annotations
 
 import base64
 import json
+from contextlib import suppress
 from typing import Any
 
 import mcp_types as types
+from jsonschema import Draft202012Validator
+from jsonschema.validators import validator_for
+from referencing import Registry
 
-from mesh.gateway.base.values import as_parts, to_json
+from mesh.gateway.base.schemas import Schema, as_field, for_clients, is_part, items_of, options_of
+from mesh.gateway.base.values import DECLARED, parts_in, to_json, to_parts
 from mesh.messaging.content.part import Part
 
-WRAPPED = "result"  # a tool must return an object, so any other value is wrapped in this field
+# A tool takes and returns an object, so any other value is wrapped in such a field.
+WRAPPED, ARGUMENT = "result", "value"
+MESSAGE_CHARS_MAX = 1000  # of the text in a progress notification
 
 
-def output_schema(result: dict[str, Any], streams: bool) -> dict[str, Any] | None:
+def input_schema(arguments: Schema) -> dict[str, Any]:
+    """Convert the schema of a function's arguments to that of a tool's."""
+    schema = for_clients(arguments)
+    return {"type": "object", **schema} if _has_names(arguments) else as_field(ARGUMENT, schema)
+
+
+def from_arguments(given: dict[str, Any], arguments: Schema) -> Any:
+    """Convert the arguments of a tool to those of a function with this schema."""
+    value = given if _has_names(arguments) else given.get(ARGUMENT)
+    return _with_files(value, options_of(arguments, arguments), arguments)
+
+
+def _with_files(value: Any, options: list[Schema], root: Schema) -> Any:
+    """Decode the files in ``value``, so that they count with their own size. The function refuses what is invalid."""
+    options = [each for each in options if each.get("type") in ("array", "object")]
+    if len(options) != 1:
+        return value
+    (schema,) = options
+    if isinstance(value, list) and "prefixItems" not in schema:
+        items = items_of(schema, root)
+        return [_with_files(each, items, root) for each in value]
+    if not isinstance(value, dict):
+        return value
+    if is_part(schema):
+        with suppress(KeyError, TypeError, ValueError):
+            return value | {"raw": base64.b64decode(value["raw"], validate=True)}
+        return value
+    fields, other = schema.get("properties", {}), schema.get("additionalProperties")
+    return {key: _with_files(each, options_of(fields.get(key, other), root), root) for key, each in value.items()}
+
+
+def _has_names(arguments: Schema) -> bool:
+    return bool(arguments.get("type", "object") == "object")
+
+
+def output_schema(result: Schema, streams: bool) -> dict[str, Any] | None:
     """Convert the schema of a capability's result to that of a tool's result.
 
-    Returns None if the result has no schema, or consists of parts, which need only the content.
+    Returns None if the result has no schema, or may consist of parts, which need only the content.
     """
-    if not result or result.get("title") == Part.__name__:
+    if not result or any(map(is_part, (*options_of(result, result), *items_of(result, result)))):
         return None
-    if not streams and result.get("type") == "object":
-        return result
-    inner = {key: value for key, value in result.items() if key != "$defs"}
-    if streams:
-        inner = {"type": "array", "items": inner}
-    parts = {"$defs": result["$defs"]} if "$defs" in result else {}
-    return {"type": "object", "properties": {WRAPPED: inner}, "required": [WRAPPED], **parts}
+    schema = for_clients(result, is_result=True)
+    return as_field(WRAPPED, schema, is_list=streams) if _is_wrapped(result, streams) else schema
 
 
-def to_result(value: Any, schema: dict[str, Any] | None) -> types.CallToolResult:
-    """Convert a return value to a tool's result: content for a model, and also data if it has a schema."""
-    plain = to_json(value)
-    structured = None
-    if schema is not None:
-        structured = (
-            {WRAPPED: plain} if WRAPPED in schema.get("required", ()) and not _is_whole(plain, schema) else plain
-        )
-    if (parts := as_parts(value)) is not None:
-        content = [to_content(each) for each in parts]
+def _is_wrapped(result: Schema, streams: bool) -> bool:
+    return streams or result.get("type") != "object"
+
+
+def to_result(value: Any, result: Schema, streams: bool = False) -> types.CallToolResult:
+    """Convert a return value to a tool's result: content for a model, and also data if it has a schema.
+
+    ``result`` is the schema of the value, or of each item of a stream. Clients refuse data that does not fit the
+    tool's schema, so such a result is marked as an error, and keeps its content.
+    """
+    if streams and any(parts_in(each, result) for each in value):
+        content = [block for each in value for block in to_contents(each, result)]
     else:
-        text = plain if isinstance(plain, str) else json.dumps(plain, ensure_ascii=False)
-        content = [types.TextContent(text=text)] if plain is not None else []
+        content = to_contents(value, {"type": "array", "items": False} if streams else result)
+    if (schema := output_schema(result, streams)) is None:
+        return types.CallToolResult(content=content)
+    parts = None if streams else parts_in(value, result)
+    data = to_json(parts[-1].data if parts and DECLARED in parts[-1].metadata else value)
+    structured = {WRAPPED: data} if _is_wrapped(result, streams) else data
+    if (misfit := _misfit(structured, schema)) is not None:
+        why = f"The function has run, but its result does not have the type that it declares: {misfit}. It returned:"
+        return types.CallToolResult(content=[types.TextContent(text=why), *content], is_error=True)
     return types.CallToolResult(content=content, structured_content=structured)
 
 
-def _is_whole(plain: Any, schema: dict[str, Any]) -> bool:
-    """Whether ``plain`` is an object that has the wrapper field itself, and so is not wrapped."""
-    return isinstance(plain, dict) and {*schema["properties"]} == {*plain}
+def _misfit(value: Any, schema: Schema) -> str | None:
+    with suppress(Exception):  # an imported server may have any schema; if it cannot be read, the client decides
+        validator = validator_for(schema, Draft202012Validator)(schema, registry=Registry())  # which fetches nothing
+        for error in validator.iter_errors(value):
+            return f"{error.message:.200} at {error.json_path:.200}"
+    return None
+
+
+def to_contents(value: Any, schema: Schema) -> list[Any]:
+    """Convert a value with this schema to content."""
+    return [*map(to_content, to_parts(value, schema))]
+
+
+def as_text(value: Any, *, quote: bool = False) -> str:
+    """A text itself, unless ``quote`` is true, and any other value as JSON."""
+    data = to_json(value)
+    return data if isinstance(data, str) and not quote else json.dumps(data, ensure_ascii=False)
+
+
+def failure(text: str) -> types.CallToolResult:
+    """A result that is marked as an error, which the model can read."""
+    return types.CallToolResult(content=[types.TextContent(text=text)], is_error=True)
+
+
+def reason(failed: Exception) -> str:
+    """The text of an error, with the remedy that errors of commands keep apart."""
+    text, remedy = str(failed) or type(failed).__name__, getattr(failed, "remedy", "")
+    return text if remedy in text else f"{text}; {remedy}"
 
 
 def to_content(part: Part) -> Any:
@@ -68,7 +139,7 @@ def to_content(part: Part) -> Any:
     if part.url is not None:
         name = part.filename or part.url
         return types.ResourceLink(uri=part.url, name=name, mime_type=part.media_type or None)
-    return types.TextContent(text=json.dumps(to_json(part.data), ensure_ascii=False))
+    return types.TextContent(text=as_text(part.data))
 
 
 def from_content(content: Any) -> Part:
@@ -93,12 +164,18 @@ def _file(uri: Any) -> str:
 
 
 def from_result(result: types.CallToolResult, schema: dict[str, Any] | None) -> Any:
-    """Convert a tool's result to a value: its data if it has a schema, else its text, else its parts."""
-    if result.structured_content is not None:
-        data = result.structured_content
-        is_wrapped = schema is not None and {*schema.get("properties", ())} == {WRAPPED} == {*data}
-        return data[WRAPPED] if is_wrapped else data
+    """Convert a tool's result to a value: its data if it has a schema, else its text, else its parts.
+
+    Data that comes with files becomes the last of the parts.
+    """
     parts = [from_content(each) for each in result.content]
+    has_files = any(each.text is None or each.media_type for each in parts)
+    if (data := result.structured_content) is not None:
+        is_wrapped = schema is not None and {*schema.get("properties", ())} == {WRAPPED} == {*data}
+        data = data[WRAPPED] if is_wrapped else data
+        if not has_files:
+            return data
+        return parts if data is None else [*parts, Part(data=data, metadata={DECLARED: True})]
     if all(each.text is not None for each in parts):
         return "\n".join(each.text or "" for each in parts)
     return parts

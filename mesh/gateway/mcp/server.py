@@ -2,35 +2,46 @@
 
 from __future__ import annotations
 
-import hashlib
-import re
-from collections.abc import AsyncIterator, Callable
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager, suppress
 from importlib.metadata import PackageNotFoundError, version
-from typing import Any
+from typing import Any, cast
 
 import mcp_types as types
 from mcp import MCPError
-from mcp.server.lowlevel import Server
+from mcp.server.lowlevel import NotificationOptions, Server
 from mcp.server.stdio import stdio_server
 from mcp.server.subscriptions import InMemorySubscriptionBus, ListenHandler, ToolsListChanged
 from mcp.server.transport_security import TransportSecuritySettings
 
-from mesh.gateway.base.mesh_access import MeshAccess, NodeAccess, Offer
+from mesh.agents.large_values import check_bytes, pack
+from mesh.gateway.base.mesh_access import Offer
+from mesh.gateway.base.values import check_size
 from mesh.gateway.http.endpoint import Endpoint
 from mesh.gateway.http.request_checks import CALLER, App
 from mesh.gateway.http.server import beside
-from mesh.gateway.mcp.content import output_schema, to_result
-from mesh.gateway.mcp.task_tools import ANSWER, TaskTools
+from mesh.gateway.mcp.content import (
+    MESSAGE_CHARS_MAX,
+    as_text,
+    failure,
+    from_arguments,
+    input_schema,
+    output_schema,
+    reason,
+    to_result,
+)
+from mesh.gateway.mcp.names import Target, ToolNames
+from mesh.gateway.mcp.task_tools import Result, TaskCall, Waits, answer_tool
+from mesh.gateway.mcp.tool_access import NodeToolAccess, ToolAccess
 
-TOOL_CHARS_MAX = 128
 GUARDED = TransportSecuritySettings(enable_dns_rebinding_protection=False)  # ``RequestChecks`` has checked the host
-MESSAGE_CHARS_MAX = 1000  # of a streamed item, in a progress notification
+AGAIN_S = 1.0  # before the list of tools is watched again, while the node is down
 INSTRUCTIONS = (
     "Each tool is a function of an agent somewhere in a mesh; another agent that offers it answers if one fails."
 )
 
-Opened = Callable[[Any], MeshAccess]  # takes the HTTP request of a call, or None on stdio
+Opened = Callable[[Any], ToolAccess]  # takes the HTTP request of a call, or None on stdio
 
 
 class ToolServer:
@@ -38,63 +49,127 @@ class ToolServer:
 
     def __init__(self, access: Opened, *, name: str) -> None:
         self._access = access
-        self._tasks = TaskTools()
-        self._bus = InMemorySubscriptionBus()
-        self._listeners = ListenHandler(self._bus)
+        self._waits = Waits()
+        self._listeners: set[ListenHandler] = set()
         self.server = Server(
             name, version=_version(), instructions=INSTRUCTIONS, on_list_tools=self._list, on_call_tool=self._call,
-            on_subscriptions_listen=self._listeners, get_tool_input_schema=_no_headers,
+            on_subscriptions_listen=self._listen, get_tool_input_schema=_no_headers,
         )  # fmt: skip
 
     async def _list(self, ctx: Any, _: Any) -> types.ListToolsResult:
-        offers = await self._access(ctx.request).offers()
-        tools = [_tool(each) for each in offers.values()]
-        return types.ListToolsResult(tools=[*tools, ANSWER] if any(each.is_task for each in offers.values()) else tools)
-
-    async def _call(self, ctx: Any, params: types.CallToolRequestParams) -> types.CallToolResult:
         access = self._access(ctx.request)
-        offer = next((each for each in (await access.offers()).values() if tool_name(each.name) == params.name), None)
-        if offer is None and params.name == ANSWER.name:
-            return await self._tasks.answer(ctx, access, params.arguments or {})
-        if offer is None:
-            raise MCPError(types.INVALID_PARAMS, f"no agent offers {params.name!r} now; list the tools again")
-        if offer.is_task:
-            return await self._tasks.run(ctx, access, offer, params.arguments or {})
         try:
-            if offer.streams:
-                value: Any = await self._collect(ctx, access, offer, params.arguments or {})
-            else:
-                value = await access.call(offer.name, params.arguments or {})
-        except Exception as failed:  # noqa: BLE001 - whatever an agent raises is for the model to read
-            return types.CallToolResult(content=[types.TextContent(text=str(failed))], is_error=True)
-        return to_result(value, output_schema(offer.result, offer.streams))
+            offers = {"": await access.offers()}
+            names = ToolNames(offers[""])
+            for agent in {each.agent for each in names.tools.values()} - {""}:
+                offers[agent] = await access.for_agent(agent).offers()
+        except Exception as failed:
+            raise MCPError(types.INTERNAL_ERROR, reason(failed)) from failed
+        found = [(name, each, offers[each.agent].get(each.function)) for name, each in names.tools.items()]
+        tools = [_tool(name, target, offer) for name, target, offer in found if offer is not None]
+        has_tasks = any(offer.is_task for _, _, offer in found if offer is not None)
+        return types.ListToolsResult(tools=[*tools, answer_tool(names.answer)] if has_tasks else tools)
 
-    async def _collect(self, ctx: Any, access: MeshAccess, offer: Offer, arguments: dict[str, Any]) -> list[Any]:
-        """Collect the items of a stream, and report each as progress when it arrives."""
-        items: list[Any] = []
-        async with aclosing(access.stream(offer.name, arguments)) as stream:
-            async for item in stream:
-                items.append(item)
-                await ctx.session.report_progress(len(items), None, str(item)[:MESSAGE_CHARS_MAX])
-        return items
+    async def _call(self, ctx: Any, params: types.CallToolRequestParams) -> Result:
+        try:
+            return await self._run(ctx, params)
+        except MCPError:
+            raise
+        except Exception as failed:  # noqa: BLE001 - whatever the node or an agent raises is for the model to read
+            return failure(reason(failed))
 
-    async def follow(self, access: MeshAccess) -> None:
-        """Notify clients when the list of tools changes, until this is cancelled."""
-        known = await access.offers()
-        async for _ in access.changes():
-            if (now := await access.offers()) != known:
-                known = now
-                await self._bus.publish(ToolsListChanged())
+    async def _run(self, ctx: Any, params: types.CallToolRequestParams) -> Result:
+        access, given = self._access(ctx.request), params.arguments or {}
+        if params.request_state is not None:
+            return await TaskCall(ctx, access, self._waits).resume(params.request_state, params.input_responses)
+        offers = await access.offers()
+        names = ToolNames(offers)
+        if names.is_answer(params.name):
+            return await TaskCall(ctx, access, self._waits, names.answer).answer(given)
+        target = names.find(params.name)
+        if target is not None and target.agent:
+            access = access.for_agent(target.agent)
+            offers = await access.offers()
+        if target is None or (offer := offers.get(target.function)) is None:
+            raise MCPError(types.INVALID_PARAMS, f"no agent offers {params.name!r:.200} now; list the tools again")
+        arguments = from_arguments(given, offer.arguments)
+        if offer.is_task:
+            check_size(arguments, "the arguments")
+            return await TaskCall(ctx, access, self._waits, names.answer).run(offer, arguments)
+        value = await (_collect(ctx, access, offer, arguments) if offer.streams else access.call(offer.name, arguments))
+        return await asyncio.to_thread(to_result, value, offer.result, offer.streams)  # a large one takes seconds
+
+    async def _listen(self, ctx: Any, params: Any) -> Any:
+        """Each client hears of the changes in its own namespace."""
+        bus = InMemorySubscriptionBus()
+        listener = ListenHandler(bus)
+        async with _watching(self._access(ctx.request), lambda: bus.publish(ToolsListChanged())):
+            self._listeners.add(listener)
+            try:
+                return await listener(ctx, params)
+            finally:
+                self._listeners.discard(listener)
 
     def close(self) -> None:
         """End the subscriptions to the list, and the calls that wait for tasks. The tasks continue."""
-        self._tasks.close()
-        self._listeners.close()
+        self._waits.close()
+        for each in self._listeners:
+            each.close()
 
     async def run_stdio(self) -> None:
         """Answer the program that started this one, until it closes standard input."""
-        async with stdio_server() as (read, write):
-            await self.server.run(read, write, self.server.create_initialization_options())
+        sessions = []  # that of a client before 2026-07-28, which hears of changes without a subscription
+
+        async def initialized(ctx: Any, _: Any) -> None:
+            sessions[:] = [ctx.session]
+
+        async def notify() -> None:
+            for each in sessions:
+                await each.send_tool_list_changed()
+
+        self.server.add_notification_handler("notifications/initialized", types.NotificationParams, initialized)
+        options = self.server.create_initialization_options(NotificationOptions(tools_changed=True))
+        async with stdio_server() as (read, write), _watching(self._access(None), notify):
+            await self.server.run(read, write, options)
+
+
+async def _collect(ctx: Any, access: ToolAccess, offer: Offer, arguments: Any) -> list[Any]:
+    """Collect the items of a stream, and report each as progress when it arrives. They count as one result."""
+    items: list[Any] = []
+    size = 0
+    async with aclosing(access.stream(offer.name, arguments)) as stream:
+        async for item in stream:
+            size += len(pack(item, "an item"))
+            check_bytes(size, "the items of the stream")
+            items.append(item)
+            await ctx.session.report_progress(len(items), None, as_text(item)[:MESSAGE_CHARS_MAX])
+    return items
+
+
+@asynccontextmanager
+async def _watching(access: ToolAccess, notify: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
+    """Call ``notify`` during the block whenever the tools have changed, also across a restart of the node."""
+    known = None
+
+    async def compare() -> None:
+        nonlocal known
+        if (now := await access.offers()) != known:
+            known = now
+            await notify()
+
+    async def watch() -> None:
+        while True:
+            with suppress(Exception):  # the node is down, which calls and lists report
+                changes = access.changes()
+                await compare()
+                async for _ in changes:
+                    await compare()
+            await asyncio.sleep(AGAIN_S)
+
+    with suppress(Exception):
+        known = await access.offers()
+    async with beside(watch()):
+        yield
 
 
 def _no_headers(name: str) -> None:
@@ -116,16 +191,17 @@ class MCPGateway(Endpoint):
 
     @asynccontextmanager
     async def _application(self) -> AsyncIterator[App]:
-        tools = ToolServer(self._access, name=f"gossamer {self._node.mesh_name}")
-        async with beside(tools.follow(NodeAccess(self._node))):
-            self._tools = tools
-            yield tools.server.streamable_http_app(stateless_http=True, transport_security=GUARDED)
+        self._tools = ToolServer(self._access, name=f"gossamer {self._node.mesh_name}")
+        # Without sessions, any gateway behind a balancer can answer any request.
+        yield self._tools.server.streamable_http_app(
+            stateless_http=True, transport_security=GUARDED, max_request_body_size=self._admission.limits.body_bytes_max
+        )
 
     def _before_close(self) -> None:
         self._tools.close()
 
-    def _access(self, request: Any) -> MeshAccess:
-        return NodeAccess(self._node, request.scope[CALLER].namespace)
+    def _access(self, request: Any) -> ToolAccess:
+        return cast(ToolAccess, NodeToolAccess.for_caller(self._node, request.scope[CALLER], is_known=self.is_known))
 
 
 def _version() -> str:
@@ -134,18 +210,11 @@ def _version() -> str:
     return "source"
 
 
-def tool_name(capability: str) -> str:
-    """Convert ``capability`` to a valid tool name. A changed name ends in part of its hash, so that it is unique."""
-    plain = re.sub(r"[^A-Za-z0-9_.-]", "_", capability)
-    if plain == capability:
-        return plain
-    return f"{plain[: TOOL_CHARS_MAX - 7]}_{hashlib.sha256(capability.encode()).hexdigest()[:6]}"
-
-
-def _tool(offer: Offer) -> types.Tool:
-    name = tool_name(offer.name)
-    result = None if offer.is_task else output_schema(offer.result, offer.streams)  # it may ask instead
+def _tool(name: str, target: Target, offer: Offer) -> types.Tool:
+    description = f"Only the agent {target.agent!r} answers. {offer.description}" if target.agent else offer.description
     return types.Tool(
-        name=name, title=offer.name if name != offer.name else None, description=offer.description or None,
-        input_schema={"type": "object", **offer.arguments}, output_schema=result,
+        name=name, title=str(target) if name != str(target) else None, description=description.strip() or None,
+        input_schema=input_schema(offer.arguments),
+        output_schema=None if offer.is_task else output_schema(offer.result, offer.streams),  # a task may ask instead
+        annotations=types.ToolAnnotations(idempotent_hint=offer.idempotent and not offer.is_task),
     )  # fmt: skip

@@ -1,4 +1,4 @@
-"""Tasks as MCP tools: the call returns when the task ends, reports its progress, and cancels it."""
+"""Tasks as MCP tools: the call returns when the task ends, reports its progress, asks its questions, and cancels it."""
 
 from __future__ import annotations
 
@@ -6,120 +6,259 @@ import asyncio
 import json
 import logging
 from contextlib import aclosing
-from typing import Any
+from dataclasses import dataclass
+from typing import Any, TypeAlias
 
 import anyio
 import mcp_types as types
+import msgspec
+from mcp import MCPError
+from mcp_types.version import MODERN_PROTOCOL_VERSIONS
 
-from mesh.gateway.base.mesh_access import Event, MeshAccess, Offer
-from mesh.gateway.base.values import to_json
-from mesh.gateway.mcp.content import to_result
+from mesh.gateway.base.mesh_access import Offer
+from mesh.gateway.base.schemas import Schema, for_clients
+from mesh.gateway.base.values import TooLarge, check_size, parts_in
+from mesh.gateway.mcp.content import MESSAGE_CHARS_MAX, as_text, failure, reason, to_content, to_contents
+from mesh.gateway.mcp.forms import FIELD, Form, form_for
+from mesh.gateway.mcp.names import ANSWER, ToolNames
+from mesh.gateway.mcp.tool_access import Question, ToolAccess
 
 CANCEL_S = 15.0  # longer than a cancel waits for a majority
-NO_PROGRESS = frozenset({"waiting_input", "completed", "failed", "canceled", "rejected"})
+ENDED = frozenset({"completed", "failed", "canceled", "rejected"})
 RISE = 1e-6  # progress has to rise with each report, also where only the text is new
+ROUNDS_MAX = 8  # forms in one call of a client that repeats it for each; the official ones give up after 10
+
+Result: TypeAlias = types.CallToolResult | types.InputRequiredResult
 
 log = logging.getLogger("gossamer.gateway")
 
-ANSWER = types.Tool(
-    name="answer_task",
-    description="Answer the question that a task has asked, and wait for its result.",
-    input_schema={
-        "type": "object",
-        "properties": {
-            "task": {"type": "string"},
-            "answer": {},
-            "question": {"type": "string"},
-            "after": {"type": "integer"},
-        },
-        "required": ["task", "answer"],
-    },
-)
+
+class Answer(msgspec.Struct, frozen=True):
+    """The arguments of the tool that answers tasks."""
+
+    task: str
+    answer: Any = None
+    question: str | None = None
+    after: int | None = None
+    wait: bool | None = None
 
 
-class TaskTools:
+class Round(msgspec.Struct, frozen=True):
+    """The state that a client sends back with a filled form. It needs no seal, since it allows only an ``Answer``."""
+
+    task: str
+    question: str
+    after: int
+    number: int
+
+
+def answer_tool(name: str) -> types.Tool:
+    properties = {
+        "task": {"type": "string"},
+        "answer": {"description": "The user's answer, as any JSON value."},
+        "question": {"type": "string", "description": "Which question. The default is the oldest."},
+        "after": {"type": "integer", "description": "Progress up to this event is not reported again."},
+        "wait": {"type": "boolean", "description": "If true, the answer is ignored, and the call only waits."},
+    }
+    return types.Tool(
+        name=name, description="Answer the question that a task has asked, and wait for its result.",
+        input_schema={"type": "object", "properties": properties, "required": ["task", "answer"]},
+        annotations=types.ToolAnnotations(idempotent_hint=False),
+    )  # fmt: skip
+
+
+class Waits:
     """The calls of one server that wait for tasks."""
 
     def __init__(self) -> None:
-        self._waits: set[asyncio.Timeout] = set()
-        self._is_closed = False
-
-    async def run(self, ctx: Any, access: MeshAccess, offer: Offer, arguments: dict[str, Any]) -> types.CallToolResult:
-        """Submit a task, and wait for its result or its question."""
-        try:
-            id = await access.submit(offer.name, arguments)
-        except Exception as failed:  # noqa: BLE001 - the model may fix it
-            return _text(str(failed), is_error=True)
-        return await self._wait(ctx, access, id, 0)
-
-    async def answer(self, ctx: Any, access: MeshAccess, arguments: dict[str, Any]) -> types.CallToolResult:
-        """Answer a question of a task, and wait for its result or its next question."""
-        id, after, question = str(arguments.get("task", "")), arguments.get("after", 0), arguments.get("question")
-        try:
-            await access.answer(id, arguments.get("answer"), None if question is None else str(question))
-        except Exception as failed:  # noqa: BLE001 - the model may fix it
-            return _text(str(failed), is_error=True)
-        return await self._wait(ctx, access, id, after if isinstance(after, int) else 0)
+        self.open: set[asyncio.Timeout] = set()
+        self.is_closed = False
 
     def close(self) -> None:
         """The server stops. Calls return now, and their tasks continue: no client has asked to cancel them."""
-        self._is_closed = True
-        while self._waits:
-            self._waits.pop().reschedule(0)
+        self.is_closed = True
+        while self.open:
+            self.open.pop().reschedule(0)
 
-    async def _wait(self, ctx: Any, access: MeshAccess, id: str, after: int) -> types.CallToolResult:
-        until_closed = asyncio.timeout(0 if self._is_closed else None)
+
+@dataclass(slots=True)
+class TaskCall:
+    """One call of a client that leads to a task. ``tool`` is the name of the tool that answers tasks, once known."""
+
+    ctx: Any
+    access: ToolAccess
+    waits: Waits
+    tool: str = ANSWER
+    _id: str = ""
+    _after: int = 0
+    _rounds: int = 0
+    _progress: float = 0.0
+
+    async def run(self, offer: Offer, arguments: Any) -> Result:
+        """Submit a task, and wait for its result or its question."""
+        with anyio.CancelScope(shield=True):  # without its id, the task of a cancelled call could not be canceled
+            self._id = await self.access.submit(offer.name, arguments)
+        log.info("the call of %r is the task %s", offer.name, self._id)
+        return await self._wait(offer.result)
+
+    async def answer(self, arguments: dict[str, Any]) -> Result:
+        """Answer a question of a task, and wait for its result or its next question."""
+        given = msgspec.convert(arguments, Answer)
+        if not given.wait and "answer" not in arguments:
+            return failure("the argument `answer` is missing; nothing was sent to the task")
+        check_size(given.answer, "the answer")
+        self._id, self._after = given.task, given.after or 0
+        result, _ = await self._look_up()
+        if not given.wait:
+            await self.access.answer(self._id, given.answer, given.question)
+        return await self._wait(result)
+
+    async def resume(self, state: str, responses: Any) -> Result:
+        """Continue a call that the client has repeated with a filled form."""
+        try:
+            last = msgspec.json.decode(state, type=Round)
+        except msgspec.DecodeError:
+            raise MCPError(types.INVALID_PARAMS, "requestState is not from this server; send it unchanged") from None
+        self._id, self._after, self._rounds = last.task, last.after, last.number
+        try:
+            self.tool = ToolNames(await self.access.offers()).answer
+            result, questions = await self._look_up()
+        except Exception as failed:  # noqa: BLE001 - the model has not seen the id yet
+            return self._interrupted(f"the answer was not sent: {reason(failed)}")
+        questions.sort(key=lambda each: each.name != last.question)
+        if not isinstance(filled := (responses or {}).get(FIELD), types.ElicitResult):
+            return await self._wait(result)  # which asks again
+        if not questions or questions[0].name != last.question or not (form := form_for(questions[0].schema)):
+            return self._interrupted(f"the answer was not used, since {last.question!r:.200} is no longer open")
+        return await self._deliver(questions, form, filled) or await self._wait(result)
+
+    async def _look_up(self) -> tuple[Schema, list[Question]]:
+        """The schema of the task's result, and its questions. Raises an error for the task of another caller."""
+        info = await self.access.info(self._id)
+        offer = (await self.access.for_agent(info.agent).offers()).get(info.name)
+        return offer.result if offer else {}, info.questions
+
+    # -- waiting -----------------------------------------------------------------------------------------------------
+
+    async def _wait(self, result: Schema) -> Result:
+        until_closed = asyncio.timeout(0 if self.waits.is_closed else None)
         try:
             async with until_closed:
-                self._waits.add(until_closed)
-                return await _follow(ctx, access, id, after)
+                self.waits.open.add(until_closed)
+                while isinstance(found := await self._follow(result), list):
+                    if (asked := await self._ask(found)) is not None:
+                        return asked
+                return found
         except asyncio.CancelledError:
-            if not self._is_closed:
-                await _cancel(access, id)
+            if not self.waits.is_closed:
+                await self._cancel()
             raise
         except Exception as failed:  # noqa: BLE001 - whatever happened to it is for the model to read
-            stopped = f"the gateway was stopped. The task continues: `gossamer task watch {id}` shows its result"
-            return _text(stopped if until_closed.expired() else str(failed), is_error=True)
+            return self._interrupted("the gateway was stopped" if until_closed.expired() else reason(failed))
         finally:
-            self._waits.discard(until_closed)
+            self.waits.open.discard(until_closed)
 
-
-async def _follow(ctx: Any, access: MeshAccess, id: str, after: int) -> types.CallToolResult:
-    """Report progress until the task has ended, or waits for an answer."""
-    shown, last = 0.0, None
-    async with aclosing(access.events(id, after)) as events:
-        async for last in events:
-            # Earlier events may show a question that has its answer by now, or an end that was followed by a retry.
-            if last.state == "waiting_input" and last.text in (questions := await access.questions(id)):
-                return _question(id, last, questions)
-            text = last.value if isinstance(last.value, str) else last.text
-            if last.state not in NO_PROGRESS and (text or last.progress > shown):
-                shown = max(last.progress, shown + RISE)
-                await ctx.session.report_progress(shown, 1.0, text or None)
-    if last is None:
-        return _text("the task has ended without a word", is_error=True)
-    if last.state == "completed":
-        return to_result(last.value, None)
-    return _text(f"the task was {last.state}: {last.text}", is_error=True)
-
-
-async def _cancel(access: MeshAccess, id: str) -> None:
-    with anyio.move_on_after(CANCEL_S, shield=True):  # the SDK cancels whatever is awaited from now on
+    async def _follow(self, result: Schema) -> types.CallToolResult | list[Question]:
+        """Report progress until the task has ended, or waits for answers."""
+        if self._after and (questions := (await self.access.info(self._id)).questions):
+            return questions
+        last = None
+        async with aclosing(self.access.events(self._id, self._after)) as events:
+            async for last in events:
+                # Earlier events may show a question that has its answer by now, or an end that was followed by a retry.
+                if last.state == "waiting_input":
+                    questions = (await self.access.info(self._id)).questions
+                    if any(each.name == last.text for each in questions):
+                        self._after = last.seq
+                        return questions
+                elif last.state not in ENDED:
+                    await self._report(last.progress, last.value if isinstance(last.value, str) else last.text)
+        if last is None or last.state not in ENDED:
+            self._after = 0
+            return self._interrupted("the events of the task ended before its result")
+        if last.state != "completed":
+            return failure(f"the task was {last.state}: {last.text} (its id is {self._id})")
         try:
-            await access.cancel(id)
-        except Exception as failed:  # noqa: BLE001 - the client no longer listens
-            log.warning("a client canceled its call, and the task %s could not be canceled: %s", id, failed)
+            check_size(last.value, "the result")
+        except TooLarge as large:
+            return failure(f"{large}. The task has completed, and `gossamer task watch {self._id}` shows its result")
+        return types.CallToolResult(content=to_contents(last.value, result))
+
+    async def _report(self, progress: float, text: str) -> None:
+        if text or progress > self._progress:
+            self._progress = max(progress, self._progress + RISE)
+            await self.ctx.session.report_progress(self._progress, 1.0, text[:MESSAGE_CHARS_MAX] or None)
+
+    async def _cancel(self) -> None:
+        with anyio.move_on_after(CANCEL_S, shield=True):  # the SDK cancels whatever is awaited from now on
+            try:
+                await self.access.cancel(self._id)
+            except Exception as failed:  # noqa: BLE001 - the client no longer listens
+                log.warning("a client canceled its call, and the task %s could not be canceled: %s", self._id, failed)
+
+    def _interrupted(self, why: str) -> types.CallToolResult:
+        how = json.dumps({"task": self._id, "answer": None, "wait": True})
+        return failure(
+            f"{why}. The task was not canceled: `gossamer task watch {self._id}` shows its result. "
+            f"To wait for it again, call {self.tool} with {how}"
+        )
+
+    # -- asking ------------------------------------------------------------------------------------------------------
+
+    async def _ask(self, questions: list[Question]) -> Result | None:
+        """Ask the user the first question, in a form if possible. None: the task has got the answer."""
+        question, session = questions[0], self.ctx.session
+        form = form_for(question.schema)
+        if form is None or not _has_forms(session.client_capabilities) or parts_in(question.data):
+            return self._through_model(questions)
+        message = question.text if question.data is None else f"{question.text}\n\n{as_text(question.data)}"
+        if self.ctx.protocol_version in MODERN_PROTOCOL_VERSIONS and self._rounds < ROUNDS_MAX:
+            params = types.ElicitRequestFormParams(message=message, requested_schema=form.schema)
+            state = msgspec.json.encode(Round(self._id, question.name, self._after, self._rounds + 1)).decode()
+            return types.InputRequiredResult(
+                input_requests={FIELD: types.ElicitRequest(params=params)}, request_state=state
+            )
+        if self.ctx.protocol_version in MODERN_PROTOCOL_VERSIONS or not session.can_send_request:
+            return self._through_model(questions)
+        try:
+            filled = await session.elicit_form(message, form.schema, self.ctx.request_id)
+        except MCPError as failed:
+            return self._through_model(questions, f"The client could not show the question: {failed}")
+        return await self._deliver(questions, form, filled)
+
+    async def _deliver(self, questions: list[Question], form: Form, filled: types.ElicitResult) -> Result | None:
+        """Send a filled form as the answer to the first question. None: the task has got it."""
+        if filled.action != "accept":
+            did = "declined" if filled.action == "decline" else "dismissed"
+            ends = f"`gossamer task cancel {self._id}` ends it"
+            return self._through_model(questions, f"The user {did} the question. The task still waits; {ends}")
+        try:
+            await self.access.answer(self._id, form.answer(filled.content), questions[0].name)
+        except Exception as failed:  # noqa: BLE001 - the model may fix it
+            return self._through_model(questions, f"The user's answer was not accepted: {reason(failed)}")
+        return None
+
+    def _through_model(self, questions: list[Question], trouble: str = "") -> types.CallToolResult:
+        """A result that has the model ask the user. Its first text ends with the arguments of the next call."""
+        first, *others = questions
+        files = parts_in(first.data) or []
+        data = "" if first.data is None or files else f" {as_text(first.data, quote=True)}"
+        names = ", ".join(repr(each.name) for each in others)
+        lines = [
+            f"{trouble}." if trouble else "",
+            f"The task asks: {first.text}{data}",
+            f"It also waits for: {names}. Each answer returns the next question." if others else "",
+            f"{'If the user wants to answer,' if trouble else 'Ask the user, then'} call {self.tool} with "
+            + as_text({"task": self._id, "question": first.name, "answer": "…", "after": self._after}),
+        ]
+        texts = ["\n".join(filter(None, lines))]
+        if first.schema:
+            texts.append(f"The JSON schema of the answer: {as_text(for_clients(first.schema))}")
+        content = [*(types.TextContent(text=each) for each in texts), *map(to_content, files)]
+        return types.CallToolResult(content=content, is_error=bool(trouble))
 
 
-def _question(id: str, event: Event, questions: list[str]) -> types.CallToolResult:
-    data = "" if event.value is None else f" {json.dumps(to_json(event.value), ensure_ascii=False)}"
-    others = ", ".join(repr(each) for each in questions if each != event.text)
-    also = f"It also waits for: {others}. Each answer returns the next question.\n" if others else ""
-    how = json.dumps({"task": id, "question": event.text, "answer": "…", "after": event.seq}, ensure_ascii=False)
-    return _text(
-        f"The task asks: {event.question or event.text}{data}\n{also}Ask the user, then call {ANSWER.name} with {how}"
-    )
-
-
-def _text(text: str, *, is_error: bool = False) -> types.CallToolResult:
-    return types.CallToolResult(content=[types.TextContent(text=text)], is_error=is_error)
+def _has_forms(client: types.ClientCapabilities | None) -> bool:
+    """A client that names no mode of elicitation has forms."""
+    modes = client and client.elicitation
+    return modes is not None and (modes.form is not None or modes.url is None)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from json import dumps, loads
 from math import inf, nan
 from typing import Any
@@ -18,8 +19,11 @@ from google.protobuf.json_format import MessageToJson, Parse
 from google.protobuf.struct_pb2 import Value
 
 from mesh import Part
+from mesh.agents.large_values import VALUE_BYTES_MAX
+from mesh.agents.parameters import Parameters, schema_of
+from mesh.agents.values.plain import plain as as_plain
 from mesh.gateway.a2a.parts import from_a2a, to_a2a
-from mesh.gateway.base.values import NoParameter, to_arguments, to_json
+from mesh.gateway.base.values import NoParameter, to_arguments, to_json, to_reply
 
 words = st.text(st.characters(exclude_categories=["Cs"]), max_size=8)
 plain = st.one_of(
@@ -104,3 +108,66 @@ def test_text_goes_where_text_is_taken_and_data_by_name() -> None:
     assert to_arguments([Part(text="tea")], SCHEMA, {"to": "m1", "other": "x"}) == {"text": "tea", "to": "m1"}
     with pytest.raises(NoParameter, match="text, to, count"):
         to_arguments([Part(raw=b"x")], SCHEMA, {})
+
+
+@dataclass
+class Engine:
+    url: str
+
+
+Engine.__name__ = "Part"
+TEXT, FILE, LINK = Part(text="look"), Part(raw=b"png", media_type="image/png"), Part(url="/s/1")
+LOOKALIKES = [{"url": "/s/1"}, {"text": "a"}, {"data": [1], "metadata": {"next": 2}}, [{"text": "a"}], {"raw": "cG5n"}]
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "wanted"),
+    [
+        *((kind, each, [Part(data=each)]) for each in LOOKALIKES for kind in (Any, type(each))),
+        (dict[str, str], {"url": "/s/1", "filename": "a"}, [Part(data={"url": "/s/1", "filename": "a"})]),
+        (Engine, Engine("/s/1"), [Part(data={"url": "/s/1"})]),
+        *((kind, LINK, [LINK]) for kind in (Part, Part | None, str | Part)),
+        *((kind, [TEXT, LINK], [TEXT, LINK]) for kind in (list[Part], tuple[Part, Part], list[Part] | None)),
+        (list[str | Part], ["look", LINK], [TEXT, LINK]),
+        (str | Part, "look", [TEXT]),
+        (Any, FILE, [FILE]),
+        (Any, [TEXT, FILE], [TEXT, FILE]),
+        (None, None, [Part(text="")]),
+    ],
+)
+def test_the_type_says_what_a_result_is(annotation: Any, value: Any, wanted: list[Part]) -> None:
+    assert to_reply(as_plain(value), schema_of(annotation)) == wanted
+
+
+def one(file: Part) -> None: ...
+def two(old: Part, new: Part) -> None: ...
+def many(parts: list[Part], to: str = "en") -> None: ...
+def with_text(file: Part, prompt: str) -> None: ...
+def optional(text: str, files: list[Part] | None = None) -> None: ...
+def with_note(file: Part, note: str = "") -> None: ...
+
+
+@pytest.mark.parametrize(
+    ("function", "sent", "wanted"),
+    [
+        (one, [FILE], {"file": FILE}),
+        (one, [Part(data={"text": "a"})], {"file": Part(data={"text": "a"})}),
+        (one, [TEXT, FILE], "takes one part"),
+        (one, [Part(raw=bytes(VALUE_BYTES_MAX))], "limit of 4 MiB"),
+        (two, [FILE, LINK], {"old": FILE, "new": LINK}),
+        (two, [FILE] * 3, "old, new"),
+        (many, [TEXT, FILE], {"parts": [TEXT, FILE]}),
+        (with_text, [TEXT, FILE], {"file": FILE, "prompt": "look"}),
+        (optional, [TEXT], {"text": "look"}),
+        (optional, [FILE, TEXT, LINK], {"text": "look", "files": [FILE, LINK]}),
+        (with_note, [TEXT], {"file": TEXT}),
+        (with_note, [TEXT, FILE], {"file": FILE, "note": "look"}),
+    ],
+)
+def test_files_go_to_the_parameters_that_take_parts(function: Any, sent: list[Part], wanted: Any) -> None:
+    parameters = Parameters(function)
+    if isinstance(wanted, str):
+        with pytest.raises(NoParameter, match=wanted):
+            to_arguments(sent, parameters.schema, {})
+    else:
+        assert parameters.read(as_plain(to_arguments(sent, parameters.schema, {})), None) == wanted

@@ -1,0 +1,51 @@
+"""What the MCP server needs of the mesh beyond ``MeshAccess``: single agents, and the questions of a task in full."""
+
+from __future__ import annotations
+
+from copy import copy
+from typing import Any, NamedTuple, Protocol, Self
+
+import msgspec
+
+from mesh.gateway.base.mesh_access import MeshAccess, NodeAccess
+
+
+class Question(NamedTuple):
+    """``schema`` is that of an answer, or None."""
+
+    name: str
+    text: str
+    data: Any
+    schema: Any
+
+
+class TaskInfo(NamedTuple):
+    """``agent`` is "" if any agent may run it. ``questions`` are those without an answer, the oldest first."""
+
+    name: str
+    agent: str
+    questions: list[Question]
+
+
+class ToolAccess(MeshAccess, Protocol):
+    """One client's access to the mesh."""
+
+    def for_agent(self, agent: str) -> Self:
+        """The same access, in which only the agents of this name answer; "" for all."""
+
+    async def info(self, id: str) -> TaskInfo:
+        """Return a task as it is now. Raises an error if this client may not see it."""
+
+
+class NodeToolAccess(NodeAccess):
+    """Implements ``ToolAccess`` with a node in this process."""
+
+    def for_agent(self, agent: str) -> Self:
+        narrowed = copy(self)
+        narrowed.scope = msgspec.structs.replace(self.scope, agent=agent)
+        return narrowed
+
+    async def info(self, id: str) -> TaskInfo:
+        status = (await self.task(id)).known
+        asked = [Question(each.name, each.text or each.name, each.data, each.returns) for each in status.open_questions]
+        return TaskInfo(status.task.name, status.task.agent or "", asked)
