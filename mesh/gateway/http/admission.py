@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from mesh.gateway.http.callers import Caller, Callers
+from mesh.gateway.http.callers import Caller, Callers, IssuedTokens, bearer_token
 from mesh.gateway.http.tls import Certificates
 
 BUCKETS_MAX = 10_000  # callers whose rate is tracked; the least recent one is dropped first
@@ -57,6 +57,8 @@ class Admission:
         if caller is None and not is_public:
             if self.callers.scheme == Certificates.scheme:
                 raise Refused(403, "your certificate names nobody: it needs a common name")
+            if isinstance(self.callers, IssuedTokens) and not self.callers.is_available and bearer_token(headers):
+                raise Refused(503, "tokens cannot be checked now: their provider does not answer", {"retry-after": "5"})
             raise Refused(401, "send a known token: Authorization: Bearer TOKEN", {"www-authenticate": "Bearer"})
         if caller is not None and self.callers.scheme:
             who = f"caller {caller.name}"

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import hashlib
-import hmac
-from collections.abc import Iterable, Mapping
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol
 
-TOKEN_CHARS_LEAST = 16  # a shorter one can be guessed
-FILE_BYTES_MAX = 1 << 20
+from mesh.gateway.http.refusal_log import RefusalLog
+from mesh.gateway.http.token_file import TOKEN_CHARS_LEAST, Holders, TokenFile
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +31,19 @@ class Callers(Protocol):
 
     async def identify(self, headers: Mapping[str, str], scope: Mapping[str, Any]) -> Caller | None:
         """Return the caller that sent this request, or None if it is not authenticated."""
+
+
+class IssuedTokens(ABC):
+    """The base class of ``Callers`` whose tokens come from an authorization server."""
+
+    @property
+    @abstractmethod
+    def is_available(self) -> bool:
+        """Whether tokens can be checked now."""
+
+    @abstractmethod
+    async def issuer(self) -> str:
+        """Return the URL of the authorization server, as it spells that itself."""
 
 
 class Anyone:
@@ -58,39 +71,38 @@ class Tokens:
             )
         if not callers:
             raise ValueError("there is no token: `gossamer secret > FILE` writes one")
-        self._callers = {_digest(token): each for token, each in callers.items()}
+        self._callers = {_digest(token): each for token, each in callers.items()}  # timing reveals nothing of a token
+        self._file: TokenFile | None = None
+        self._holders: Holders = {}
+        self._refusals = RefusalLog()
 
     async def identify(self, headers: Mapping[str, str], scope: Mapping[str, Any]) -> Caller | None:
         """Return the caller with the token of this request, or None."""
-        kind, _, token = headers.get("authorization", "").partition(" ")
-        given = _digest(token.strip())
-        found = None
-        for digest, caller in self._callers.items():  # no early exit, so that the timing reveals nothing
-            if hmac.compare_digest(digest, given):
-                found = caller
-        return found if kind.lower() == "bearer" else None
+        if not (token := bearer_token(headers)):
+            return None
+        if self._file is not None and (holders := self._file.current()) is not self._holders:
+            self._holders, self._callers = holders, {_digest(key): Caller(*each) for key, each in holders.items()}
+        if (caller := self._callers.get(_digest(token))) is None:
+            self._refusals.add(f"its token is not known (from {(scope.get('client') or ('?',))[0]})")
+        return caller
 
     @classmethod
     def read(cls, path: Path) -> Tokens:
-        """Read tokens from a file. Each line is ``TOKEN``, ``TOKEN NAME``, or ``TOKEN NAME NAMESPACE``.
+        """Read tokens from a file, and again when it changes.
 
-        Raises ``ValueError`` for an invalid file, and ``OSError`` if it cannot be read.
+        Each line is ``TOKEN``, ``TOKEN NAME``, or ``TOKEN NAME NAMESPACE``. Raises ``ValueError`` for an invalid file,
+        and ``OSError`` if it cannot be read.
         """
-        with path.open("rb") as file:
-            raw = file.read(FILE_BYTES_MAX + 1)
-        if len(raw) > FILE_BYTES_MAX:
-            raise ValueError(f"{path} has more than {FILE_BYTES_MAX} bytes: is it the right file?")
-        return cls(dict(_lines(raw.decode().splitlines(), path)))
+        file = TokenFile(Path(path))
+        tokens = cls({token: Caller(*each) for token, each in file.current().items()})
+        tokens._file = file
+        return tokens
 
 
-def _lines(lines: Iterable[str], path: Path) -> Iterable[tuple[str, Caller]]:
-    for number, line in enumerate(lines, 1):
-        words = line.partition("#")[0].split()
-        if len(words) > 3:
-            raise ValueError(f"{path}, line {number}: write TOKEN NAME NAMESPACE, the last two if needed")
-        if words:
-            token, name, namespace = (*words, *(f"caller-{number}", "default")[len(words) - 1 :])
-            yield token, Caller(name, namespace)
+def bearer_token(headers: Mapping[str, str]) -> str:
+    """Return the bearer token of a request, or ""."""
+    kind, _, token = headers.get("authorization", "").partition(" ")
+    return token.strip() if kind.lower() == "bearer" else ""
 
 
 def _digest(token: str) -> bytes:

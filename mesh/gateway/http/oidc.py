@@ -2,45 +2,29 @@
 
 from __future__ import annotations
 
-import asyncio
-import json
-import logging
 from collections.abc import Mapping
 from typing import Any
-from urllib.parse import urlsplit
 
-import aiohttp
 import jwt
 
-from mesh.gateway.http.callers import Caller
-from mesh.transport.address import is_loopback
+from mesh.gateway.http.callers import Caller, IssuedTokens, bearer_token
+from mesh.gateway.http.provider_keys import Key, ProviderKeys, is_protected, is_same_issuer
+from mesh.gateway.http.refusal_log import RefusalLog
 
-ALGORITHMS = [
-    "EdDSA",
-    "ES256",
-    "ES384",
-    "ES512",
-    "PS256",
-    "PS384",
-    "PS512",
-    "RS256",
-    "RS384",
-    "RS512",
-]  # no shared keys
-AGAIN_S = 60.0  # the shortest time between two fetches of the keys: a caller may name keys that do not exist
-ANSWER_S = 10.0
-ANSWER_BYTES_MAX = 1 << 20
-
-log = logging.getLogger("gossamer.gateway")
+ALGORITHMS = ("EdDSA", *(f"{kind}{bits}" for kind in ("ES", "PS", "RS") for bits in (256, 384, 512)))  # no shared keys
+LEEWAY_S = 30.0  # how far the provider's clock may differ from this machine's
+TRIED_MAX = 16  # keys that are tried for one token; further ones are not
 
 
-class Oidc:
+class Oidc(IssuedTokens):
     """Authenticates callers by the tokens of an OpenID Connect provider.
 
         A2AGateway(node, address, tokens=Oidc("https://login.example.com", "mesh"))
 
     A token must be issued by ``issuer`` for ``audience``. ``claim`` is the claim that names the caller. ``namespaces``
-    maps callers to namespaces; all others use ``default``.
+    maps callers to namespaces; all others use ``default``. The log has the reason why a token is refused.
+
+    Internal: ``is_available``, ``issuer``.
     """
 
     scheme = "bearer"
@@ -48,61 +32,67 @@ class Oidc:
     def __init__(
         self, issuer: str, audience: str, *, claim: str = "sub", namespaces: Mapping[str, str] | None = None
     ) -> None:
-        url = urlsplit(issuer)
-        if url.scheme != "https" and not (url.scheme == "http" and is_loopback(url.netloc)):
+        if not is_protected(issuer):
             raise ValueError(f"a provider is named by its URL, such as https://login.example.com, not {issuer!r}")
-        self.issuer = issuer
-        self._issuer, self._audience, self._claim = issuer, audience, claim
+        self._audience, self._claim = audience, claim
         self._namespaces = dict(namespaces or {})
-        self._keys: dict[str, Any] = {}
-        self._asked_at = -AGAIN_S
-        self._asking = asyncio.Lock()
+        self._keys = ProviderKeys(issuer)
+        self._refusals = RefusalLog()
+
+    @property
+    def is_available(self) -> bool:
+        return bool(self._keys.trusted) or not self._keys.problem
+
+    async def issuer(self) -> str:
+        await self._keys.current()
+        return self._keys.issuer
 
     async def identify(self, headers: Mapping[str, str], scope: Mapping[str, Any]) -> Caller | None:
         """Return the caller that sent this request, or None if its token is invalid or has expired."""
-        kind, _, token = headers.get("authorization", "").partition(" ")
-        if kind.lower() != "bearer":
+        if not (token := bearer_token(headers)):
             return None
         try:
-            key = await self._key(str(jwt.get_unverified_header(token).get("kid", "")))
-            if key is None:
-                return None
-            claims = jwt.decode(
-                token, key, algorithms=ALGORITHMS, audience=self._audience, issuer=self._issuer,
-                options={"require": ["exp", "iss", "aud", self._claim]},
-            )  # fmt: skip
-        except jwt.PyJWTError:
-            return None
-        name = str(claims[self._claim])
-        return Caller(name, self._namespaces.get(name, "default"))
+            name = str((await self._claims(token))[self._claim])
+        except jwt.InvalidAudienceError:
+            self._refusals.add(f"its token is not for the audience {self._audience!r}")
+        except (jwt.ExpiredSignatureError, jwt.ImmatureSignatureError) as wrong:
+            self._refusals.add(f"its token is not valid now, by the clock of this machine: {wrong}")
+        except jwt.PyJWTError as wrong:
+            self._refusals.add(f"its token is invalid: {wrong}")
+        else:
+            return Caller(name, self._namespaces.get(name, "default"))
+        return None
 
-    async def _key(self, id: str) -> Any:
-        """Return the provider's key with this id, or None."""
-        async with self._asking:
-            now = asyncio.get_running_loop().time()
-            if id not in self._keys and now - self._asked_at >= AGAIN_S:
-                self._asked_at = now
-                try:
-                    self._keys = await self._fetch_keys()
-                except (aiohttp.ClientError, TimeoutError, ValueError, KeyError, jwt.PyJWTError) as failed:
-                    log.warning("the keys of %s cannot be read: %r", self._issuer, failed)
-            return self._keys.get(id)
+    async def _claims(self, token: str) -> dict[str, Any]:
+        """Return the claims of a valid token. Raises ``jwt.PyJWTError``."""
+        header = jwt.get_unverified_header(token)
+        if header.get("alg") not in ALGORITHMS:
+            raise jwt.InvalidAlgorithmError(f"the algorithm {header.get('alg')!r:.20} is not accepted")
+        keys = await self._keys.current()
+        claims = self._verified(token, header, keys)
+        if claims is None:  # the provider may have a new key
+            await self._keys.refresh()
+            claims = None if self._keys.trusted is keys else self._verified(token, header, self._keys.trusted)
+        if claims is None:
+            why = f", whose keys cannot be read: {self._keys.problem}" if self._keys.problem else ""
+            raise jwt.InvalidSignatureError(f"it is not signed by a key of {self._keys.issuer}{why}")
+        if not is_same_issuer(claims["iss"], self._keys.issuer):
+            raise jwt.InvalidIssuerError(f"its issuer is {claims['iss']!r:.100}, not {self._keys.issuer!r}")
+        return claims
 
-    async def _fetch_keys(self) -> dict[str, Any]:
-        timeout = aiohttp.ClientTimeout(total=ANSWER_S)
-        async with aiohttp.ClientSession(timeout=timeout, raise_for_status=True) as http:
-            async with http.get(f"{self._issuer.rstrip('/')}/.well-known/openid-configuration") as answer:
-                where = (await _read(answer))["jwks_uri"]
-            async with http.get(where) as answer:
-                found = jwt.PyJWKSet.from_dict(await _read(answer))
-        return {each.key_id or "": each for each in found.keys}
-
-
-async def _read(answer: aiohttp.ClientResponse) -> Any:
-    """Decode the JSON body of a response. Raises ``ValueError``."""
-    body = bytearray()
-    async for chunk in answer.content.iter_any():
-        body += chunk
-        if len(body) > ANSWER_BYTES_MAX:
-            raise ValueError(f"the answer of {answer.url} has more than {ANSWER_BYTES_MAX} bytes")
-    return json.loads(body)
+    def _verified(self, token: str, header: Mapping[str, Any], keys: list[Key]) -> dict[str, Any] | None:
+        """Return the claims, or None if none of ``keys`` has signed the token. ``kid`` and ``alg`` are optional."""
+        id, algorithm = header.get("kid"), header["alg"]
+        fitting = [
+            each for each in keys if id in (None, each.get("kid", id)) and each.get("alg", algorithm) == algorithm
+        ]
+        for each in fitting[:TRIED_MAX]:
+            try:
+                claims: dict[str, Any] = jwt.decode(
+                    token, jwt.PyJWK(each, algorithm).key, algorithms=[algorithm], audience=self._audience,
+                    leeway=LEEWAY_S, options={"require": ["exp", "iss", "aud", self._claim]},
+                )  # fmt: skip
+            except (jwt.InvalidSignatureError, jwt.InvalidKeyError, jwt.PyJWKError, ValueError, TypeError):
+                continue  # another key, one of another type, or a damaged one
+            return claims
+        return None

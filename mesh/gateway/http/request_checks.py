@@ -10,6 +10,7 @@ from typing import Any, TypeAlias
 from urllib.parse import quote, unquote
 
 from mesh.gateway.http.admission import Admission, Refused
+from mesh.gateway.http.callers import IssuedTokens
 from mesh.gateway.http.proxies import FORWARDED, PUBLIC_URL, Proxies, PublicAddress, public_url, without_port
 from mesh.gateway.http.refusal_log import RefusalLog
 from mesh.gateway.http.resource_metadata import ResourceMetadata, is_metadata
@@ -52,7 +53,8 @@ class RequestChecks:
         explain: Explain = plain, proxies: Proxies | None = None, resource: str = "",
     ) -> None:  # fmt: skip
         self._app, self._admission, self._explain = app, admission, explain
-        self._proxies, self._resource = proxies or Proxies(), resource
+        self._proxies, callers = proxies or Proxies(), admission.callers
+        self._metadata = ResourceMetadata(callers, resource) if isinstance(callers, IssuedTokens) else None
         self._own_hosts = frozenset([without_port(self._proxies.fixed.host)] if self._proxies.fixed else [])
         self._hosts, self._public = self._own_hosts | {without_port(each) for each in hosts}, tuple(public)
         self._refusals = RefusalLog()
@@ -68,14 +70,14 @@ class RequestChecks:
             path = self._locate(scope, headers)
             self._check_origin(headers)
             _check_content_type(headers)
-            metadata = self._metadata() if is_metadata(path) else None
+            metadata = self._metadata if is_metadata(path) else None
             is_public = scope["method"] == "GET" and (metadata is not None or path.endswith(self._public))
             scope[CALLER], who = await self._admission.admit(headers, scope, is_public=is_public)
         except Refused as refused:
             await self._refuse(scope, path, send, refused)
             return
         if metadata is not None:
-            await _answer(send, 200, metadata.document(public_url(scope)), {})
+            await _answer(send, 200, await metadata.document(public_url(scope)), {})
             return
         with self._admission.opened(who):
             try:
@@ -119,10 +121,6 @@ class RequestChecks:
         routes = [each for each in getattr(self._app, "routes", ()) if hasattr(each, "endpoint")]  # not the mounts
         return any(each.path_regex.match(path) for each in routes)
 
-    def _metadata(self) -> ResourceMetadata | None:
-        issuer = getattr(self._admission.callers, "issuer", "")
-        return ResourceMetadata(issuer, self._resource) if issuer else None
-
     def _check_origin(self, headers: dict[str, str]) -> None:
         """Refuse a request that is for another host, or that a web page of another site sent."""
         scheme, host, hosts = self._admission.callers.scheme, without_port(headers.get("host", "")), self._hosts
@@ -156,9 +154,9 @@ class RequestChecks:
         headers = dict(refused.headers)
         if refused.status != 401:  # the ``Callers`` log why they refuse a token
             self._refusals.add(f"{refused} (status {refused.status}, from {scope['client'][0]})")
-        elif (metadata := self._metadata()) is not None:
+        elif self._metadata is not None:
             has_token = "authorization" in _headers(scope)
-            headers["www-authenticate"] = metadata.challenge(public_url(scope), has_token=has_token)
+            headers["www-authenticate"] = self._metadata.challenge(public_url(scope), has_token=has_token)
         await _answer(send, refused.status, self._explain(path, refused.status, str(refused)), headers)
 
 

@@ -5,24 +5,26 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
+from mesh.gateway.http.callers import IssuedTokens
+
 WELL_KNOWN = "/.well-known/oauth-protected-resource"
 
 
 @dataclass(frozen=True, slots=True)
 class ResourceMetadata:
-    """Describes the resource at ``path`` of a gateway, whose tokens come from ``issuer``.
+    """Describes the resource at ``path`` of a gateway, which accepts ``tokens``.
 
     In both methods, ``url`` is the gateway's public URL.
     """
 
-    issuer: str
+    tokens: IssuedTokens
     path: str
 
-    def document(self, url: str) -> dict[str, Any]:
+    async def document(self, url: str) -> dict[str, Any]:
         """Return the metadata."""
         return {
             "resource": url + self.path,
-            "authorization_servers": [self.issuer],
+            "authorization_servers": [await self.tokens.issuer()],
             "bearer_methods_supported": ["header"],
         }
 

@@ -17,7 +17,7 @@ from starlette.responses import JSONResponse
 from starlette.routing import Route
 
 from mesh.gateway.http.admission import Admission, Limits
-from mesh.gateway.http.callers import Anyone, Caller, Tokens
+from mesh.gateway.http.callers import Anyone, Caller, IssuedTokens, Tokens
 from mesh.gateway.http.proxies import Proxies, PublicAddress, public_url
 from mesh.gateway.http.request_checks import RequestChecks
 
@@ -115,12 +115,18 @@ async def test_clients_behind_a_proxy_have_their_own_limits(peer: str, last: int
     assert [each.status_code for each in answers] == [200, 429, last], "what a client puts before its address is void"
 
 
+class Issued(Tokens, IssuedTokens):
+    is_available = True
+
+    async def issuer(self) -> str:
+        return "https://login.example"
+
+
 async def test_a_client_without_a_token_finds_the_provider() -> None:
-    callers: Any = Tokens({TOKEN: Caller("ada")})
     headers = forwarded(proto="https", host="mesh.example", prefix="/team")
-    client = site(callers, resource="/mcp")
+    client = site(Tokens({TOKEN: Caller("ada")}), resource="/mcp")
     assert (await client.get("/mcp", headers=headers)).headers["www-authenticate"] == "Bearer"
-    callers.issuer = "https://login.example"
+    client = site(Issued({TOKEN: Caller("ada")}), resource="/mcp")
     place = "/team/.well-known/oauth-protected-resource/mcp"
     challenge = (await client.get("/mcp", headers=headers)).headers["www-authenticate"]
     assert challenge == f'Bearer resource_metadata="https://mesh.example{place}"'

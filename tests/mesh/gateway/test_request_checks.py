@@ -12,6 +12,7 @@ import pytest
 from mesh.gateway.http.admission import Admission, Limits
 from mesh.gateway.http.callers import Anyone, Caller, Callers, Tokens
 from mesh.gateway.http.request_checks import CALLER, RequestChecks
+from mesh.gateway.http.token_file import name_of
 from tests.mesh.cli.fake import eventually
 
 TOKEN = "0123456789abcdef"
@@ -95,7 +96,7 @@ async def test_tokens_know_callers_and_their_namespaces(tmp_path: Path) -> None:
     for suffix in ("", "2", "3"):
         # a page of another site knows no token, so any host and origin will do
         assert (await site.ask(b"{}", authorization=f"Bearer {TOKEN}{suffix}", host="any", origin="http://x"))[0] == 200
-    assert [caller for caller, _ in site.seen] == [Caller("ada", "team-a"), Caller("bob"), Caller("caller-4")]
+    assert [caller for caller, _ in site.seen] == [Caller("ada", "team-a"), Caller("bob"), Caller(name_of(f"{TOKEN}3"))]
     for wrong in ("", TOKEN, f"Basic {TOKEN}", f"Bearer {TOKEN}x", "Bearer "):
         assert (await site.ask(b"{}", authorization=wrong))[0] == 401
     assert (await site.ask(method="GET", path="/card"))[0] == 200
