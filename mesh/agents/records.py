@@ -34,7 +34,7 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     """The description of a function or task that an agent offers.
 
     ``arguments`` and ``result`` are JSON schemas, generated from its annotations. ``keep_ms`` is how long an ended task
-    is kept; 0 means the default.
+    is kept; 0 means the default. ``card`` is the A2A card that it brought along, as protobuf.
     """
 
     name: Word
@@ -46,6 +46,7 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     arguments: dict[str, Any] = msgspec.field(default_factory=dict)
     result: dict[str, Any] = msgspec.field(default_factory=dict)
     keep_ms: Annotated[int, Meta(ge=0, le=1 << 53)] = 0
+    card: bytes = b""
 
     def described(self, function: Callable[..., Any], parameters: Any) -> Capability:
         """Return a copy with the description and schemas of ``function``."""

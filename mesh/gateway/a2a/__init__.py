@@ -1,4 +1,4 @@
-"""The Agent2Agent protocol 1.0, with the official ``a2a-sdk`` (the extra ``gossamer[a2a]``).
+"""The Agent2Agent protocol 1.0 and 0.3, with the official ``a2a-sdk`` (the extra ``gossamer[a2a]``).
 
 ``gateway`` serves the agents of the mesh, ``cards`` describe them, ``handler`` answers requests, ``parts`` converts
 what messages carry.

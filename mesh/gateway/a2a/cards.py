@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, NoReturn
+from urllib.parse import quote
 
 from a2a.types import (
     AgentCapabilities,
@@ -21,10 +22,10 @@ from a2a.utils.signing import create_agent_card_signer
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from mesh.core.node import CoreNode
+from mesh.gateway.a2a.request_info import LEGACY, VERSION, Target, takes_messages
 from mesh.gateway.a2a.task_view import CONTROL
 from mesh.gateway.base.mesh_access import Offer
 
-VERSION = "1.0"  # of the protocol
 BINDINGS = ("JSONRPC", "HTTP+JSON")
 TEXT, DATA = "text/plain", "application/json"
 SCHEMES = {
@@ -58,25 +59,36 @@ class NodeKey(Ed25519PrivateKey):
         return self
 
 
-def card(name: str, offers: Iterable[Offer], url: str, *, scheme: str, shows_all: bool = True, grpc: str = "") -> Any:
-    """Return the card of one agent, or of all together.
+def interfaces(base: str, target: Target, grpc: str, *, with_legacy: bool) -> list[Any]:
+    """Return the ways to reach ``target`` at the gateway with the URL ``base``, and the gRPC address ``grpc`` or ""."""
+    found = []
+    for version in (VERSION, LEGACY) if with_legacy else (VERSION,):
+        url = base + quote(target.path)
+        found += [AgentInterface(url=url, protocol_binding=each, protocol_version=version) for each in BINDINGS]
+        if grpc and (version == VERSION or not target.agent):  # 0.3 has no tenant that could name the agent
+            tenant = target.path.removeprefix("/")
+            found.append(AgentInterface(url=grpc, protocol_binding="GRPC", protocol_version=version, tenant=tenant))
+    return found
 
-    ``scheme`` is how callers authenticate; see ``Callers``. Without ``shows_all`` the card lists no skills: a client
-    must authenticate and request the extended card.
+
+def card(name: str, offers: Collection[Offer], ways: list[Any], *, scheme: str, is_one: bool) -> Any:
+    """Return the card of one agent (``is_one``), or of all together. ``ways`` are its interfaces.
+
+    ``scheme`` is how callers authenticate; see ``Callers``. An executor keeps what its own card says about it.
     """
-    skills = [_skill(each) for each in offers] if shows_all else []
-    interfaces = [AgentInterface(url=url, protocol_binding=each, protocol_version=VERSION) for each in BINDINGS]
-    if grpc:
-        interfaces.append(AgentInterface(url=grpc, protocol_binding="GRPC", protocol_version=VERSION))
+    skills = [_skill(each) for each in offers]
     made = AgentCard(
-        name=name, version="1", description=_summary(name, skills), skills=skills,
-        supported_interfaces=interfaces,
+        name=name, version="1", description=_summary(name, skills), skills=skills, supported_interfaces=ways,
         capabilities=AgentCapabilities(
             streaming=True, push_notifications=True, extended_agent_card=bool(scheme),
             extensions=[AgentExtension(uri=CONTROL, description="What a task of the mesh does, event by event.")],
         ),
-        default_input_modes=[TEXT, DATA], default_output_modes=[TEXT, DATA],
     )  # fmt: skip
+    if is_one and (own := next((AgentCard.FromString(each.card) for each in offers if each.card), None)) is not None:
+        own.ClearField("skills")
+        made.MergeFrom(own)
+    for modes in (made.default_input_modes, made.default_output_modes):
+        modes.extend([] if modes else [TEXT, DATA])
     if scheme:
         name, how = SCHEMES.get(scheme, SCHEMES["bearer"])
         made.security_schemes[name].CopyFrom(how)
@@ -88,11 +100,27 @@ def _summary(name: str, skills: list[Any]) -> str:
     return f"{name}, an agent of a mesh" + (f": {', '.join(each.name for each in skills)}" if skills else "")
 
 
+def own_card(whole: Any, skill: Any) -> bytes:
+    """Return what the directory holds of an executor's card with one skill: nothing about its former server."""
+    kept = AgentCard()
+    kept.CopyFrom(whole)
+    for each in ("supported_interfaces", "security_schemes", "security_requirements", "signatures", "skills"):
+        kept.ClearField(each)
+    kept.capabilities.CopyFrom(AgentCapabilities(extensions=whole.capabilities.extensions))
+    kept.skills.append(skill)
+    kept.skills[0].ClearField("security_requirements")
+    return bytes(kept.SerializeToString())
+
+
 def _skill(offer: Offer) -> Any:
     text = offer.description or f"The function {offer.name}."
-    if parameters := _parameters(offer.arguments):
+    if not takes_messages(offer) and (parameters := _parameters(offer.arguments)):
         text += f"\n\nParameters, as a data part with these fields: {parameters}."
-    return AgentSkill(id=offer.name, name=offer.name, description=text, tags=[*offer.tags] or [offer.name])
+    made = AgentSkill(id=offer.name, name=offer.name, description=text)
+    for own in AgentCard.FromString(offer.card).skills:
+        made.MergeFrom(own)
+    made.tags.extend([] if made.tags else [*offer.tags] or [offer.name])
+    return made
 
 
 def _parameters(schema: Mapping[str, Any]) -> str:

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import logging
+from dataclasses import replace
 from typing import Any
 
+import msgspec
 from a2a.helpers import get_message_text, new_message
 from a2a.server.agent_execution import AgentExecutor, RequestContext
 from a2a.server.context import ServerCallContext
 from a2a.server.events import EventQueue
-from a2a.server.tasks.task_manager import append_artifact_to_task
 from a2a.types import (
+    AgentSkill,
+    CancelTaskRequest,
     Message,
     Role,
     SendMessageRequest,
@@ -20,17 +24,24 @@ from a2a.types import (
     TaskStatusUpdateEvent,
 )
 
-from mesh.agents.agent import Agent
+from mesh.agents.agent import HERE, Agent
+from mesh.gateway.a2a.cards import own_card
 from mesh.gateway.a2a.parts import to_a2a
-from mesh.gateway.a2a.raw import fragments, packed, unpacked
-from mesh.gateway.a2a.task_view import ASKING, ENDED
+from mesh.gateway.a2a.raw import ENVELOPE, Envelope, fragments, packed, read_envelope, unpacked
+from mesh.gateway.a2a.request_info import CallerUser
+from mesh.gateway.a2a.task_view import ASKING, ENDED, add_message, apply_event
 from mesh.gateway.base.external_functions import as_word
+from mesh.gateway.base.task_owners import origin_in
 from mesh.gateway.base.values import to_parts
+from mesh.gateway.http.callers import Caller
 from mesh.messaging.content.part import Part
 from mesh.tasks.context import TaskContext
 from mesh.tasks.errors import Fatal
+from mesh.tasks.extension import TasksExtension
 
-CANCEL_S = 2.0  # time for an executor to clean up
+CANCEL_S = 4.0  # time for an executor's ``cancel``; a gateway waits a little longer for the end of the task
+
+log = logging.getLogger("gossamer.gateway")
 
 
 class A2AExecutorAgent(Agent):
@@ -42,80 +53,146 @@ class A2AExecutorAgent(Agent):
 
     def __init__(self, executor: AgentExecutor, card: Any, *, namespace: str = "default") -> None:
         super().__init__(as_word(card.name), namespace=namespace, type="a2a-executor")
-        self._executor = executor
-        for id, text in [(each.id, each.description) for each in card.skills] or [(card.name, card.description)]:
-            self.task(as_word(id), retries=0)(self._function(text))
+        for skill in card.skills or [AgentSkill(id=card.name, description=card.description)]:
+            self.task(as_word(skill.id), retries=0)(_function(executor, skill.description))
+            made = self.tasks.pop()
+            shown = {name: each for name, each in made.offer.arguments["properties"].items() if name != ENVELOPE}
+            arguments = {**made.offer.arguments, "properties": shown}
+            offer = msgspec.structs.replace(made.offer, arguments=arguments, card=own_card(card, skill))
+            self.tasks.append(replace(made, offer=offer))
 
-    def _function(self, text: str) -> Any:
-        async def run(
-            ctx: TaskContext, text: str = "", parts: list[Part] | None = None, context_id: str = "",
-            a2a_message: bytes = b"",
-        ) -> Any:  # fmt: skip
-            is_external = bool(a2a_message)  # else a member sent it
-            message = Message.FromString(a2a_message) if is_external else _user(parts or [Part(text=text)])
-            return await self._run(ctx, message, context_id or ctx.id)
 
-        run.__doc__ = text
-        return run
+def _function(executor: AgentExecutor, description: str) -> Any:
+    async def run(
+        ctx: TaskContext, text: str = "", parts: list[Part] | None = None, context_id: str = "",
+        a2a_message: bytes = b"", a2a_envelope: bytes = b"",
+    ) -> Any:  # fmt: skip
+        is_external = bool(a2a_message)  # else a member sent it
+        message = Message.FromString(a2a_message) if is_external else _user(parts or [Part(text=text)])
+        queue = _Queue(ctx, context_id or ctx.id, is_plain=not a2a_envelope)
+        return await _Turns(executor, ctx, queue).run(message, read_envelope(a2a_envelope))
 
-    async def _run(self, ctx: TaskContext, message: Any, context_id: str) -> Any:
+    run.__doc__ = description
+    return run
+
+
+class _Turns:
+    """One attempt of a task. A turn that ends with a question is saved in a checkpoint, so that it is not repeated."""
+
+    def __init__(self, executor: AgentExecutor, ctx: TaskContext, queue: _Queue) -> None:
+        self._executor, self._ctx, self._queue = executor, ctx, queue
+        self._engine = TasksExtension.of(HERE.get()).engine
+        self._run = self._engine.worker.runs[ctx.id]
+        self._executing: asyncio.Task[None] | None = None
+
+    async def run(self, message: Any, envelope: Envelope) -> Any:
         """Run turns until the executor has ended the task."""
-        queue, turn = _Queue(ctx, context_id), 0
-        while True:
-            turn += 1
-            request = SendMessageRequest()
-            request.message.CopyFrom(message)
-            context = RequestContext(
-                ServerCallContext(), request, ctx.id, context_id, queue.current if turn > 1 else None
+        try:
+            return await self._turns(message, envelope)
+        except asyncio.CancelledError:
+            if self._run.status.request.do == "cancel":  # else the task only moves to another node
+                await self._cancel()
+            raise
+        finally:
+            if self._executing is not None and self._executing.cancel():
+                await asyncio.wait([self._executing])
+
+    async def _turns(self, message: Any, envelope: Envelope) -> Any:
+        ctx, queue, turn = self._ctx, self._queue, 1
+        if ctx.restored is None:
+            await self._execute(message, envelope)
+        else:
+            turn, saved = ctx.restored
+            queue.current, queue.has_task = Task.FromString(saved), True
+        while queue.answer is None and queue.current.status.state in ASKING:
+            await ctx.checkpoint([turn, queue.current.SerializeToString()])
+            asked = TaskStatusUpdateEvent(
+                task_id=ctx.id, context_id=queue.current.context_id, status=queue.current.status
             )
-            try:
-                await self._executor.execute(context, queue)
-            except asyncio.CancelledError:
-                async with asyncio.timeout(CANCEL_S):
-                    await self._executor.cancel(context, queue)
-                raise
-            if queue.answer is not None:
-                return packed(queue.answer)
-            state = queue.current.status.state
-            if state in ENDED:
-                if state != TaskState.TASK_STATE_COMPLETED:
-                    raise Fatal(get_message_text(queue.current.status.message) or TaskState.Name(state))
-                return None
-            if state not in ASKING:
-                return None  # it reported no final state
-            asked = TaskStatusUpdateEvent(task_id=ctx.id, context_id=context_id, status=queue.current.status)
             answer = await ctx.ask(get_message_text(asked.status.message) or "?", packed(asked), name=f"turn {turn}")
-            message = unpacked(answer) or _user(to_parts(answer))
+            turn += 1
+            if (message := unpacked(answer)) is None:
+                await self._execute(_user(to_parts(answer)), Envelope())
+            else:
+                await self._execute(message, read_envelope(answer.get(ENVELOPE)))
+        if queue.answer is not None:
+            return packed(queue.answer)
+        if (state := queue.current.status.state) in ENDED and state != TaskState.TASK_STATE_COMPLETED:
+            raise Fatal(get_message_text(queue.current.status.message) or TaskState.Name(state))
+        return None
+
+    async def _execute(self, message: Any, envelope: Envelope) -> None:
+        """Run one turn. It has a task of asyncio, so that it still runs while the executor's ``cancel`` is called."""
+        request = SendMessageRequest.FromString(envelope.request)
+        request.message.CopyFrom(message)
+        context = self._context(request, envelope)
+        self._queue.begin_turn(request.message)
+        self._executing = asyncio.create_task(self._executor.execute(context, self._queue))
+        await asyncio.shield(self._executing)
+
+    async def _cancel(self) -> None:
+        try:
+            async with asyncio.timeout(CANCEL_S):
+                task = self._engine.task(self._ctx.id)
+                await task.refresh()
+                envelope = read_envelope(task.notes.get(ENVELOPE))
+                request = CancelTaskRequest.FromString(envelope.request)
+                request.id = task.id
+                await self._executor.cancel(self._context(request, envelope), self._queue)
+        except Exception:  # the task is canceled all the same
+            log.warning("the executor of the task %s failed to cancel it", self._ctx.id, exc_info=True)
+
+    def _context(self, request: Any, envelope: Envelope) -> Any:
+        call = ServerCallContext(
+            state={"headers": {}, **envelope.state}, tenant=envelope.tenant,
+            requested_extensions={*envelope.extensions},
+        )  # fmt: skip
+        if (origin := origin_in(self._run.status.task.about)) is not None and not origin.is_anonymous:
+            call.user = CallerUser(Caller(origin.caller, origin.namespace))
+        current = self._queue.current
+        task = Task.FromString(current.SerializeToString()) if self._queue.has_task else None
+        return RequestContext(call, request, current.id, current.context_id, task)
 
 
 class _Queue(EventQueue):
-    """Forwards an executor's events to all watchers of the task."""
+    """Forwards an executor's events to all watchers of the task.
 
-    def __init__(self, ctx: TaskContext, context_id: str) -> None:
-        self._ctx = ctx
-        self.current = Task(id=ctx.id, context_id=context_id)
+    ``is_plain``: a gateway of release 457a18f may read them. It knows no whole task, and no question before the end of
+    a turn.
+    """
+
+    def __init__(self, ctx: TaskContext, context_id: str, *, is_plain: bool) -> None:
+        self._ctx, self._is_plain = ctx, is_plain
+        self.current, self.has_task = Task(id=ctx.id, context_id=context_id), False
         self.answer: Any = None  # a message instead of a task
+        self._old_status = Task().status  # with which the turn began
+
+    def begin_turn(self, message: Any) -> None:
+        self._old_status.CopyFrom(self.current.status)
+        add_message(self.current, message)
 
     async def enqueue_event(self, event: Any) -> None:
-        match event:
-            case Message():
-                self.answer = event
-            case Task():
-                self.current.history.extend(event.history)
-                for artifact in event.artifacts:
-                    await self.enqueue_event(TaskArtifactUpdateEvent(artifact=artifact))
-                await self.enqueue_event(TaskStatusUpdateEvent(status=event.status))
-            case TaskArtifactUpdateEvent():
-                append_artifact_to_task(self.current, event)
-                self._emit(event)
-            case TaskStatusUpdateEvent():
-                self.current.status.CopyFrom(event.status)
-                if event.status.state not in ASKING:  # a question is asked only when the turn has ended
-                    self._emit(event)
+        if self.current.status.state in ENDED:
+            return  # as in the SDK's server
+        if isinstance(event, Message):
+            self.answer = event
+        elif isinstance(event, Task) and (self.has_task or self._is_plain):
+            for each in self._news(event):
+                await self.enqueue_event(each)
+        else:
+            apply_event(self.current, event)
+            self.has_task = True
+            if not (self._is_plain and isinstance(event, TaskStatusUpdateEvent) and event.status.state in ASKING):
+                for each in fragments(event):
+                    self._ctx.emit(each)
 
-    def _emit(self, event: Any) -> None:
-        for each in fragments(event):
-            self._ctx.emit(each)
+    def _news(self, task: Any) -> list[Any]:
+        """Return the updates for what is new in ``task``. Many executors send the task again in each turn."""
+        news = [TaskArtifactUpdateEvent(artifact=each) for each in task.artifacts if each not in self.current.artifacts]
+        is_old = self.has_task and (
+            task.status == self._old_status or task.status.state == TaskState.TASK_STATE_SUBMITTED
+        )
+        return news if is_old else [*news, TaskStatusUpdateEvent(status=task.status)]
 
 
 def _user(parts: list[Part]) -> Any:

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
-import re
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Collection
 from contextlib import AsyncExitStack, asynccontextmanager
 from hashlib import sha256
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import urlsplit
 
 from a2a.server.request_handlers.response_helpers import agent_card_to_dict, build_error_response
 from a2a.server.routes import create_jsonrpc_routes, create_rest_routes
-from a2a.utils.constants import AGENT_CARD_WELL_KNOWN_PATH
+from a2a.utils.constants import AGENT_CARD_WELL_KNOWN_PATH, VERSION_HEADER
 from a2a.utils.error_handlers import build_rest_error_payload
 from a2a.utils.errors import ContentTypeNotSupportedError, InvalidRequestError
 from sse_starlette import EventSourceResponse
@@ -21,22 +21,24 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Mount, Route
 
 from mesh.core.node import CoreNode
-from mesh.gateway.a2a.cards import card, signed
+from mesh.gateway.a2a.cards import card, interfaces, signed
 from mesh.gateway.a2a.handler import Handler
 from mesh.gateway.a2a.push import Push
 from mesh.gateway.a2a.push_targets import PushTargets
-from mesh.gateway.a2a.request_info import ContextBuilder, RequestInfo, base_of
+from mesh.gateway.a2a.request_info import TARGET, VERSION, ContextBuilder, RequestInfo, Target, version_of
 from mesh.gateway.a2a.tasks import Tasks
 from mesh.gateway.base.mesh_access import Offer
+from mesh.gateway.http.callers import Caller
 from mesh.gateway.http.endpoint import Endpoint, callers_of
+from mesh.gateway.http.proxies import public_url
 from mesh.gateway.http.request_checks import CALLER, App
 from mesh.gateway.http.server import beside
 from mesh.transport.address import read_address
 
-AGENT, SKILL = "/agents/{agent}", "/agents/{agent}/skills/{skill}"
-RPC = re.compile(r"(/agents/[^/]+(/skills/[^/]+)?)?/?")  # the paths of the JSON-RPC binding
+CARDS = (AGENT_CARD_WELL_KNOWN_PATH, "/.well-known/agent.json")  # some clients of 0.3 still ask for the second
 CARD_S = 60  # how long clients may cache a card
 PING_S = 3.0  # on an idle stream: by default, the SDK's client gives up after 5 s of silence
+ALL_INTERFACES = ("0.0.0.0", "[::]", "::")
 
 
 class A2AGateway(Endpoint):
@@ -57,69 +59,95 @@ class A2AGateway(Endpoint):
             callers_of(address=read_address(grpc), no_auth=options.get("no_auth", False), **known)
         self._grpc, self.grpc_address = grpc, ""
 
-    public = (AGENT_CARD_WELL_KNOWN_PATH,)
+    public = CARDS
 
     @asynccontextmanager
     async def _application(self) -> AsyncIterator[App]:
         targets = PushTargets(self._node)
-        tasks = Tasks(self._node)
-        handler = Handler(self._node, tasks, targets, self._outbound, self._described)
-        reception = ContextBuilder(is_known=self.is_known)
-        routes: list[Any] = []
-        for prefix in (SKILL, AGENT, ""):
-            routes.append(Route(f"{prefix}{AGENT_CARD_WELL_KNOWN_PATH}", self._card, methods=["GET"]))
-            for path in filter(None, (prefix, f"{prefix}/")):
-                routes += create_jsonrpc_routes(handler, path, reception)
-            routes += create_rest_routes(handler, reception, path_prefix=prefix)
-        routes.sort(key=lambda each: isinstance(each, Mount))  # last: they take any path for the name of a tenant
-        routes = [_with_keep_alive(each) for each in routes]
+        tasks = Tasks()
+        handler = Handler(self._node, tasks, targets, self._outbound, self._extended_card)
+        contexts = ContextBuilder(self._node, is_known=self.is_known)
+        routes = [
+            *(Route(each, self._card, methods=["GET"]) for each in CARDS),
+            *map(_watched, create_jsonrpc_routes(handler, "/", contexts, enable_v0_3_compat=True)),
+            *map(_watched, create_rest_routes(handler, contexts, enable_v0_3_compat=True)),
+        ]
         async with AsyncExitStack() as opened:
             if self._grpc is not None:
                 from mesh.gateway.a2a.grpc_binding import serving_grpc
 
-                serving = serving_grpc(handler, self._admission, self._grpc, is_known=self.is_known, tls=self._tls)
+                serving = serving_grpc(handler, self._admission, self._grpc, info=self._grpc_info, tls=self._tls)
                 self.grpc_address = await opened.enter_async_context(serving)
             push = Push(self._node, tasks, targets, self._outbound)
             await opened.enter_async_context(beside(push.run()))
-            yield Starlette(routes=routes)
+            yield _by_target(Starlette(routes=routes))
+
+    def _grpc_info(self, caller: Caller) -> RequestInfo:
+        return RequestInfo(self._node, caller, self.is_known, str(self._proxies.fixed or self.url), Target())
 
     def _explain(self, path: str, status: int, text: str) -> Any:
         """Return a refusal in the format that the SDK's clients expect."""
         error = ContentTypeNotSupportedError(text) if status == 415 else InvalidRequestError(text)
-        if RPC.fullmatch(path):
+        if Target.split(path)[1] == "/":
             return build_error_response(None, error)
         return build_rest_error_payload(error)
 
     async def _card(self, request: Any) -> Any:
-        """Serve an agent card. A client without a required token learns only where to send one."""
-        agent, skill = (request.path_params.get(each, "") for each in ("agent", "skill"))
-        info = RequestInfo(request.scope[CALLER], agent, base_of(request), self.is_known, skill)
-        if info.caller is None:
-            return _answer(self._signed(info, (), shows_all=False), request)
-        made = await self._described(info)
-        if agent and not made.skills:
-            what = f"no agent {agent!r}" + (f" with a skill {skill!r}" if skill else "")
+        """Serve an agent card. A client without a required token learns only where to send one.
+
+        A client that names version 1.0 gets only that. For the others the card also has the fields of 0.3.
+        """
+        caller, base, target = request.scope[CALLER], public_url(request.scope), request.scope[TARGET]
+        offers = {} if caller is None else await RequestInfo(self._node, caller, self.is_known, base, target).offers()
+        if caller is not None and target.agent and not offers:
+            what = f"no agent {target.agent!r}" + (f" with a skill {target.skill!r}" if target.skill else "")
             return JSONResponse({"error": f"there is {what} now"}, status_code=404)
-        return _answer(made, request)
+        with_legacy = version_of(request) != VERSION
+        return _answer(self._signed(base, target, offers.values(), with_legacy=with_legacy), request)
 
-    async def _described(self, info: RequestInfo) -> Any:
-        offers = await info.offers(self._node)
-        return self._signed(info, offers.values())
+    async def _extended_card(self, info: RequestInfo) -> Any:
+        return self._signed(info.base, info.target, (await info.offers()).values(), with_legacy=info.is_legacy)
 
-    def _signed(self, info: RequestInfo, offers: Iterable[Offer], *, shows_all: bool = True) -> Any:
-        path = SKILL if info.skill else AGENT if info.agent else ""
-        url = info.base + path.format(agent=quote(info.agent, ""), skill=quote(info.skill, ""))
-        name, scheme = info.agent or self._node.mesh_name, self._admission.callers.scheme
-        return signed(self._node, card(name, offers, url, scheme=scheme, shows_all=shows_all, grpc=self.grpc_address))
+    def _signed(self, base: str, target: Target, offers: Collection[Offer], *, with_legacy: bool) -> Any:
+        host, colon, port = self.grpc_address.rpartition(":")
+        if host in ALL_INTERFACES:
+            host = f"[{host}]" if ":" in (host := urlsplit(base).hostname or "") else host
+        ways = interfaces(base, target, host + colon + port, with_legacy=with_legacy)
+        name, scheme = target.agent or self._node.mesh_name, self._admission.callers.scheme
+        return signed(self._node, card(name, offers, ways, scheme=scheme, is_one=bool(target.agent)))
 
 
-def _with_keep_alive(route: Any) -> Any:
-    """Wrap ``route``, so that its idle streams send a keep-alive comment."""
+def _by_target(app: App) -> App:
+    """Wrap ``app``, so that it serves each agent and skill under its own path."""
+
+    async def serve(scope: Any, receive: Any, send: Any) -> None:
+        if scope["type"] == "http":
+            target, path = Target.split(scope["path"])
+            if ".well-known" in (target.agent, target.skill):
+                text = "the client has dropped the last part of the address: end the address with a slash"
+                await JSONResponse({"error": text}, status_code=404)(scope, receive, send)
+                return
+            scope = {**scope, "path": path, TARGET: target}
+        await app(scope, receive, send)
+
+    return serve
+
+
+def _watched(route: Any) -> Any:
+    """Wrap ``route``: a request ends when its client disconnects, and an idle stream sends a keep-alive comment."""
     if isinstance(route, Mount):
-        return Mount(route.path, routes=[_with_keep_alive(each) for each in route.routes])
+        return Mount(route.path, routes=[_watched(each) for each in route.routes])
 
     async def answer(request: Any) -> Any:
-        response = await route.endpoint(request)
+        await request.body()
+        answering, leaving = asyncio.create_task(route.endpoint(request)), asyncio.create_task(request.receive())
+        try:
+            await asyncio.wait((answering, leaving), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            answering.cancel()
+            leaving.cancel()
+            await asyncio.wait((answering, leaving))
+        response = Response(status_code=499) if answering.cancelled() else answering.result()
         if isinstance(response, EventSourceResponse):
             response.ping_interval = PING_S
         return response
@@ -129,9 +157,9 @@ def _with_keep_alive(route: Any) -> Any:
 
 def _answer(made: Any, request: Any) -> Any:
     """Return a card, or status 304 if the client already has it."""
-    body = agent_card_to_dict(made)
+    body = {"skills": [], **agent_card_to_dict(made)}
     tag = f'"{sha256(json.dumps(body, sort_keys=True).encode()).hexdigest()}"'
-    headers = {"ETag": tag, "Cache-Control": f"private, max-age={CARD_S}"}
+    headers = {"ETag": tag, "Cache-Control": f"private, max-age={CARD_S}", "Vary": f"{VERSION_HEADER}, Authorization"}
     if request.headers.get("if-none-match") == tag:
         return Response(status_code=304, headers=headers)
     return JSONResponse(body, headers=headers)

@@ -2,27 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
+from dataclasses import replace
 from typing import Any
 
 import grpc
-from a2a.extensions.common import HTTP_EXTENSION_HEADER, get_requested_extensions
-from a2a.server.context import ServerCallContext
+from a2a.compat.v0_3 import a2a_v0_3_pb2, a2a_v0_3_pb2_grpc
+from a2a.compat.v0_3.grpc_handler import CompatGrpcHandler
+from a2a.extensions.common import HTTP_EXTENSION_HEADER
 from a2a.server.request_handlers.grpc_handler import GrpcHandler, GrpcServerCallContextBuilder
 from a2a.types.a2a_pb2_grpc import add_A2AServiceServicer_to_server
 from a2a.utils.constants import VERSION_HEADER
 from cryptography.x509 import load_pem_x509_certificate
 
-from mesh.gateway.a2a.cards import VERSION
-from mesh.gateway.a2a.request_info import CallerUser, RequestInfo
+from mesh.gateway.a2a.request_info import LEGACY, VERSION, RequestInfo, without_patch
 from mesh.gateway.http.admission import Admission, Refused
 from mesh.gateway.http.callers import Caller
 from mesh.gateway.http.tls import CLIENT, Tls, name_in
 from mesh.transport.address import split_address
 
 END_S = 2.0  # how long open streams may continue when the server stops
+LEGACY_METHODS = f"/{a2a_v0_3_pb2.DESCRIPTOR.package}."  # their names begin with this
 CODES = {
     401: grpc.StatusCode.UNAUTHENTICATED,
     403: grpc.StatusCode.PERMISSION_DENIED,
@@ -42,13 +44,14 @@ class _Admission(grpc.aio.ServerInterceptor):
         inner = await continuation(details)
         if inner is None:
             return None  # no such method
+        version = LEGACY if details.method.startswith(LEGACY_METHODS) else VERSION
 
         async def one(request: Any, context: Any) -> Any:
-            with await self._admitted(context):
+            with await self._admitted(context, version):
                 return await inner.unary_unary(request, context)
 
         async def many(request: Any, context: Any) -> AsyncIterator[Any]:
-            with await self._admitted(context):
+            with await self._admitted(context, version):
                 async for each in inner.unary_stream(request, context):
                     yield each
 
@@ -59,15 +62,15 @@ class _Admission(grpc.aio.ServerInterceptor):
         )
         return make(run, inner.request_deserializer, inner.response_serializer)
 
-    async def _admitted(self, context: Any) -> Any:
+    async def _admitted(self, context: Any, version: str) -> Any:
         """Return the context manager in which a call runs, or abort a call that is refused."""
         headers = _headers(context)
         try:
             caller, who = await self._admission.admit(headers, _scope(context))
         except Refused as refused:
             await context.abort(CODES[refused.status], str(refused))
-        if (version := headers.get(VERSION_HEADER.lower(), VERSION)) != VERSION:  # the SDK checks it for HTTP only
-            await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"A2A {version} is not spoken here, {VERSION} is")
+        if without_patch(headers.get(VERSION_HEADER.lower()) or version) != version:  # the SDK checks it for HTTP only
+            await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"this service supports only A2A {version}")
         return self._running(caller, who)
 
     @contextmanager
@@ -92,17 +95,14 @@ def _scope(context: Any) -> dict[str, Any]:
 class _ContextBuilder(GrpcServerCallContextBuilder):
     """Builds the SDK's context of a call."""
 
-    def __init__(self, *, is_known: bool) -> None:
-        self._is_known = is_known
+    def __init__(self, info: Callable[[Caller], RequestInfo], *, is_legacy: bool = False) -> None:
+        self._info, self._is_legacy = info, is_legacy
 
     def build(self, context: Any) -> Any:
         caller = _caller.get()
-        assert caller is not None, "the gate has let nobody in"
-        headers = _headers(context)
-        return ServerCallContext(
-            user=CallerUser(caller), state={"info": RequestInfo(caller, "", "", self._is_known), "headers": headers},
-            requested_extensions=get_requested_extensions([headers.get(HTTP_EXTENSION_HEADER.lower(), "")]),
-        )  # fmt: skip
+        assert caller is not None, "the call was not admitted"
+        extensions = (value for key, value in context.invocation_metadata() if key == HTTP_EXTENSION_HEADER.lower())
+        return replace(self._info(caller), is_legacy=self._is_legacy).context(_headers(context), extensions)
 
 
 def _credentials(tls: Tls) -> Any:
@@ -117,14 +117,16 @@ def _credentials(tls: Tls) -> Any:
 
 @asynccontextmanager
 async def serving_grpc(
-    handler: Any, admission: Admission, address: str, *, is_known: bool, tls: Tls | None = None
+    handler: Any, admission: Admission, address: str, *, info: Callable[[Caller], RequestInfo], tls: Tls | None = None
 ) -> AsyncIterator[str]:
     """Serve calls at ``address`` while the block runs. Yields the address with its port. Raises ``OSError``."""
     server = grpc.aio.server(
         interceptors=[_Admission(admission)], maximum_concurrent_rpcs=admission.limits.open_total_max,
         options=[("grpc.max_receive_message_length", admission.limits.body_bytes_max), ("grpc.so_reuseport", 0)],
     )  # fmt: skip
-    add_A2AServiceServicer_to_server(GrpcHandler(handler, _ContextBuilder(is_known=is_known)), server)
+    add_A2AServiceServicer_to_server(GrpcHandler(handler, _ContextBuilder(info)), server)
+    legacy = CompatGrpcHandler(handler, _ContextBuilder(info, is_legacy=True))
+    a2a_v0_3_pb2_grpc.add_A2AServiceServicer_to_server(legacy, server)
     try:
         port = server.add_insecure_port(address) if tls is None else server.add_secure_port(address, _credentials(tls))
     except RuntimeError as failed:

@@ -2,49 +2,36 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import aclosing
-from typing import Any
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, asynccontextmanager
+from typing import TYPE_CHECKING, Any
 
 from a2a.server.request_handlers.request_handler import RequestHandler, validate_request_params
-from a2a.types import (
-    Artifact,
-    ListTaskPushNotificationConfigsResponse,
-    Message,
-    Role,
-    Task,
-    TaskArtifactUpdateEvent,
-    TaskState,
-    TaskStatusUpdateEvent,
-)
-from a2a.utils.errors import (
-    ExtendedAgentCardNotConfiguredError,
-    InternalError,
-    InvalidParamsError,
-    UnsupportedOperationError,
-)
+from a2a.types import ListTaskPushNotificationConfigsResponse, Message, Role, Task
+from a2a.utils.errors import InvalidParamsError, UnsupportedOperationError
 from a2a.utils.task import apply_history_length, validate_history_length
 
-from mesh.agents.errors import NoProvider
-from mesh.base.errors import BodyInvalid, MeshError
+from mesh.agents.conversation import Conversation
 from mesh.core.node import CoreNode
 from mesh.gateway.a2a.conversations import Conversations
 from mesh.gateway.a2a.listing import listed
-from mesh.gateway.a2a.parts import from_a2a, to_a2a
+from mesh.gateway.a2a.parts import to_a2a
 from mesh.gateway.a2a.push_targets import PushTargets
-from mesh.gateway.a2a.request_info import RequestInfo, arguments_for, takes_messages, wanted
-from mesh.gateway.a2a.task_view import CONTROL, OUTPUT, View, status
-from mesh.gateway.a2a.tasks import Tasks, snapshot
-from mesh.gateway.base.mesh_access import NodeAccess, Offer
+from mesh.gateway.a2a.questions import is_open, note_shown
+from mesh.gateway.a2a.request_info import RequestInfo, arguments_for, info_of, takes_messages, wanted
+from mesh.gateway.a2a.streams import PREFIX, StreamsExtension
+from mesh.gateway.a2a.task_view import CONTROL, View
+from mesh.gateway.a2a.tasks import Tasks, a2a_errors, snapshot
+from mesh.gateway.base.mesh_access import Offer
 from mesh.gateway.base.values import to_parts
 from mesh.gateway.http.outbound import NotAllowed, Outbound
 
+if TYPE_CHECKING:
+    from mesh.tasks.handle import TaskHandle
+
 
 class Handler(RequestHandler):
-    """Handles requests for all agents of the mesh.
-
-    ``context.state["info"]`` has the caller and the addressed agent. ``card`` returns the card that a caller may see.
-    """
+    """Handles requests for all agents of the mesh. ``card`` returns the card that a caller may see."""
 
     def __init__(
         self,
@@ -58,140 +45,133 @@ class Handler(RequestHandler):
         self._tasks, self._targets, self._outbound = tasks, targets, outbound
         self._conversations = Conversations(node)
 
+    @property
+    def _streams(self) -> StreamsExtension:
+        return StreamsExtension.of(self._node)
+
     # -- messages ----------------------------------------------------------------------------------------------------
 
     @validate_request_params
     async def on_message_send(self, params: Any, context: Any) -> Any:
-        """Answer when the task has ended or asks a question, or at once with ``return_immediately``."""
-        info: RequestInfo = context.state["info"]
-        offer = await self._wanted(info, params)
-        if offer is None or offer.is_task:
-            config = params.configuration
-            validate_history_length(config)
-            async with aclosing(self._send(info, offer, params, context)) as events:
-                async for task, view, _ in events:  # noqa: B007 - the last ones are needed
-                    if config.return_immediately:
-                        break
-                return view.message or apply_history_length(snapshot(view, task), config)
-        context_id, arguments = self._read(info, offer, params.message)
-        access = NodeAccess(self._node, info.caller.namespace)
-        try:
-            if offer.streams:
-                async with aclosing(access.stream(offer.name, arguments)) as items:
-                    value: Any = _joined([item async for item in items])
-            else:
-                conversation = self._conversations.get(info.name_for("talk", context_id))
-                before = conversation.saved
-                value = await access.call(offer.name, arguments, conversation)
-                await self._conversations.keep(conversation, before)
-        except MeshError as failed:
-            raise _a2a_error(failed) from failed
-        return _reply(info, params.message, context_id, value)
+        """Answer when the task has ended or asks a question, or with ``return_immediately`` when it exists."""
+        offer, config = await self._wanted(params, context), params.configuration
+        if offer is not None and not offer.is_task:
+            return await self._call(offer, params, context)
+        async with aclosing(self._send(offer, params, context)) as events:
+            async for task, view, _ in events:  # noqa: B007 - the last ones are needed
+                if config.return_immediately or (view.has_executor_event and view.is_asking):
+                    break
+        return view.message or apply_history_length(snapshot(view, task), config)
 
     @validate_request_params
     async def on_message_send_stream(self, params: Any, context: Any) -> AsyncGenerator[Any, None]:
-        info: RequestInfo = context.state["info"]
-        offer = await self._wanted(info, params)
+        offer = await self._wanted(params, context)
         if offer is None or offer.is_task:
-            async with aclosing(self._send(info, offer, params, context)) as sent:
-                async for _, view, event in sent:
+            async with aclosing(self._send(offer, params, context)) as sent:
+                async for _, view, updates in sent:
                     if view.message is not None:
                         yield view.message
                         return
-                    yield event
+                    for each in updates:
+                        yield apply_history_length(each, params.configuration) if isinstance(each, Task) else each
         elif offer.streams:
-            context_id, arguments = self._read(info, offer, params.message)
-            async with aclosing(self._stream(info, offer, arguments, params.message, context_id)) as events:
-                async for event in events:
-                    yield event
+            access, context_id = info_of(context).access, _context_id(params, context)
+            arguments = arguments_for(offer, params, context, context_id)
+            async with self._conversation(context, context_id) as conversation:
+                items = access.stream(offer.name, arguments, conversation)
+                async with aclosing(self._streams.run(access.scope, context_id, items)) as events:
+                    async for event in events:
+                        yield event
         else:
-            yield await self.on_message_send(params, context)
+            yield await self._call(offer, params, context)
 
-    async def _wanted(self, info: RequestInfo, params: Any) -> Offer | None:
+    async def _wanted(self, params: Any, context: Any) -> Offer | None:
         """Return the skill that a message calls, or None if the message is for an existing task."""
-        return None if params.message.task_id else await wanted(info, self._node, params)
+        validate_history_length(params.configuration)
+        return None if params.message.task_id else await wanted(info_of(context), params)
 
-    def _read(self, info: RequestInfo, offer: Offer, message: Any) -> tuple[str, dict[str, Any]]:
-        context_id = message.context_id or info.name_for("context", message.message_id)
-        return context_id, arguments_for(offer, message, [from_a2a(each) for each in message.parts], context_id)
+    async def _call(self, offer: Offer, params: Any, context: Any) -> Any:
+        """Return the message with the result of a capability. A repeated message gets the same id."""
+        info, context_id = info_of(context), _context_id(params, context)
+        arguments = arguments_for(offer, params, context, context_id)
+        with a2a_errors():
+            async with self._conversation(context, context_id) as conversation:
+                if offer.streams:
+                    async with aclosing(info.access.stream(offer.name, arguments, conversation)) as items:
+                        value: Any = _joined([item async for item in items])
+                else:
+                    value = await info.access.call(offer.name, arguments, conversation)
+        return Message(
+            message_id=info.name_for("answer", params.message.message_id), context_id=context_id, role=Role.ROLE_AGENT,
+            parts=[to_a2a(each) for each in to_parts(value) or to_parts("")],  # a message has at least one
+        )  # fmt: skip
+
+    @asynccontextmanager
+    async def _conversation(self, context: Any, context_id: str) -> AsyncIterator[Conversation]:
+        conversation = self._conversations.get(info_of(context).name_for("talk", context_id))
+        before = conversation.saved
+        yield conversation
+        await self._conversations.keep(conversation, before)
 
     async def _send(
-        self, info: RequestInfo, offer: Offer | None, params: Any, context: Any
-    ) -> AsyncGenerator[tuple[Any, View, Any], None]:
-        """Send a message to a new or existing task, and yield its updates until it ends or asks a question.
-
-        The current task is yielded first, unless the message continues a task that its caller already knows.
-        """
-        message = params.message
-        held: list[Any] | None = None
-        is_new = True
+        self, offer: Offer | None, params: Any, context: Any
+    ) -> AsyncGenerator[tuple[TaskHandle, View, list[Any]], None]:
+        """Send a message to a new or existing task. Yield the task, then its updates until it ends or asks."""
+        info, config = info_of(context), params.configuration
+        target = config.task_push_notification_config if config.HasField("task_push_notification_config") else None
         if offer is None:
-            task, origin = await self._tasks.named(info, message.task_id)
+            task = await self._named(context, params.message.task_id)
             before = task.known.seq
-            if await self._tasks.deliver(info, task, origin, message):
-                before += 1  # its question is answered, even if the task has not seen that yet
-                is_new = False
+            await self._check_target(task.id, target)
+            begins = await self._tasks.deliver(task, params, context)
+            after = None if begins is None else before
         else:
-            context_id, arguments = self._read(info, offer, message)
-            task, origin = await self._tasks.submit(info, offer, arguments, message, context_id)
-            if params.configuration.HasField("task_push_notification_config"):
-                await self._push_to(params.configuration.task_push_notification_config, task.id, 0)
-            before = 0
-            if takes_messages(offer) and not params.configuration.return_immediately:
-                held = []
+            before, after, context_id = 0, None, _context_id(params, context)
+            arguments = arguments_for(offer, params, context, context_id)
+            await self._check_target("", target)
+            task = await self._tasks.submit(info, offer, arguments, params.message, context_id)
+            begins = _has_executor_begun if takes_messages(offer) else None
+        if target is not None:
+            self._targets.put(task.id, target, before, is_legacy=info.is_legacy)
         control = CONTROL in context.requested_extensions
-        following = self._tasks.follow(task, origin, control=control, least=before, is_new=is_new)
-        async with aclosing(following) as events:
-            async for view, event in events:
-                if held is not None and not view.has_executor_event and not view.is_over:
-                    held.append(event)  # an executor may answer with a message: then there never was a task
-                    continue
-                for each in held or () if view.message is None else ():
-                    yield task, view, each
-                held = None
-                is_open = any(each.name == view.question for each in task.known.open_questions)
-                if view.is_asking and not is_open and not is_new and isinstance(event, TaskStatusUpdateEvent):
-                    continue  # an event from before the answer
-                yield task, view, event
-                if view.is_asking and is_open:
+        async with aclosing(self._tasks.events(task, control=control, after=after, begins=begins)) as events:
+            async for view, updates in events:
+                if after is not None and updates and isinstance(updates[0], Task):
+                    updates[0].ClearField("artifacts")  # the caller has them from the earlier turns
+                is_last = is_open(task, view)
+                await note_shown(task, view)
+                yield task, view, updates
+                if is_last:
                     return
 
-    async def _stream(
-        self, info: RequestInfo, offer: Offer, arguments: dict[str, Any], message: Any, context_id: str
-    ) -> AsyncGenerator[Any, None]:
-        """Yield the items of a function as the artifact of a task that lasts as long as the stream."""
-        ids = {"task_id": info.name_for("stream", message.message_id), "context_id": context_id}
-        items = NodeAccess(self._node, info.caller.namespace).stream(offer.name, arguments)
-        async with aclosing(items):
-            yield Task(id=ids["task_id"], context_id=context_id, status=status(TaskState.TASK_STATE_WORKING))
-            count = 0
-            try:
-                async for item in items:
-                    artifact = Artifact(artifact_id=OUTPUT, parts=[to_a2a(each) for each in to_parts(item)])
-                    yield TaskArtifactUpdateEvent(artifact=artifact, append=count > 0, **ids)
-                    count += 1
-            except MeshError as failed:
-                ended = status(TaskState.TASK_STATE_FAILED, _reply(info, message, context_id, str(failed)))
-            else:
-                ended = status(TaskState.TASK_STATE_COMPLETED)
-            yield TaskStatusUpdateEvent(status=ended, **ids)
-
     # -- tasks -------------------------------------------------------------------------------------------------------
+
+    async def _named(self, context: Any, id: str) -> TaskHandle:
+        """Return the durable task that a request names."""
+        if id.startswith(PREFIX):
+            await self._streams.task(info_of(context).access.scope, id)
+            raise UnsupportedOperationError(f"the task {id} is the stream of a capability: only get it, or cancel it")
+        return await self._tasks.named(info_of(context), id)
 
     @validate_request_params
     async def on_get_task(self, params: Any, context: Any) -> Any:
         validate_history_length(params)
-        task, origin = await self._tasks.named(context.state["info"], params.id)
-        found = await self._tasks.now(task, origin, control=CONTROL in context.requested_extensions)
-        return apply_history_length(found, params)
+        if params.id.startswith(PREFIX):
+            return await self._streams.task(info_of(context).access.scope, params.id)
+        task = await self._named(context, params.id)
+        view = await self._tasks.now(task, control=CONTROL in context.requested_extensions)
+        await note_shown(task, view)
+        return apply_history_length(snapshot(view, task), params)
 
     @validate_request_params
     async def on_list_tasks(self, params: Any, context: Any) -> Any:
-        return await listed(self._node, self._tasks, context.state["info"], params)
+        return await listed(self._tasks, info_of(context), params)
 
     @validate_request_params
     async def on_cancel_task(self, params: Any, context: Any) -> Any:
-        return await self._tasks.cancel(context.state["info"], params.id)
+        if params.id.startswith(PREFIX):
+            return await self._streams.task(info_of(context).access.scope, params.id, cancel=True)
+        return await self._tasks.cancel(params, context)
 
     @validate_request_params
     async def on_subscribe_to_task(self, params: Any, context: Any) -> AsyncGenerator[Any, None]:
@@ -200,66 +180,62 @@ class Handler(RequestHandler):
         With the extension and a ``seq`` in the header ``Last-Event-ID``, start from the task as it was at that event.
         This also works for a task that has ended.
         """
-        task, origin = await self._tasks.named(context.state["info"], params.id)
-        control = CONTROL in context.requested_extensions
+        task, control = await self._named(context, params.id), CONTROL in context.requested_extensions
         last = context.state["headers"].get("last-event-id", "") if control else ""
-        after = int(last) if last.isdecimal() else None
-        if task.known.is_over and after is None:
-            raise UnsupportedOperationError(f"the task {task.id} has ended: get it instead")
-        async with aclosing(self._tasks.follow(task, origin, control=control, after=after)) as events:
-            async for _, event in events:
-                yield event
+        after, is_first = int(last) if last.isdecimal() else None, True
+        async with aclosing(self._tasks.events(task, control=control, after=after)) as events:
+            async for view, updates in events:
+                if is_first and view.is_over and after is None:
+                    raise UnsupportedOperationError(f"the task {task.id} has ended: get it instead")
+                is_first = False
+                await note_shown(task, view)
+                for each in updates:
+                    yield each
 
     # -- push targets ------------------------------------------------------------------------------------------------
 
     @validate_request_params
     async def on_create_task_push_notification_config(self, params: Any, context: Any) -> Any:
-        task, _ = await self._tasks.named(context.state["info"], params.task_id)
-        return await self._push_to(params, task.id, task.known.seq)
+        task = await self._named(context, params.task_id)
+        await self._check_target(task.id, params)
+        return self._targets.put(task.id, params, task.known.seq, is_legacy=info_of(context).is_legacy)
 
     @validate_request_params
     async def on_get_task_push_notification_config(self, params: Any, context: Any) -> Any:
-        task, _ = await self._tasks.named(context.state["info"], params.task_id)
-        return self._targets.get(task.id, params.id)
+        return self._targets.get((await self._named(context, params.task_id)).id, params.id)
 
     @validate_request_params
     async def on_list_task_push_notification_configs(self, params: Any, context: Any) -> Any:
-        task, _ = await self._tasks.named(context.state["info"], params.task_id)
+        task = await self._named(context, params.task_id)
         return ListTaskPushNotificationConfigsResponse(configs=[each for each, _ in self._targets.of(task.id).values()])
 
     @validate_request_params
     async def on_delete_task_push_notification_config(self, params: Any, context: Any) -> None:
-        task, _ = await self._tasks.named(context.state["info"], params.task_id)
-        self._targets.remove(task.id, params.id)
+        self._targets.remove((await self._named(context, params.task_id)).id, params.id)
 
-    async def _push_to(self, config: Any, id: str, seq: int) -> Any:
-        try:
-            await self._outbound.check(config.url)
-        except NotAllowed as wrong:
-            raise InvalidParamsError(f"no push goes there: {wrong}") from None
-        return self._targets.put(id, config, seq)
+    async def _check_target(self, task_id: str, config: Any) -> None:
+        """Refuse a push target before anything else has happened."""
+        if config is not None:
+            try:
+                await self._outbound.check(config.url)
+            except NotAllowed as wrong:
+                raise InvalidParamsError(f"no push goes there: {wrong}") from None
+            self._targets.check(task_id, config)
 
     async def on_get_extended_agent_card(self, params: Any, context: Any) -> Any:
-        info: RequestInfo = context.state["info"]
-        if not info.is_known:
-            raise ExtendedAgentCardNotConfiguredError
+        if not (info := info_of(context)).is_known:
+            raise UnsupportedOperationError("this gateway has no extended card: its public card lists all skills")
         return await self._card(info)
+
+
+def _context_id(params: Any, context: Any) -> str:
+    return str(params.message.context_id) or info_of(context).name_for("context", params.message.message_id)
+
+
+def _has_executor_begun(view: View) -> bool:
+    """An executor may answer with a message, and then there never was a task. So wait for its first event."""
+    return view.has_executor_event or view.is_asking
 
 
 def _joined(items: list[Any]) -> Any:
     return "".join(items) if all(isinstance(each, str) for each in items) else items
-
-
-def _reply(info: RequestInfo, message: Any, context_id: str, value: Any) -> Any:
-    """Return the answer to a message. A repeated message gets the same id."""
-    return Message(
-        message_id=info.name_for("answer", message.message_id), context_id=context_id, role=Role.ROLE_AGENT,
-        parts=[to_a2a(each) for each in to_parts(value)],
-    )  # fmt: skip
-
-
-def _a2a_error(failed: MeshError) -> Exception:
-    """Convert an error of the mesh to an A2A error."""
-    if isinstance(failed, BodyInvalid | NoProvider):
-        return InvalidParamsError(str(failed))
-    return InternalError(str(failed))

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Any
 
 from a2a.types import ListTasksResponse
 from a2a.utils.constants import DEFAULT_LIST_TASKS_PAGE_SIZE
-from a2a.utils.errors import InternalError, InvalidParamsError, TaskNotFoundError
+from a2a.utils.errors import InvalidParamsError, TaskNotFoundError
 from a2a.utils.task import (
     ListTasksCursor,
     apply_history_length,
@@ -17,17 +18,15 @@ from a2a.utils.task import (
     validate_page_size,
 )
 
-from mesh.base.errors import MeshError
-from mesh.core.node import CoreNode
+from mesh.gateway.a2a.questions import note_shown
 from mesh.gateway.a2a.request_info import RequestInfo
-from mesh.gateway.a2a.tasks import Tasks
-from mesh.tasks.extension import TasksExtension
+from mesh.gateway.a2a.task_origins import context_of
+from mesh.gateway.a2a.tasks import Tasks, a2a_errors, snapshot
 
-LISTED_MAX = 1000  # only this many of a caller's newest tasks are read
 AT_ONCE = 32  # tasks that are read at the same time
 
 
-async def listed(node: CoreNode, tasks: Tasks, info: RequestInfo, params: Any) -> Any:
+async def listed(tasks: Tasks, info: RequestInfo, params: Any) -> Any:
     """One page of the tasks that this caller sent. Raises ``InvalidParamsError``."""
     validate_history_length(params)
     size = params.page_size if params.HasField("page_size") else DEFAULT_LIST_TASKS_PAGE_SIZE
@@ -35,23 +34,19 @@ async def listed(node: CoreNode, tasks: Tasks, info: RequestInfo, params: Any) -
     cursor = decode_list_tasks_cursor(params.page_token) if params.page_token else None
     if params.page_token and cursor is None:
         raise InvalidParamsError("this page token is none that a gateway gave")
-    try:
-        found_tasks = await TasksExtension.of(node).engine.list(namespace=info.caller.namespace, limit=LISTED_MAX)
-    except MeshError as failed:
-        raise InternalError(str(failed)) from failed
-    slots = asyncio.Semaphore(AT_ONCE)
+    with a2a_errors():
+        ids = await info.access.task_ids()
+    slots, views = asyncio.Semaphore(AT_ONCE), {}
 
-    async def read(id: str) -> Any:
+    async def read(id: str) -> None:
         async with slots:
-            try:
-                task, origin = await tasks.find(info, id)
-                if params.context_id and origin.context != params.context_id:
-                    return None
-                return await tasks.now(task, origin)
-            except TaskNotFoundError:
-                return None
+            with suppress(TaskNotFoundError):
+                task = await tasks.find(info, id)
+                if params.context_id in ("", context_of(task)) and (view := await tasks.now(task)).message is None:
+                    views[id] = task, view
 
-    found = [each for each in await asyncio.gather(*(read(it.id) for it in found_tasks)) if each is not None]
+    await asyncio.gather(*map(read, ids))
+    found = [snapshot(view, task) for task, view in views.values()]
     since = params.status_timestamp_after.ToNanoseconds() if params.HasField("status_timestamp_after") else None
     found = [
         each
@@ -62,8 +57,9 @@ async def listed(node: CoreNode, tasks: Tasks, info: RequestInfo, params: Any) -
     found.sort(key=lambda each: _cursor(each).sort_key(), reverse=True)
     rest = found if cursor is None else [each for each in found if _cursor(each).sort_key() < cursor.sort_key()]
     page = [apply_history_length(each, params) for each in rest[:size]]
-    if not params.include_artifacts:
-        for each in page:
+    for each in page:
+        await note_shown(*views[each.id])
+        if not params.include_artifacts:
             each.ClearField("artifacts")
     more = encode_list_tasks_cursor(_cursor(rest[size - 1])) if len(rest) > size else ""
     return ListTasksResponse(tasks=page, next_page_token=more, page_size=size, total_size=len(found))

@@ -13,6 +13,7 @@ from hashlib import blake2b
 from typing import Any
 
 import httpx
+from a2a.compat.v0_3.conversions import to_compat_task
 from a2a.utils.errors import A2AError, TaskNotFoundError
 from a2a.utils.proto_utils import to_stream_response
 from google.protobuf.json_format import MessageToDict
@@ -20,8 +21,9 @@ from google.protobuf.json_format import MessageToDict
 from mesh.base.errors import MeshError
 from mesh.core.node import CoreNode
 from mesh.gateway.a2a.push_targets import KEY, PushTargets
-from mesh.gateway.a2a.task_origins import SPACE, origin_of
-from mesh.gateway.a2a.tasks import Tasks
+from mesh.gateway.a2a.questions import note_shown
+from mesh.gateway.a2a.task_origins import SPACE
+from mesh.gateway.a2a.tasks import Tasks, snapshot
 from mesh.gateway.http.outbound import NotAllowed, Outbound
 from mesh.tasks.errors import UnknownTask
 from mesh.tasks.extension import TasksExtension
@@ -85,15 +87,17 @@ class Push:
         _, first = self._targets.of(id).get(name, (None, 0))
         try:
             await task.refresh()
-            if (origin := origin_of(task)) is None:
-                return
-            async with aclosing(self._tasks.events(task, origin, after=first)) as events:
+            async with aclosing(self._tasks.events(task, after=first)) as events:
                 await anext(events)  # the task as it was then
                 async for view, updates in events:
                     config, sent = self._targets.of(id).get(name, (None, view.seq))
                     if sent >= view.seq:
                         continue
-                    for each in updates:
+                    bodies = [MessageToDict(to_stream_response(each)) for each in updates]
+                    if bodies and self._targets.is_legacy(id, name):
+                        bodies = [to_compat_task(snapshot(view, task)).model_dump(mode="json", exclude_none=True)]
+                    await note_shown(task, view)
+                    for each in bodies:
                         pauses = list(TRIES_S) if await self._send(config, each, pauses) else []
                     self._targets.sent(id, name, view.seq)
         except (TaskNotFoundError, UnknownTask, StopAsyncIteration):
@@ -102,12 +106,11 @@ class Push:
             log.warning("the task %s cannot be followed; its push target %r is told later: %s", id, name, failed)
             self._followed.pop((id, name), None)  # the next round resumes after the last event sent
 
-    async def _send(self, config: Any, update: Any, pauses: list[float]) -> bool:
+    async def _send(self, config: Any, body: Any, pauses: list[float]) -> bool:
         """Send an update, and retry after each of ``pauses``. Returns whether it arrived."""
         headers = {"X-A2A-Notification-Token": config.token} if config.token else {}
         if config.authentication.scheme and config.authentication.credentials:
             headers["Authorization"] = f"{config.authentication.scheme} {config.authentication.credentials}"
-        body = MessageToDict(to_stream_response(update))
         for pause in (*pauses, None):
             try:
                 (await self._http.post(config.url, json=body, headers=headers)).raise_for_status()

@@ -19,10 +19,14 @@ KEY = "push/"
 
 
 class Target(msgspec.Struct, frozen=True):
-    """One stored target. ``sent`` is the number of the last event that was sent to it."""
+    """One stored target. ``sent`` is the number of the last event that was sent to it.
+
+    ``is_legacy``: a client of A2A 0.3 has registered it, and expects the whole task in that form.
+    """
 
     config: bytes
     sent: int = 0
+    is_legacy: bool = False
 
 
 class PushTargets:
@@ -31,19 +35,28 @@ class PushTargets:
     def __init__(self, node: CoreNode) -> None:
         self._space = node.space(SPACE)
 
-    def put(self, task_id: str, config: Any, sent: int) -> Any:
-        """Register ``config`` for the events of a task after number ``sent``. Raises ``InvalidParamsError``."""
-        made = normalize_push_notification_config(task_id, config)
-        raw = made.SerializeToString()
-        held = self._space.map(KEY + task_id)
-        if len(raw) > BYTES_MAX:
+    def check(self, task_id: str, config: Any) -> None:
+        """Raise ``InvalidParamsError`` if ``config`` is beyond a limit. ``task_id`` is "" for a task to be created."""
+        if config.ByteSize() > BYTES_MAX:
             raise InvalidParamsError(f"a push target has at most {BYTES_MAX} bytes")
-        if made.id not in held and len(held) >= TARGETS_MAX:
+        if (config.id or task_id) in (names := self.names(task_id)):
+            return
+        if len(names) >= TARGETS_MAX:
             raise InvalidParamsError(f"a task has at most {TARGETS_MAX} push targets")
-        if made.id not in held and len(self.tasks()) >= TOTAL_MAX:
+        if len(self.tasks()) >= TOTAL_MAX:
             raise InvalidParamsError(f"there are {TOTAL_MAX} tasks with push targets, as many as may be")
-        held[made.id] = msgspec.to_builtins(Target(raw, sent), builtin_types=(bytes,))
+
+    def put(self, task_id: str, config: Any, sent: int, *, is_legacy: bool = False) -> Any:
+        """Register a checked ``config`` for the events of a task after number ``sent``. A repeat changes nothing."""
+        made = normalize_push_notification_config(task_id, config)
+        if self.of(task_id).get(made.id, (None,))[0] != made:
+            target = Target(made.SerializeToString(), sent, is_legacy)
+            self._space.map(KEY + task_id)[made.id] = msgspec.to_builtins(target, builtin_types=(bytes,))
         return made
+
+    def is_legacy(self, task_id: str, id: str) -> bool:
+        """See ``Target``."""
+        return bool((self._space.get(KEY + task_id) or {}).get(id, {}).get("is_legacy"))
 
     def names(self, task_id: str) -> list[str]:
         """The ids of a task's targets."""

@@ -1,16 +1,51 @@
-"""Carries events and messages of an ``AgentExecutor`` through the mesh unchanged."""
+"""Carries the requests and events of an ``AgentExecutor`` through the mesh unchanged."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from a2a.types import Message, TaskArtifactUpdateEvent, TaskStatusUpdateEvent
+import msgspec
+from a2a.types import Message, Task, TaskArtifactUpdateEvent, TaskStatusUpdateEvent
 from google.protobuf.message import DecodeError
 
 RAW = "$a2a"
 MESSAGE = "a2a_message"  # a parameter of this name gets the whole message
+ENVELOPE = "a2a_envelope"  # the rest of its request: a parameter, a key beside an answer, and the note of a cancel
 FRAGMENT_BYTES = 90 << 10  # an event of a task has at most 96 KiB
-KINDS = {each.DESCRIPTOR.name: each for each in (Message, TaskArtifactUpdateEvent, TaskStatusUpdateEvent)}
+KINDS = {each.DESCRIPTOR.name: each for each in (Message, Task, TaskArtifactUpdateEvent, TaskStatusUpdateEvent)}
+CREDENTIALS = frozenset({"authorization", "proxy-authorization", "cookie"})  # headers that are not written to disks
+
+
+class Envelope(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What an executor sees of a request besides its message. ``request`` is protobuf, without the message.
+
+    It does not name the caller: that is the owner of the task, which no client can write.
+    """
+
+    request: bytes = b""
+    state: dict[str, Any] = {}
+    extensions: list[str] = []
+    tenant: str = ""
+
+
+def envelope_of(params: Any, context: Any) -> bytes:
+    """Return the encoded ``Envelope`` of a request to send a message, or to cancel a task."""
+    request = type(params)()
+    request.CopyFrom(params)
+    if "message" in request.DESCRIPTOR.fields_by_name:
+        request.ClearField("message")
+    headers = {name: value for name, value in context.state["headers"].items() if name not in CREDENTIALS}
+    state = {
+        "headers": headers,
+        **{key: context.state[key] for key in ("method", "request_id") if key in context.state},
+    }
+    found = Envelope(request.SerializeToString(), state, sorted(context.requested_extensions), context.tenant)
+    return msgspec.json.encode(found)
+
+
+def read_envelope(raw: Any) -> Envelope:
+    """Decode what ``envelope_of`` has returned. A request of a member or of an older gateway has an empty one."""
+    return msgspec.json.decode(raw, type=Envelope) if raw else Envelope()
 
 
 def packed(event: Any) -> dict[str, Any]:
@@ -47,7 +82,7 @@ class Fragments:
 
 def unpacked(value: Any) -> Any:
     """The event in ``value``; None if there is none."""
-    if not isinstance(value, dict) or value.keys() != {RAW, "bytes"} or value[RAW] not in KINDS:
+    if not isinstance(value, dict) or value.keys() - {ENVELOPE} != {RAW, "bytes"} or value[RAW] not in KINDS:
         return None
     try:
         return KINDS[value[RAW]].FromString(value["bytes"])

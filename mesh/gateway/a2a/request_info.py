@@ -1,8 +1,10 @@
-"""The caller of a request, the agent it is for, and which tasks the caller may see."""
+"""The caller of a request, its version of the protocol, and the agent and skill that it is for."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
 from hashlib import blake2b
 from typing import Any
 
@@ -10,67 +12,114 @@ from a2a.auth.user import User
 from a2a.extensions.common import HTTP_EXTENSION_HEADER, get_requested_extensions
 from a2a.server.context import ServerCallContext
 from a2a.server.routes.common import ServerCallContextBuilder
-from a2a.utils.errors import InvalidParamsError
+from a2a.utils.constants import VERSION_HEADER
+from a2a.utils.errors import InvalidParamsError, VersionNotSupportedError
 
 from mesh.core.node import CoreNode
-from mesh.gateway.a2a.raw import MESSAGE
+from mesh.gateway.a2a.parts import from_a2a
+from mesh.gateway.a2a.raw import ENVELOPE, MESSAGE, envelope_of
+from mesh.gateway.base.external_functions import as_word
 from mesh.gateway.base.mesh_access import NodeAccess, NoSkill, Offer, the_one
 from mesh.gateway.base.values import NoParameter, to_arguments
 from mesh.gateway.http.callers import Caller
+from mesh.gateway.http.proxies import public_url
 from mesh.gateway.http.request_checks import CALLER
 
+VERSION, LEGACY = "1.0", "0.3"  # of the protocol
 SKILL = "skill"  # in a message's metadata: which of the agent's skills is meant
+TARGET = "gossamer.a2a_target"  # the key of the ``Target`` in a request's scope
+PATH = re.compile(r"(?:/agents/([^/]+)(?:/skills/([^/]+))?)?(/.*|)", re.DOTALL)
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """The agent and the skill that a request is for; "" means all."""
+
+    agent: str = ""
+    skill: str = ""
+
+    @classmethod
+    def split(cls, path: str) -> tuple[Target, str]:
+        """Return the target with which a path begins, and the rest of the path. Extra slashes do not count."""
+        found = PATH.fullmatch("".join(f"/{each}" for each in path.split("/") if each))
+        assert found is not None
+        return cls(found[1] or "", found[2] or ""), found[3] or "/"
+
+    @property
+    def path(self) -> str:
+        return (self.agent and f"/agents/{self.agent}") + (self.skill and f"/skills/{self.skill}")
 
 
 @dataclass(frozen=True, slots=True)
 class RequestInfo:
-    """The caller and the target of one request.
+    """The caller and the target of one request. ``base`` is the gateway's public URL.
 
-    ``agent`` and ``skill`` come from the URL; "" means all. ``base`` is the gateway's URL, as the caller wrote it.
-    ``is_known`` is whether callers must authenticate.
+    ``is_known`` is whether callers must authenticate. ``is_legacy``: the client speaks A2A 0.3.
     """
 
+    node: CoreNode
     caller: Caller
-    agent: str
-    base: str
     is_known: bool
-    skill: str = ""
+    base: str
+    target: Target
+    is_legacy: bool = False
 
-    async def offers(self, node: CoreNode) -> dict[str, Offer]:
+    @property
+    def access(self) -> NodeAccess:
+        return NodeAccess.for_caller(self.node, self.caller, is_known=self.is_known, agent=self.target.agent)
+
+    async def offers(self) -> dict[str, Offer]:
         """Return the skills that are available at this URL, by name."""
-        found = await NodeAccess(node, self.caller.namespace).offers()
-        return {
-            name: each
-            for name, each in found.items()
-            if (not self.agent or self.agent in each.agents) and self.skill in ("", name)
-        }
+        return {name: each for name, each in (await self.access.offers()).items() if self.target.skill in ("", name)}
 
     def name_for(self, *parts: str) -> str:
         """Return an id for ``parts`` that is the same at any gateway, and unique to this caller."""
-        text = "\0".join((self.caller.namespace, self.caller.name, self.agent, *parts))
+        text = "\0".join((self.caller.namespace, self.caller.name, self.target.agent, *parts))
         return blake2b(text.encode(), digest_size=16).hexdigest()
 
-
-class ContextBuilder(ServerCallContextBuilder):
-    """Builds the SDK's context of a request."""
-
-    def __init__(self, *, is_known: bool) -> None:
-        self._is_known = is_known
-
-    def build(self, request: Any) -> Any:
-        caller = request.scope[CALLER]
-        agent, skill = (request.path_params.get(each, "") for each in ("agent", "skill"))
-        info = RequestInfo(caller, agent, base_of(request), self._is_known, skill)
+    def context(self, headers: dict[str, str], extensions: Iterable[str]) -> Any:
+        """Return the SDK's context of this request."""
         return ServerCallContext(
-            user=CallerUser(caller), state={"info": info, "headers": dict(request.headers)},
-            requested_extensions=get_requested_extensions(request.headers.getlist(HTTP_EXTENSION_HEADER)),
+            user=CallerUser(self.caller), state={"info": self, "headers": headers},
+            requested_extensions=get_requested_extensions([*extensions]),
         )  # fmt: skip
 
 
-def base_of(request: Any) -> str:
-    """Return the URL that the caller used. Behind a load balancer it is another address, perhaps with TLS."""
-    is_secure = "https" in (request.url.scheme, request.headers.get("x-forwarded-proto"))
-    return f"{'https' if is_secure else 'http'}://{request.headers['host']}"
+def info_of(context: Any) -> RequestInfo:
+    """Return the caller and the target of a request. gRPC has no paths, so its cards give the path as the tenant."""
+    info: RequestInfo = context.state["info"]
+    target, rest = Target.split(context.tenant)
+    if target.agent and rest == "/" and not info.target.agent:
+        context.state["info"] = info = replace(info, target=target)
+        context.tenant = ""
+    return info
+
+
+def without_patch(version: str) -> str:
+    """Return "1.0" for "1.0.2": only the first two numbers say what a client speaks."""
+    return ".".join(version.split(".")[:2])
+
+
+def version_of(request: Any) -> str:
+    """Return the version that an HTTP request names, or ""."""
+    return without_patch(request.headers.get(VERSION_HEADER) or request.query_params.get(VERSION_HEADER, ""))
+
+
+class ContextBuilder(ServerCallContextBuilder):
+    """Builds the SDK's context of an HTTP request."""
+
+    def __init__(self, node: CoreNode, *, is_known: bool) -> None:
+        self._node, self._is_known = node, is_known
+
+    def build(self, request: Any) -> Any:
+        scope, headers, version = request.scope, dict(request.headers), version_of(request)
+        if version not in ("", VERSION, LEGACY):
+            raise VersionNotSupportedError(f"A2A {version!r:.40} is not supported here; use {VERSION} or {LEGACY}")
+        if version:
+            headers[VERSION_HEADER.lower()] = version  # the SDK looks only there
+        is_legacy = version != VERSION
+        info = RequestInfo(self._node, scope[CALLER], self._is_known, public_url(scope), scope[TARGET], is_legacy)
+        return info.context(headers, request.headers.getlist(HTTP_EXTENSION_HEADER))
 
 
 class CallerUser(User):
@@ -88,11 +137,15 @@ class CallerUser(User):
         return self._caller.name
 
 
-async def wanted(info: RequestInfo, node: CoreNode, params: Any) -> Offer:
+async def wanted(info: RequestInfo, params: Any) -> Offer:
     """Return the skill that a message names, or the only one. Raises ``InvalidParamsError``."""
-    named = (each[SKILL] for each in (params.message.metadata, params.metadata) if SKILL in each)
+    named = str(next((each[SKILL] for each in (params.message.metadata, params.metadata) if SKILL in each), ""))
+    offers = await info.offers()
+    name, agents = named and as_word(named), {each.agents for each in offers.values()}
+    if name not in offers and len(agents) == 1 and all(map(takes_messages, offers.values())):
+        return next(iter(offers.values()))  # one executor has all these skills, and chooses by itself
     try:
-        return the_one(await info.offers(node), str(next(named, "")))
+        return the_one(offers, name)
     except NoSkill as wrong:
         raise InvalidParamsError(f'{wrong}. Name one in the metadata of the message: {{"{SKILL}": …}}') from None
 
@@ -102,12 +155,16 @@ def takes_messages(offer: Offer) -> bool:
     return MESSAGE in offer.arguments.get("properties", {})
 
 
-def arguments_for(offer: Offer, message: Any, parts: Any, context_id: str) -> dict[str, Any]:
-    """Convert a message to the arguments of a function. Raises ``InvalidParamsError``."""
+def arguments_for(offer: Offer, params: Any, context: Any, context_id: str) -> dict[str, Any]:
+    """Convert a request with a message to the arguments of a function. Raises ``InvalidParamsError``."""
+    message = params.message
     if takes_messages(offer):
-        return {MESSAGE: message.SerializeToString(), "context_id": context_id}
+        arguments = {MESSAGE: message.SerializeToString(), "context_id": context_id}
+        if offer.card and not info_of(context).access.has_older_members(offer.name):
+            arguments[ENVELOPE] = envelope_of(params, context)
+        return arguments
     also = {"message_id": message.message_id, "context_id": context_id}
     try:
-        return to_arguments(parts, offer.arguments, also)
+        return to_arguments([from_a2a(each) for each in message.parts], offer.arguments, also)
     except NoParameter as wrong:
         raise InvalidParamsError(str(wrong)) from None

@@ -1,14 +1,12 @@
-"""The data that gateways store with a task: its external caller, and its conversation."""
+"""The A2A side of a task's origin: its conversation, its first message, and the notes that gateways leave with it."""
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-import msgspec
 from a2a.types import Message
 
-from mesh.gateway.http.callers import Caller
+from mesh.gateway.base.task_owners import origin_in
 
 if TYPE_CHECKING:
     from mesh.tasks.handle import TaskHandle
@@ -18,28 +16,19 @@ USED = "a2a/used"  # a note in a task's record: its caller has used its id, so t
 MESSAGE_BYTES_MAX = 16 << 10  # a longer one is left out of the task's history
 
 
-class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The origin of one task. ``message`` is the message that started it, as protobuf."""
-
-    caller: str
-    namespace: str
-    context: str
-    message: bytes = b""
-
-    @property
-    def history(self) -> list[Any]:
-        return [Message.FromString(self.message)] if self.message else []
+def to_store(message: Any) -> bytes:
+    """Return ``message`` as it is stored with the task that it starts."""
+    raw: bytes = message.SerializeToString()
+    return raw if len(raw) <= MESSAGE_BYTES_MAX else b""
 
 
-def encode_origin(caller: Caller, context: str, message: Any) -> Any:
-    """Return the origin to store with the task that ``message`` starts."""
-    raw = message.SerializeToString()
-    origin = Origin(caller.name, caller.namespace, context, raw if len(raw) <= MESSAGE_BYTES_MAX else b"")
-    return msgspec.to_builtins(origin, builtin_types=(bytes,))
+def context_of(task: TaskHandle) -> str:
+    """Return the id of a task's conversation. A task that no A2A client has sent is a conversation of its own."""
+    origin = origin_in(task.about)
+    return (origin.context if origin else "") or task.id
 
 
-def origin_of(task: TaskHandle) -> Origin | None:
-    """Return the origin of a task, or None if a member submitted it."""
-    with suppress(msgspec.ValidationError):
-        return msgspec.convert(task.about, Origin)
-    return None
+def history_of(task: TaskHandle) -> list[Any]:
+    """Return the messages with which the history of a task begins."""
+    origin = origin_in(task.about)
+    return [Message.FromString(origin.message)] if origin and origin.message else []

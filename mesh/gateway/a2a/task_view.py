@@ -19,6 +19,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from mesh.gateway.a2a.parts import to_a2a
 from mesh.gateway.a2a.raw import Fragments, unpacked
+from mesh.gateway.base.mesh_access import is_answer
 from mesh.gateway.base.values import to_parts
 from mesh.messaging.content.part import Part
 
@@ -52,6 +53,7 @@ class View:
     def __init__(self, id: str, context_id: str, history: list[Any], *, control: bool = False) -> None:
         self._fragments = Fragments()
         self.question = ""  # the name of the last one that was shown
+        self.takes_answer = False  # to that one; an executor says earlier that it asks, and may then continue alone
         self._ids = {"task_id": id, "context_id": context_id}
         self._control = control
         self.seq, self.state, self._has_begun = 0, TaskState.TASK_STATE_SUBMITTED, False
@@ -59,6 +61,7 @@ class View:
         self._attempts = self._epoch = 0
         self._last_text: Any = None
         self.has_executor_event = self._executor_ended = False  # an executor sent an event; it sent a final state
+        self._has_own_time = False  # an executor has given the time of the status
         self.message: Any = None  # what an executor answered instead of a task
 
     @property
@@ -70,56 +73,77 @@ class View:
         return self.state in ASKING
 
     def task(self, at_ms: int | None = None) -> Any:
-        """Return the current task. ``at_ms`` is when it reached its state, if that is known."""
+        """Return the current task. ``at_ms`` is when it reached its state, unless an executor has said that."""
         found = Task()
         found.CopyFrom(self._task)
-        if at_ms is not None:
+        if at_ms is not None and not self._has_own_time:
             found.status.timestamp.FromMilliseconds(at_ms)
         return found
 
     def take(self, event: Any) -> list[Any]:
         """Apply ``event``, and return the updates for clients."""
         value, was_asking = self._fragments.join(event.value), self.is_asking
+        raw = unpacked(value)
         if value is None and event.value is not None:
-            updates = [self._status(None)] if self._control else []
-        elif (raw := unpacked(value)) is not None:
-            updates = self._executor(event, raw)
+            updates = []
+        elif self.has_executor_event or raw is not None:
+            updates = self._executor(event, value, raw)
         elif was_asking and event.state == "waiting_input":
-            updates = self._while_asking(event)
+            updates = self._artifacts(event) if event.value is not None and event.question is None else []
         else:
             updates = self._mesh(event)
-        if self.is_asking and not was_asking:
-            self.question = event.text
+            self.takes_answer = self.is_asking
+            if self.is_asking and not was_asking:
+                self.question = event.text
+        if self._control and not updates and not self._executor_ended:
+            updates = [TaskStatusUpdateEvent(status=self._task.status, **self._ids)]
         self.seq, self._epoch = event.seq, event.epoch
         for each in (*updates, self._task):
             if self._control:
                 each.metadata[CONTROL] = self._phase(event)
         return updates
 
-    def _executor(self, event: Any, raw: Any) -> list[Any]:
-        """Apply an event of an ``AgentExecutor``, which reports the task's state itself."""
-        self.has_executor_event = True
+    def _executor(self, event: Any, value: Any, raw: Any) -> list[Any]:
+        """Apply an event of a task with an ``AgentExecutor``, which reports the task's state itself."""
+        is_first, self.has_executor_event = not self.has_executor_event, True
+        if is_answer(event) and (isinstance(raw, Message) or (raw is None and self.takes_answer)):
+            add_message(self._task, self._message(Role.ROLE_USER, to_parts(value)) if raw is None else raw)
+            return [self._reach(TaskState.TASK_STATE_WORKING)]
         if isinstance(raw, Message):
-            if event.state != "completed":  # an answer of the user
-                return self._mesh(event)
-            self.message, self.state = raw, TaskState.TASK_STATE_COMPLETED
-            self.message.context_id = self._ids["context_id"]
-            return [self._status(None)]
-        raw.task_id, raw.context_id = self._ids["task_id"], self._ids["context_id"]
-        if isinstance(raw, TaskArtifactUpdateEvent):
-            append_artifact_to_task(self._task, raw)
-        else:
-            if self._task.status.HasField("message"):
-                self._task.history.append(self._task.status.message)
-            self.state = raw.status.state
-            self._task.status.CopyFrom(raw.status)
-            self._executor_ended = self.state in ENDED
+            self.message, raw.context_id = raw, self._ids["context_id"]
+            return [self._reach(TaskState.TASK_STATE_COMPLETED, raw)]
+        if raw is None:
+            return self._beside_executor(event)
+        if event.question is not None:
+            self.question, self.takes_answer = event.text, True
+            if raw.status == self._task.status:
+                return []  # it has said so during its turn
+        apply_event(self._task, raw)
+        if not isinstance(raw, TaskArtifactUpdateEvent):
+            self.state, self._has_own_time = raw.status.state, raw.status.HasField("timestamp")
+            self._executor_ended = self.is_over
+        if isinstance(raw, Task) and not is_first:  # another node has begun the turn again
+            return [TaskStatusUpdateEvent(status=raw.status, **self._ids)]
         return [raw]
 
-    def _mesh(self, event: Any) -> list[Any]:
-        """Apply an event of a native task, or the end of a task with an executor."""
-        if self._executor_ended:
+    def _beside_executor(self, event: Any) -> list[Any]:
+        """Apply what the executor has not reported itself: the end of its task, or a retry."""
+        if self.is_over and event.state == "pending":
+            self._executor_ended = False
+            return [self._reach(TaskState.TASK_STATE_WORKING)]
+        if self._executor_ended or (state := STATES.get(event.state)) not in ENDED:
             return []
+        has_failed = event.state in ("failed", "rejected")
+        return [self._reach(state, self._message(Role.ROLE_AGENT, [Part(text=event.text)]) if has_failed else None)]
+
+    def _reach(self, state: Any, message: Any = None) -> Any:
+        update = TaskStatusUpdateEvent(status=status(state, message), **self._ids)
+        apply_event(self._task, update)
+        self.state, self.takes_answer, self._has_own_time = state, False, False
+        return update
+
+    def _mesh(self, event: Any) -> list[Any]:
+        """Apply an event of a native task."""
         was_asking, before = self.is_asking, self.state
         self._has_begun = self._has_begun or event.state != "pending"
         self.state = STATES.get(event.state, TaskState.TASK_STATE_WORKING)
@@ -128,19 +152,13 @@ class View:
         self._attempts += event.state in ("retrying", "failed")
         updates = []
         if was_asking and not self.is_asking:
-            self._close_question(event.value)
-        elif event.value is not None and not self.is_asking:
+            self._close_question(event.value if is_answer(event) else None)
+        if event.value is not None and not self.is_asking and not is_answer(event):
             updates = self._artifacts(event)
         message = None if was_asking and not self.is_over else self._status_message(event)
-        if self.state != before or message is not None or (self._control and not updates):
+        if self.state != before or message is not None:
             updates.append(self._status(message))
         return updates
-
-    def _while_asking(self, event: Any) -> list[Any]:
-        """Another branch of the task asks too, or reports something. The open question stays."""
-        if event.value is not None and event.question is None:
-            return self._artifacts(event)
-        return [TaskStatusUpdateEvent(status=self._task.status, **self._ids)] if self._control else []
 
     def _status(self, message: Any) -> Any:
         reached = status(self.state, message)
@@ -164,9 +182,7 @@ class View:
     def _close_question(self, answer: Any) -> None:
         """Move a question and its answer to the history."""
         self._task.history.append(self._task.status.message)
-        if (raw := unpacked(answer)) is not None:
-            self._task.history.append(raw)
-        elif answer is not None:
+        if answer is not None:
             self._task.history.append(self._message(Role.ROLE_USER, to_parts(answer)))
 
     def _message(self, role: Any, parts: list[Part]) -> Any:
@@ -193,6 +209,32 @@ class View:
             "seq": event.seq, "phase": event.state, "progress": event.progress, "text": event.text,
             "attempt": self._attempts + 1, "epoch": event.epoch,
         }  # fmt: skip
+
+
+def apply_event(task: Any, event: Any) -> None:
+    """Change ``task`` by an event of an executor, as the SDK's server does. The event gets the ids of the task."""
+    if isinstance(event, Task):
+        event.id, event.context_id = task.id, task.context_id
+        task.CopyFrom(event)
+        return
+    event.task_id, event.context_id = task.id, task.context_id
+    if isinstance(event, TaskArtifactUpdateEvent):
+        append_artifact_to_task(task, event)
+        return
+    if task.status.HasField("message"):
+        task.history.append(task.status.message)
+    if event.metadata:
+        task.metadata.MergeFrom(event.metadata)
+    task.status.CopyFrom(event.status)
+
+
+def add_message(task: Any, message: Any) -> None:
+    """Add a message of the user to the history of ``task``, after the question that it answers."""
+    if task.status.HasField("message"):
+        task.history.append(task.status.message)
+        task.status.ClearField("message")
+    task.history.append(message)
+    task.history[-1].task_id, task.history[-1].context_id = task.id, task.context_id
 
 
 def status(state: Any, message: Any = None) -> Any:

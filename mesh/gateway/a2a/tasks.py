@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncGenerator, Iterator
+import logging
+from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
@@ -18,18 +19,19 @@ from a2a.utils.errors import (
     UnsupportedOperationError,
 )
 
-from mesh.base.errors import MeshError
-from mesh.core.node import CoreNode
+from gossamer.root import ValueRefused
+from mesh.agents.errors import NoProvider
+from mesh.base.errors import BodyInvalid, MeshError
 from mesh.gateway.a2a.parts import from_a2a, from_value
-from mesh.gateway.a2a.raw import packed, unpacked
-from mesh.gateway.a2a.request_info import RequestInfo
-from mesh.gateway.a2a.task_origins import USED, Origin, encode_origin, origin_of
+from mesh.gateway.a2a.questions import next_question, was_shown
+from mesh.gateway.a2a.raw import ENVELOPE, MESSAGE, envelope_of, packed, unpacked
+from mesh.gateway.a2a.request_info import RequestInfo, info_of
+from mesh.gateway.a2a.task_origins import USED, context_of, history_of, to_store
 from mesh.gateway.a2a.task_view import CONTROL, View
 from mesh.gateway.base.mesh_access import Offer
 from mesh.records.errors import NoQuorum
 from mesh.tasks.entries import Answered
-from mesh.tasks.errors import AlreadyAnswered, NotAsked, TaskOver, UnfitValue, UnknownTask
-from mesh.tasks.extension import TasksExtension
+from mesh.tasks.errors import AlreadyAnswered, KeyTaken, NotAsked, TaskOver, UnknownTask
 
 if TYPE_CHECKING:
     from mesh.tasks.handle import TaskHandle
@@ -38,144 +40,158 @@ CANCEL_S = 5.0  # how long to wait for a canceled task to end; then its current 
 SAME_MAX = 100  # tasks that one message may start
 COMMANDS = ("pause", "resume", "retry")
 
+Begins = Callable[[View], bool]  # whether a response begins with the task as it is after this event
+
+log = logging.getLogger("gossamer.gateway")
+
 
 class Tasks:
     """One gateway's access to tasks. Its methods raise A2A errors."""
 
-    def __init__(self, node: CoreNode) -> None:
-        self._node = node
-
     async def submit(
-        self, info: RequestInfo, offer: Offer, arguments: dict[str, Any], message: Any, context: str
-    ) -> tuple[TaskHandle, Origin]:
+        self, info: RequestInfo, offer: Offer, arguments: dict[str, Any], message: Any, context_id: str
+    ) -> TaskHandle:
         """Submit a task.
 
         A repeated message, at this gateway or another, refers to the same task. The exception is a task whose id the
         caller has used: that answer has arrived, so the caller wants a new task.
         """
         content = blake2b(message.SerializeToString(deterministic=True), digest_size=16).hexdigest()
-        about = encode_origin(info.caller, context, message)
         for time in range(SAME_MAX):
             key = info.name_for("task", message.message_id, content, str(time))
-            try:
-                task = await TasksExtension.of(self._node).engine.submit(
-                    offer.name, arguments, key=key, namespace=info.caller.namespace, about=about
-                )
-            except MeshError as failed:
-                raise InternalError(str(failed)) from failed
-            origin = origin_of(task)
-            if origin is not None and USED not in task.notes:
-                return task, origin
+            with a2a_errors():
+                try:
+                    task = await info.access.create(
+                        offer.name, arguments, key=key, context=context_id, message=to_store(message)
+                    )
+                except KeyTaken as first:  # the same message with other headers
+                    task = await info.access.task(first.task)
+            if USED not in task.notes:
+                return task
         raise InvalidParamsError(f"{SAME_MAX} tasks were sent with this message: give the next one another id")
 
-    async def named(self, info: RequestInfo, id: str) -> tuple[TaskHandle, Origin]:
+    async def named(self, info: RequestInfo, id: str) -> TaskHandle:
         """Return the task that a caller names, and note that its id was used. Raises ``TaskNotFoundError``."""
-        task, origin = await self.find(info, id)
+        task = await self.find(info, id)
         if task.about is not None and USED not in task.notes:
             with suppress(MeshError):
                 await task.note(USED, True)
-        return task, origin
+        return task
 
-    async def find(self, info: RequestInfo, id: str) -> tuple[TaskHandle, Origin]:
+    async def find(self, info: RequestInfo, id: str) -> TaskHandle:
         """Return a task that this caller may see. Raises ``TaskNotFoundError``."""
-        task = TasksExtension.of(self._node).engine.task(id)
-        try:
-            status = await task.refresh()
-        except UnknownTask:
-            raise TaskNotFoundError(f"there is no task {id!r}") from None
-        except MeshError as failed:
-            raise InternalError(str(failed)) from failed
-        origin = origin_of(task)
-        if origin is None and not info.is_known:  # submitted by a member; any client may see it
-            origin = Origin(info.caller.name, status.task.namespace, id)
-        if origin is None or (origin.caller, origin.namespace) != (info.caller.name, info.caller.namespace):
-            raise TaskNotFoundError(f"there is no task {id!r}")
-        return task, origin
+        with a2a_errors():
+            return await info.access.task(id)
 
-    async def now(self, task: TaskHandle, origin: Origin, *, control: bool = False) -> Any:
+    async def now(self, task: TaskHandle, *, control: bool = False) -> View:
         """Return the current state of the task."""
-        async with aclosing(self.follow(task, origin, control=control)) as events:
-            async for _, found in events:
-                return found
+        async with aclosing(self.events(task, control=control)) as events:
+            async for view, _ in events:
+                return view
         raise TaskNotFoundError(f"there is no task {task.id!r}")
 
-    async def follow(
-        self, task: TaskHandle, origin: Origin, *, control: bool = False, after: int | None = None, least: int = 0,
-        is_new: bool = True,
-    ) -> AsyncGenerator[tuple[View, Any], None]:  # fmt: skip
-        """Yield the task as it is now or was at the event ``after``, then each update until it has ended.
-
-        It starts no earlier than the event ``least``. If the task is not new to the caller, only updates are yielded.
-        """
-        found = self.events(task, origin, control=control, after=after, least=least, is_new=is_new)
-        async with aclosing(found) as events:
-            async for view, updates in events:
-                for each in updates:
-                    yield view, each
-
     async def events(
-        self, task: TaskHandle, origin: Origin, *, control: bool = False, after: int | None = None, least: int = 0,
-        is_new: bool = True,
-    ) -> AsyncGenerator[tuple[View, list[Any]], None]:  # fmt: skip
-        """Like ``follow``, but yield all updates of one event together."""
-        view = View(task.id, origin.context, origin.history, control=control)
-        status = task.known if task.known.seq else await task.refresh()
-        first = max(1, least, status.seq if after is None else min(after, status.seq)) if is_new else least
-        try:
+        self, task: TaskHandle, *, control: bool = False, after: int | None = None, begins: Begins | None = None
+    ) -> AsyncGenerator[tuple[View, list[Any]], None]:
+        """Yield the task, then the updates of each event until it has ended.
+
+        The task is as it is now, or was at the event ``after``, or at the first one from there for which ``begins``.
+        """
+        view, has_begun = View(task.id, context_of(task), history_of(task), control=control), False
+        first = task.known.seq if after is None else min(after, task.known.seq)
+        with a2a_errors():
             async with aclosing(task.events()) as events:
                 async for event in events:
                     updates = view.take(event)
-                    if event.seq == first and is_new:
-                        yield view, [snapshot(view, task)]
-                    elif event.seq >= first:
+                    if has_begun:
                         yield view, updates
-        except UnknownTask:
-            raise TaskNotFoundError(f"there is no task {task.id!r}") from None
-        except MeshError as failed:
-            raise InternalError(str(failed)) from failed
+                    elif has_begun := event.seq >= first and (begins is None or begins(view)):
+                        yield view, [snapshot(view, task)]
+        if not has_begun:
+            yield view, [snapshot(view, task)]
 
-    async def cancel(self, info: RequestInfo, id: str) -> Any:
+    async def cancel(self, params: Any, context: Any) -> Any:
         """Cancel a task, wherever it runs, and return its state afterwards."""
-        task, origin = await self.named(info, id)
-        with _refusals(task, TaskNotCancelableError):
+        info = info_of(context)
+        task = await self.named(info, params.id)
+        if _has_executor(task) and not task.known.is_over:
+            if (await self.now(task)).is_over:  # its executor has said so, and has not returned yet
+                raise TaskNotCancelableError(f"the task {task.id} has ended")
+            try:
+                await task.note(ENVELOPE, envelope_of(params, context))
+            except MeshError as failed:
+                log.warning("the executor of the task %s gets a cancel without its metadata: %s", task.id, failed)
+        with a2a_errors(TaskNotCancelableError):
             await task.cancel(by=info.caller.name)
         with suppress(TimeoutError, MeshError):
             async with asyncio.timeout(CANCEL_S):
                 await task.result()
-        return await self.now(task, origin)
+        return snapshot(await self.now(task), task)
 
-    async def deliver(self, info: RequestInfo, task: TaskHandle, origin: Origin, message: Any) -> bool:
+    async def deliver(self, task: TaskHandle, params: Any, context: Any) -> Begins | None:
         """Deliver a message to a task: the answer to its question, or a command of the extension.
 
-        Returns False if the task already had this message.
+        Returns where the response begins, or None if the task already had this message.
         """
-        if message.context_id and message.context_id != origin.context:
+        info, message = info_of(context), params.message
+        if message.context_id and message.context_id != context_of(task):
             raise InvalidParamsError(f"the task {task.id} belongs to another context than {message.context_id!r}")
-        content = blake2b(message.SerializeToString(deterministic=True), digest_size=4).hexdigest()
-        by = f"{info.caller.name} (message {content})"  # a repeated message is not a second answer
-        with _refusals(task, UnsupportedOperationError):
-            command = from_value(message.metadata).get(CONTROL)
+        command, before = from_value(message.metadata).get(CONTROL), task.known.seq
+        with a2a_errors(UnsupportedOperationError):
             if isinstance(command, dict) and command.get("do") in COMMANDS:
                 await getattr(task, command["do"])(by=info.caller.name)
-                return True
-            entries = (each.entry for each in task.known.outcomes.values())
-            if any(isinstance(each, Answered) and each.by == by for each in entries):
-                return False  # it must not answer the next question too
-            asked = task.known.question
-            is_raw = asked is not None and unpacked(asked.data) is not None
-            value = packed(message) if is_raw else _answer(message, asked and asked.returns)
-            try:
-                await task.answer(value, by=by, question=None if asked is None else asked.name)
-            except AlreadyAnswered as before:
-                if before.by != by:
-                    raise
-                return False
-        return True
+                return lambda view: view.seq > before
+            content = blake2b(message.SerializeToString(deterministic=True), digest_size=4).hexdigest()
+            by = f"{info.caller.name:.150} (message {content})"  # a repeated message is not a second answer
+            while not _has_answer(task, by):
+                if _has_executor(task):
+                    await _end_of_turn(task)
+                try:
+                    return None if _has_answer(task, by) else await _answer(task, params, context, by)
+                except AlreadyAnswered as first:
+                    if first.by != by and (task.known.is_over or not _has_executor(task)):
+                        raise
+                    await task.refresh()
+        return None
+
+
+async def _answer(task: TaskHandle, params: Any, context: Any, by: str) -> Begins:
+    """Answer the question that the task shows, by its name: if it is closed meanwhile, no later one is answered."""
+    status, before = task.known, task.known.seq
+    if (asked := next_question(status) or next(reversed(status.questions.values()), None)) is None:
+        raise NotAsked(task.id)
+    is_mixed = info_of(context).access.has_older_members(status.task.name)  # they neither note nor read the following
+    if unpacked(asked.data) is not None:
+        value = packed(params.message) | ({} if is_mixed else {ENVELOPE: envelope_of(params, context)})
+    elif asked is next_question(status) and not is_mixed and not was_shown(task, asked):
+        raise NotAsked(task.id, "the question that you have seen is closed. Get the task to see what it asks now")
+    else:
+        value = _value_of(params.message, asked.returns)
+    await task.answer(value, by=by, question=asked.name)
+    return lambda view: view.seq > before and not (view.takes_answer and view.question == asked.name)
+
+
+def _has_answer(task: TaskHandle, by: str) -> bool:
+    return any(isinstance(each.entry, Answered) and each.entry.by == by for each in task.known.outcomes.values())
+
+
+def _has_executor(task: TaskHandle) -> bool:
+    return isinstance(arguments := task.known.task.arguments, dict) and MESSAGE in arguments
+
+
+async def _end_of_turn(task: TaskHandle) -> None:
+    """Wait until an executor takes its next message, or its task has ended. The request waits as long as its client."""
+    if next_question(task.known) is None and not task.known.is_over:
+        async with aclosing(task.events(task.known.seq)) as events:
+            async for _ in events:
+                if next_question(task.known) is not None:
+                    break
+        await task.refresh()
 
 
 @contextmanager
-def _refusals(task: TaskHandle, refused: type[A2AError]) -> Iterator[None]:
-    """Convert the errors of a command to A2A errors. ``refused`` is for one that the task does not accept now."""
+def a2a_errors(refused: type[A2AError] = InternalError) -> Iterator[None]:
+    """Convert the errors of the mesh to A2A errors. ``refused`` is for a command that a task does not accept now."""
     try:
         yield
     except NoQuorum as failed:
@@ -183,21 +199,21 @@ def _refusals(task: TaskHandle, refused: type[A2AError]) -> Iterator[None]:
         raise refused(str(failed), data=data) from None
     except (AlreadyAnswered, NotAsked, TaskOver) as failed:
         raise refused(str(failed)) from None
-    except UnfitValue as failed:
+    except (BodyInvalid, NoProvider, ValueRefused) as failed:
         raise InvalidParamsError(str(failed)) from None
-    except UnknownTask:
-        raise TaskNotFoundError(f"there is no task {task.id!r}") from None
+    except UnknownTask as failed:
+        raise TaskNotFoundError(f"there is no task {failed.task!r:.80}") from None
     except MeshError as failed:
         raise InternalError(str(failed)) from failed
 
 
 def snapshot(view: View, task: TaskHandle) -> Any:
-    """Return the task of ``view``, with the time at which it reached its state."""
+    """Return the task of ``view``, with the time of the last change that its journal has."""
     known = task.known
-    return view.task(known.ended_ms or known.began_ms or known.task.at_ms)
+    return view.task(known.ended_ms or max((each.at_ms or 0) + (each.duration_ms or 0) for each in known.timeline))
 
 
-def _answer(message: Any, returns: Any) -> Any:
+def _value_of(message: Any, returns: Any) -> Any:
     """Convert a message to an answer: data unchanged, and text as text or as the type that the question expects."""
     parts = [from_a2a(each) for each in message.parts]
     if len(parts) == 1 and parts[0].data is not None:

@@ -11,13 +11,13 @@ from mesh.agents.conversation import Conversation
 from mesh.agents.extension import AgentsExtension
 from mesh.core.node import CoreNode
 from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, remember
-from mesh.gateway.base.mesh_access import NodeAccess, Offer, the_one
+from mesh.gateway.base.mesh_access import NodeAccess, Offer, is_answer, the_one
 from mesh.gateway.base.values import to_arguments, to_parts
 from mesh.messaging.content.part import Part
-from mesh.tasks.extension import TasksExtension
 
 if TYPE_CHECKING:
     from mesh.tasks.handle import TaskHandle
+    from mesh.tasks.status import TaskEvent
 
 
 class MeshBackend:
@@ -31,7 +31,7 @@ class MeshBackend:
         self._node, self._namespace = node, namespace
         self._addresses: dict[str, str] = {}
         self._conversations: dict[tuple[str, str], Conversation] = {}
-        self._asking: dict[tuple[str, str], TaskHandle] = {}
+        self._asking: dict[tuple[str, str], tuple[TaskHandle, TaskEvent]] = {}  # with the event that asked
 
     async def register_endpoint(self, name: str, address: str) -> None:
         self._addresses[name] = address
@@ -47,26 +47,26 @@ class MeshBackend:
         await self._offer(address)
         return address
 
+    def _access(self, address: str) -> NodeAccess:
+        return NodeAccess(self._node, self._namespace, agent=address.partition("/")[0])
+
     async def _offer(self, address: str) -> Offer:
         agent, _, skill = address.partition("/")
-        offers = await NodeAccess(self._node, self._namespace).offers()
-        found = {name: each for name, each in offers.items() if agent in each.agents}
-        if not found:
+        if not agent or not (offers := await self._access(address).offers()):
             raise NoEndpoint(agent, "no node has it, or none that answers")
-        return the_one(found, skill)
+        return the_one(offers, skill)
 
     async def send(self, connection: str, turn: Turn) -> Reply:
-        key = (connection, turn.context)
-        if (task := self._asking.pop(key, None)) is not None:
-            seen = task.known.seq
-            await task.answer(_plain_answer(turn.parts))
-            return await self._follow(task, turn, key, after=seen + 1)
+        key, access = (connection, turn.context), self._access(connection)
+        if (asking := self._asking.pop(key, None)) is not None:
+            task, asked = asking
+            await task.answer(_plain_answer(turn.parts), question=asked.text)  # a late one answers no later question
+            return await self._follow(task, turn, key, after=asked.seq)
         offer = await self._offer(connection)
         arguments = to_arguments(turn.parts, offer.arguments, {"context_id": turn.context})
         if offer.is_task:
-            task = await TasksExtension.of(self._node).engine.submit(offer.name, arguments, namespace=self._namespace)
-            return await self._follow(task, turn, key, after=0)
-        options: dict[str, Any] = {"namespace": self._namespace, "agent": connection.partition("/")[0]}
+            return await self._follow(await access.create(offer.name, arguments), turn, key, after=0)
+        options: dict[str, Any] = {"namespace": self._namespace, "agent": access.scope.agent}
         if turn.context:
             options["conversation"] = conversation = self._conversations.get(key) or Conversation()
             remember(self._conversations, key, conversation)
@@ -82,12 +82,12 @@ class MeshBackend:
         """Forward what a task emits, until it has ended or asks a question."""
         parts: list[Part] = []
         async with aclosing(task.events(after)) as events:
-            was_asking = False
             async for event in events:
                 if event.question is not None:
-                    remember(self._asking, key, task)
-                    return Reply.of([Part(text=event.question), *to_parts(event.value)], task, asks=True)
-                if event.value is not None and event.state != "completed" and not was_asking:
+                    if event.text not in task.known.outcomes:
+                        remember(self._asking, key, (task, event))
+                        return Reply.of([Part(text=event.question), *to_parts(event.value)], task, asks=True)
+                elif event.value is not None and event.state != "completed" and not is_answer(event):
                     parts += await _forward(_each(to_parts(event.value)), turn.on_part)
         value = await task
         return Reply.of([*parts, *to_parts(value)], task)

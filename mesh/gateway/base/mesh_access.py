@@ -42,6 +42,7 @@ class Offer:
     result: dict[str, Any] = field(default_factory=dict)
     agents: tuple[str, ...] = ()
     idempotent: bool = False  # at all of its providers
+    card: bytes = b""  # see ``Capability``
 
 
 class Identity(Protocol):
@@ -68,6 +69,11 @@ class Event(Protocol):
     def value(self) -> Any: ...
     @property
     def question(self) -> str | None: ...
+
+
+def is_answer(event: Event) -> bool:
+    """Whether the event says that a question was answered. Its value is then the answer, and no output of the task."""
+    return event.question is None and event.text.startswith("answered by ")
 
 
 class MeshAccess(Protocol):
@@ -157,7 +163,7 @@ class NodeAccess:
         """Submit a task, and record its owner. ``context`` and ``message`` are stored with it; see ``Origin``."""
         scope, about = self.scope, None
         if scope.caller is not None:
-            origin = Origin(scope.caller, scope.namespace, context, message, scope.agent)
+            origin = Origin(scope.caller, scope.namespace, context, message, scope.agent, not scope.is_known)
             about = msgspec.to_builtins(origin, builtin_types=(bytes,))
         return await self._engine.submit(
             name, arguments, key=key, namespace=scope.namespace, about=about, by=scope.by, agent=self._agent_for(name)
@@ -166,11 +172,15 @@ class NodeAccess:
     def _agent_for(self, task: str) -> str | None:
         """An older member cannot run a task that names its agent, so it is named there only if that matters."""
         scope = self.scope
-        if not scope.agent or self._engine.store.may_migrate(scope.namespace, task):
+        if not scope.agent or not self.has_older_members(task):
             return scope.agent or None
         agents = AgentsExtension.of(self._node).list(namespace=scope.namespace)
         offering = {agent.name for agent in agents for each in agent.tasks if each.name == task}
         return None if offering == {scope.agent} else scope.agent
+
+    def has_older_members(self, task: str) -> bool:
+        """Whether a member of release 457a18f may run tasks of this name, or serve them to clients."""
+        return not self._engine.store.may_migrate(self.scope.namespace, task)
 
     async def task(self, id: str) -> TaskHandle:
         """Return a task with its current status. Raises ``UnknownTask``, also if this caller may not see it."""
@@ -221,7 +231,7 @@ def offers_of(described: Iterable[Described], *, is_task: bool = False) -> dict[
         if known is None or _order(known.version) < _order(each.version):
             offer = Offer(
                 each.name, each.version, each.description, (*tags, *each.tags), each.streams, is_task, each.arguments,
-                each.result,
+                each.result, card=each.card,
             )  # fmt: skip
         else:
             offer = known

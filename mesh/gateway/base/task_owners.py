@@ -14,7 +14,7 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a gateway stores as the ``about`` of a task. Gateways of all releases read and write this form.
 
     ``context`` is the id of its A2A conversation, and ``message`` the one that started it, as protobuf. ``agent`` is
-    the agent that the caller addressed, or "" for any.
+    the agent that the caller addressed, or "" for any. ``is_anonymous``: its gateway admits everyone.
     """
 
     caller: str
@@ -22,6 +22,7 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
     context: str
     message: bytes = b""
     agent: str = ""
+    is_anonymous: bool = False
 
 
 def origin_in(about: Any) -> Origin | None:
