@@ -81,8 +81,6 @@ class _Turns:
 
     def __init__(self, executor: AgentExecutor, ctx: TaskContext, queue: _Queue) -> None:
         self._executor, self._ctx, self._queue = executor, ctx, queue
-        self._engine = TasksExtension.of(HERE.get()).engine
-        self._run = self._engine.worker.runs[ctx.id]
         self._executing: asyncio.Task[None] | None = None
 
     async def run(self, message: Any, envelope: Envelope) -> Any:
@@ -90,7 +88,7 @@ class _Turns:
         try:
             return await self._turns(message, envelope)
         except asyncio.CancelledError:
-            if self._run.status.request.do == "cancel":  # else the task only moves to another node
+            if self._ctx._attempt.status.request.do == "cancel":  # else the task only moves to another node
                 await self._cancel()
             raise
         finally:
@@ -133,7 +131,7 @@ class _Turns:
     async def _cancel(self) -> None:
         try:
             async with asyncio.timeout(CANCEL_S):
-                task = self._engine.task(self._ctx.id)
+                task = TasksExtension.of(HERE.get()).engine.task(self._ctx.id)
                 await task.refresh()
                 envelope = read_envelope(task.notes.get(ENVELOPE))
                 request = CancelTaskRequest.FromString(envelope.request)
@@ -147,7 +145,7 @@ class _Turns:
             state={"headers": {}, **envelope.state}, tenant=envelope.tenant,
             requested_extensions={*envelope.extensions},
         )  # fmt: skip
-        if (origin := origin_in(self._run.status.task.about)) is not None and not origin.is_anonymous:
+        if (origin := origin_in(self._ctx._attempt.status.task.about)) is not None and not origin.is_anonymous:
             call.user = CallerUser(Caller(origin.caller, origin.namespace))
         current = self._queue.current
         task = Task.FromString(current.SerializeToString()) if self._queue.has_task else None

@@ -64,7 +64,7 @@ class A2AGateway(Endpoint):
     @asynccontextmanager
     async def _application(self) -> AsyncIterator[App]:
         targets = PushTargets(self._node)
-        tasks = Tasks()
+        tasks = Tasks(self._node)
         handler = Handler(self._node, tasks, targets, self._outbound, self._extended_card)
         contexts = ContextBuilder(self._node, is_known=self.is_known)
         routes = [
@@ -80,7 +80,7 @@ class A2AGateway(Endpoint):
                 self.grpc_address = await opened.enter_async_context(serving)
             push = Push(self._node, tasks, targets, self._outbound)
             await opened.enter_async_context(beside(push.run()))
-            yield _by_target(Starlette(routes=routes))
+            yield _ByTarget(routes)
 
     def _grpc_info(self, caller: Caller) -> RequestInfo:
         return RequestInfo(self._node, caller, self.is_known, str(self._proxies.fixed or self.url), Target())
@@ -117,20 +117,27 @@ class A2AGateway(Endpoint):
         return signed(self._node, card(name, offers, ways, scheme=scheme, is_one=bool(target.agent)))
 
 
-def _by_target(app: App) -> App:
-    """Wrap ``app``, so that it serves each agent and skill under its own path."""
+class _ByTarget:
+    """Serves ``routes`` under the path of each agent and skill. Its own ``routes`` are for ``RequestChecks``."""
 
-    async def serve(scope: Any, receive: Any, send: Any) -> None:
+    def __init__(self, routes: list[Any]) -> None:
+        self._app = Starlette(routes=routes)
+        self.routes = [
+            Route((target.path + each.path).rstrip("/") or "/", self)
+            for target in (Target(), Target("{agent}"), Target("{agent}", "{skill}"))
+            for each in routes
+            if isinstance(each, Route)
+        ]
+
+    async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
+        app: Any = self._app
         if scope["type"] == "http":
-            target, path = Target.split(scope["path"])
+            target, path = Target.split(scope["path"].removeprefix(scope["root_path"]))
+            scope = {**scope, "root_path": "", "path": path, TARGET: target}
             if ".well-known" in (target.agent, target.skill):
                 text = "the client has dropped the last part of the address: end the address with a slash"
-                await JSONResponse({"error": text}, status_code=404)(scope, receive, send)
-                return
-            scope = {**scope, "path": path, TARGET: target}
+                app = JSONResponse({"error": text}, status_code=404)
         await app(scope, receive, send)
-
-    return serve
 
 
 def _watched(route: Any) -> Any:

@@ -23,8 +23,10 @@ from mesh.gateway.a2a.streams import PREFIX, StreamsExtension
 from mesh.gateway.a2a.task_view import CONTROL, View
 from mesh.gateway.a2a.tasks import Tasks, a2a_errors, snapshot
 from mesh.gateway.base.mesh_access import Offer
-from mesh.gateway.base.values import to_parts
+from mesh.gateway.base.schemas import Schema
+from mesh.gateway.base.values import parts_in, to_reply
 from mesh.gateway.http.outbound import NotAllowed, Outbound
+from mesh.messaging.content.part import Part
 
 if TYPE_CHECKING:
     from mesh.tasks.handle import TaskHandle
@@ -79,7 +81,7 @@ class Handler(RequestHandler):
             arguments = arguments_for(offer, params, context, context_id)
             async with self._conversation(context, context_id) as conversation:
                 items = access.stream(offer.name, arguments, conversation)
-                async with aclosing(self._streams.run(access.scope, context_id, items)) as events:
+                async with aclosing(self._streams.run(access.scope, context_id, items, offer.result)) as events:
                     async for event in events:
                         yield event
         else:
@@ -98,12 +100,12 @@ class Handler(RequestHandler):
             async with self._conversation(context, context_id) as conversation:
                 if offer.streams:
                     async with aclosing(info.access.stream(offer.name, arguments, conversation)) as items:
-                        value: Any = _joined([item async for item in items])
+                        parts = _joined([item async for item in items], offer.result)
                 else:
-                    value = await info.access.call(offer.name, arguments, conversation)
+                    parts = to_reply(await info.access.call(offer.name, arguments, conversation), offer.result)
         return Message(
             message_id=info.name_for("answer", params.message.message_id), context_id=context_id, role=Role.ROLE_AGENT,
-            parts=[to_a2a(each) for each in to_parts(value) or to_parts("")],  # a message has at least one
+            parts=[to_a2a(each) for each in parts],
         )  # fmt: skip
 
     @asynccontextmanager
@@ -237,5 +239,10 @@ def _has_executor_begun(view: View) -> bool:
     return view.has_executor_event or view.is_asking
 
 
-def _joined(items: list[Any]) -> Any:
-    return "".join(items) if all(isinstance(each, str) for each in items) else items
+def _joined(items: list[Any], schema: Schema) -> list[Part]:
+    """Return the items of a stream as one message: one text, its parts, or a list as data."""
+    if all(isinstance(each, str) for each in items):
+        return [Part(text="".join(items))]
+    if any(parts_in(each, schema) for each in items):
+        return [part for each in items for part in to_reply(each, schema)]
+    return [Part(data=items)]

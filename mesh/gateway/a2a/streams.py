@@ -21,8 +21,9 @@ from mesh.core.extension import Context, Extension
 from mesh.gateway.a2a.parts import to_a2a
 from mesh.gateway.a2a.task_view import ENDED, OUTPUT, apply_event, status
 from mesh.gateway.a2a.tasks import a2a_errors
+from mesh.gateway.base.schemas import Schema
 from mesh.gateway.base.task_owners import Origin, Scope
-from mesh.gateway.base.values import to_parts
+from mesh.gateway.base.values import to_reply
 from mesh.messaging.content.received import Request
 
 PREFIX, REQUEST = "stream-", "mesh/a2a-stream"
@@ -58,9 +59,9 @@ class _Stream:
     def is_over(self) -> bool:
         return self.task.status.state in ENDED
 
-    def add(self, item: Any) -> Any:
+    def add(self, item: Any, schema: Schema) -> Any:
         """Return the update for an item."""
-        artifact = Artifact(artifact_id=OUTPUT, parts=[to_a2a(each) for each in to_parts(item) or to_parts("")])
+        artifact = Artifact(artifact_id=OUTPUT, parts=[to_a2a(each) for each in to_reply(item, schema)])
         update = TaskArtifactUpdateEvent(
             task_id=self.task.id, context_id=self.task.context_id, artifact=artifact, append=self.output_bytes > 0
         )
@@ -91,8 +92,10 @@ class StreamsExtension(Extension):
         self._ended: dict[str, _Stream] = {}
         context.serve(REQUEST, self._on_request)
 
-    async def run(self, scope: Scope, context_id: str, items: AsyncGenerator[Any, None]) -> AsyncGenerator[Any, None]:
-        """Yield a new task, each item as a part of its artifact, and its end."""
+    async def run(
+        self, scope: Scope, context_id: str, items: AsyncGenerator[Any, None], schema: Schema
+    ) -> AsyncGenerator[Any, None]:
+        """Yield a new task, each item as a part of its artifact, and its end. ``schema`` is that of an item."""
         id = f"{PREFIX}{str(self.context.id)[:NODE_CHARS]}-{self._rng.getrandbits(80):020x}"
         task = Task(id=id, context_id=context_id, status=status(TaskState.TASK_STATE_WORKING))
         origin = Origin(scope.caller or "", scope.namespace, context_id, agent=scope.agent)
@@ -108,7 +111,7 @@ class StreamsExtension(Extension):
                     except (MeshError, TimeoutError) as failed:  # a cancel is a timeout, and has ended it already
                         stream.end(TaskState.TASK_STATE_FAILED, str(failed))
                     else:
-                        yield stream.add(item)
+                        yield stream.add(item, schema)
             yield TaskStatusUpdateEvent(task_id=id, context_id=context_id, status=task.status)
         finally:
             stream.end(TaskState.TASK_STATE_CANCELED, "its connection was closed")

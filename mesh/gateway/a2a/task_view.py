@@ -20,6 +20,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from mesh.gateway.a2a.parts import to_a2a
 from mesh.gateway.a2a.raw import Fragments, unpacked
 from mesh.gateway.base.mesh_access import is_answer
+from mesh.gateway.base.schemas import Schema
 from mesh.gateway.base.values import to_parts
 from mesh.messaging.content.part import Part
 
@@ -48,10 +49,11 @@ class View:
     """Converts each event to A2A updates, and keeps the current A2A task.
 
     An A2A task has one question at a time. If several are open, this shows the oldest, which a message answers.
+    ``result`` is the schema of the task's result.
     """
 
-    def __init__(self, id: str, context_id: str, history: list[Any], *, control: bool = False) -> None:
-        self._fragments = Fragments()
+    def __init__(self, id: str, context_id: str, history: list[Any], result: Schema, *, control: bool = False) -> None:
+        self._fragments, self._result = Fragments(), result
         self.question = ""  # the name of the last one that was shown
         self.takes_answer = False  # to that one; an executor says earlier that it asks, and may then continue alone
         self._ids = {"task_id": id, "context_id": context_id}
@@ -191,7 +193,7 @@ class View:
 
     def _artifacts(self, event: Any) -> list[Any]:
         """Add the task's output: text is appended to one artifact, and any other value gets its own."""
-        parts = to_parts(event.value)
+        parts = to_parts(event.value, self._result if event.state == "completed" else None)
         is_text = event.state != "completed" and all(each.text is not None and not each.filename for each in parts)
         id = OUTPUT if is_text else RESULT if event.state == "completed" else f"{OUTPUT}-{event.seq}"
         name = next((each.filename for each in parts if each.filename), "")

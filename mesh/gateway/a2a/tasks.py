@@ -19,16 +19,16 @@ from a2a.utils.errors import (
     UnsupportedOperationError,
 )
 
-from gossamer.root import ValueRefused
 from mesh.agents.errors import NoProvider
-from mesh.base.errors import BodyInvalid, MeshError
+from mesh.base.errors import BodyInvalid, MeshError, ValueRefused
+from mesh.core.node import CoreNode
 from mesh.gateway.a2a.parts import from_a2a, from_value
 from mesh.gateway.a2a.questions import next_question, was_shown
 from mesh.gateway.a2a.raw import ENVELOPE, MESSAGE, envelope_of, packed, unpacked
 from mesh.gateway.a2a.request_info import RequestInfo, info_of
 from mesh.gateway.a2a.task_origins import USED, context_of, history_of, to_store
 from mesh.gateway.a2a.task_view import CONTROL, View
-from mesh.gateway.base.mesh_access import Offer
+from mesh.gateway.base.mesh_access import NodeAccess, Offer
 from mesh.records.errors import NoQuorum
 from mesh.tasks.entries import Answered
 from mesh.tasks.errors import AlreadyAnswered, KeyTaken, NotAsked, TaskOver, UnknownTask
@@ -47,6 +47,9 @@ log = logging.getLogger("gossamer.gateway")
 
 class Tasks:
     """One gateway's access to tasks. Its methods raise A2A errors."""
+
+    def __init__(self, node: CoreNode) -> None:
+        self._node = node
 
     async def submit(
         self, info: RequestInfo, offer: Offer, arguments: dict[str, Any], message: Any, context_id: str
@@ -97,7 +100,8 @@ class Tasks:
 
         The task is as it is now, or was at the event ``after``, or at the first one from there for which ``begins``.
         """
-        view, has_begun = View(task.id, context_of(task), history_of(task), control=control), False
+        result = await NodeAccess(self._node, task.known.task.namespace).result_schema(task)
+        view, has_begun = View(task.id, context_of(task), history_of(task), result, control=control), False
         first = task.known.seq if after is None else min(after, task.known.seq)
         with a2a_errors():
             async with aclosing(task.events()) as events:

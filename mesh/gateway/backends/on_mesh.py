@@ -12,6 +12,7 @@ from mesh.agents.extension import AgentsExtension
 from mesh.core.node import CoreNode
 from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, remember
 from mesh.gateway.base.mesh_access import NodeAccess, Offer, is_answer, the_one
+from mesh.gateway.base.schemas import Schema
 from mesh.gateway.base.values import to_arguments, to_parts
 from mesh.messaging.content.part import Part
 
@@ -47,17 +48,17 @@ class MeshBackend:
         await self._offer(address)
         return address
 
-    def _access(self, address: str) -> NodeAccess:
+    def _access_to(self, address: str) -> NodeAccess:
         return NodeAccess(self._node, self._namespace, agent=address.partition("/")[0])
 
     async def _offer(self, address: str) -> Offer:
         agent, _, skill = address.partition("/")
-        if not agent or not (offers := await self._access(address).offers()):
+        if not agent or not (offers := await self._access_to(address).offers()):
             raise NoEndpoint(agent, "no node has it, or none that answers")
         return the_one(offers, skill)
 
     async def send(self, connection: str, turn: Turn) -> Reply:
-        key, access = (connection, turn.context), self._access(connection)
+        key, access = (connection, turn.context), self._access_to(connection)
         if (asking := self._asking.pop(key, None)) is not None:
             task, asked = asking
             await task.answer(_plain_answer(turn.parts), question=asked.text)  # a late one answers no later question
@@ -74,9 +75,9 @@ class MeshBackend:
             async with aclosing(
                 AgentsExtension.of(self._node).call(offer.name, arguments, stream=True, **options)
             ) as items:
-                return Reply.of(await _forward(items, turn.on_part))
+                return Reply.of(await _forward(items, turn.on_part, offer.result))
         value = await AgentsExtension.of(self._node).call(offer.name, arguments, **options)
-        return Reply.of(to_parts(value), value)
+        return Reply.of(to_parts(value, offer.result), value)
 
     async def _follow(self, task: TaskHandle, turn: Turn, key: tuple[str, str], *, after: int) -> Reply:
         """Forward what a task emits, until it has ended or asks a question."""
@@ -90,7 +91,7 @@ class MeshBackend:
                 elif event.value is not None and event.state != "completed" and not is_answer(event):
                     parts += await _forward(_each(to_parts(event.value)), turn.on_part)
         value = await task
-        return Reply.of([*parts, *to_parts(value)], task)
+        return Reply.of([*parts, *to_parts(value, await self._access_to(key[0]).result_schema(task))], task)
 
     async def health_check(self, name: str) -> bool:
         agent = self._addresses.get(name, name).partition("/")[0]
@@ -109,11 +110,13 @@ async def _each(parts: list[Part]) -> AsyncIterator[Part]:
         yield part
 
 
-async def _forward(items: AsyncIterator[Any], on_part: Callable[[Part], None] | None) -> list[Part]:
+async def _forward(
+    items: AsyncIterator[Any], on_part: Callable[[Part], None] | None, schema: Schema | None = None
+) -> list[Part]:
     """Collect the items as parts, and pass each to ``on_part`` as it arrives."""
     parts = []
     async for item in items:
-        for part in [item] if isinstance(item, Part) else to_parts(item):
+        for part in to_parts(item, schema):
             parts.append(part)
             if on_part is not None:
                 on_part(part)

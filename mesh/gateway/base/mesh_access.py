@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 CALL_S = 300.0  # time limit of an external call: the default limit of an agent's function
 SEARCHED_MAX = 20_000  # a list of tasks looks at this many of the newest in a namespace, and as many open ones
 LISTED_MAX = 1000  # and has at most this many of them, the open ones first
+SCHEMA_BYTES_MAX = 8 << 10  # a larger one is not stored with a task, and is read from the directory
 ID_CHARS_MAX = 128  # no task has a longer id; of such a text only the beginning is looked up and shown
 
 
@@ -163,11 +164,23 @@ class NodeAccess:
         """Submit a task, and record its owner. ``context`` and ``message`` are stored with it; see ``Origin``."""
         scope, about = self.scope, None
         if scope.caller is not None:
-            origin = Origin(scope.caller, scope.namespace, context, message, scope.agent, not scope.is_known)
+            result = await self._offered_result(name)
+            stored = result if len(msgspec.msgpack.encode(result)) <= SCHEMA_BYTES_MAX else None
+            origin = Origin(scope.caller, scope.namespace, context, message, scope.agent, not scope.is_known, stored)
             about = msgspec.to_builtins(origin, builtin_types=(bytes,))
         return await self._engine.submit(
             name, arguments, key=key, namespace=scope.namespace, about=about, by=scope.by, agent=self._agent_for(name)
         )
+
+    async def result_schema(self, task: TaskHandle) -> dict[str, Any]:
+        """Return the schema of a task's result, or an empty one if it is not known."""
+        origin = origin_in(task.about)
+        if origin is not None and origin.result is not None:
+            return origin.result
+        return await self._offered_result(task.known.task.name)
+
+    async def _offered_result(self, name: str) -> dict[str, Any]:
+        return offer.result if (offer := (await self.offers()).get(name)) else {}
 
     def _agent_for(self, task: str) -> str | None:
         """An older member cannot run a task that names its agent, so it is named there only if that matters."""

@@ -14,7 +14,8 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a gateway stores as the ``about`` of a task. Gateways of all releases read and write this form.
 
     ``context`` is the id of its A2A conversation, and ``message`` the one that started it, as protobuf. ``agent`` is
-    the agent that the caller addressed, or "" for any. ``is_anonymous``: its gateway admits everyone.
+    the agent that the caller addressed, or "" for any. ``is_anonymous``: its gateway admits everyone. ``result`` is
+    the schema of the task's result, which is needed also when no agent offers the task any more.
     """
 
     caller: str
@@ -23,6 +24,7 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
     message: bytes = b""
     agent: str = ""
     is_anonymous: bool = False
+    result: dict[str, Any] | None = None
 
 
 def origin_in(about: Any) -> Origin | None:

@@ -12,12 +12,12 @@ pytest.importorskip("starlette", reason="needs gossamer[a2a]")
 
 import httpx
 from a2a.client import ClientConfig, create_client
-from a2a.types import AgentCard, Message, Role, SendMessageRequest, TaskState
+from a2a.client.card_resolver import parse_agent_card
+from a2a.types import Message, Role, SendMessageRequest, TaskState
 from a2a.types import Part as OutsidePart
 from a2a.utils.errors import InternalError, InvalidParamsError
 from a2a.utils.signing import InvalidSignaturesError, create_signature_verifier
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
-from google.protobuf.json_format import ParseDict
 
 from mesh import Node, NodeId
 from mesh.gateway.a2a.gateway import A2AGateway
@@ -75,7 +75,7 @@ async def test_an_address_can_name_the_skill(nodes: Any) -> None:
         url = f"{gateway.url}/agents/worker/skills"
         for skill, said in (("translate", "tea in en"), ("sleep%20well", None)):
             card = (await http.get(f"{url}/{skill}{CARD}")).json()
-            assert [each["url"] for each in card["supportedInterfaces"]] == [f"{url}/{skill}"] * 2
+            assert [each["url"] for each in card["supportedInterfaces"]] == [f"{url}/{skill}"] * 4
             assert len(card["skills"]) == 1
             if said is not None:
                 async with await create_client(f"{url}/{skill}") as client:
@@ -124,7 +124,7 @@ async def test_cards_are_signed_by_the_node(nodes: Any) -> None:
         assert (await http.get(f"{gateway.url}/agents/nobody{CARD}")).status_code == 404
     check = create_signature_verifier(key_of, ["EdDSA"])
     for each in found:
-        card = ParseDict(each, AgentCard())
+        card = parse_agent_card(each)
         assert [skill.id for skill in card.skills] == ["count", "draw", "fail", "remember", "sleep well", "translate"]
         check(card)
         card.skills[0].name = "another"
@@ -135,7 +135,7 @@ async def test_cards_are_signed_by_the_node(nodes: Any) -> None:
 async def test_who_sends_no_token_learns_where_to_send_it_and_no_more(nodes: Any) -> None:
     async with A2AGateway(nodes[1], tokens={TOKEN: Caller("ada")}) as gateway, httpx.AsyncClient() as http:
         card = (await http.get(gateway.url + CARD)).json()
-        assert "skills" not in card and card["securitySchemes"]["token"]["httpAuthSecurityScheme"]["scheme"] == "bearer"
+        assert card["skills"] == [] and card["securitySchemes"]["token"]["httpAuthSecurityScheme"]["scheme"] == "bearer"
         assert (await http.post(gateway.url, json={})).status_code == 401
 
         known = httpx.AsyncClient(headers={"authorization": f"Bearer {TOKEN}"})

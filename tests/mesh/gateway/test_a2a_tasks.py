@@ -74,7 +74,8 @@ async def test_a_task_goes_on_at_the_other_gateway(clients: Any) -> None:
     task = await begun(one, id="m1", context_id="c1")
     there = await other.get_task(GetTaskRequest(id=task.id))
     assert (there.status.state, there.context_id, there.artifacts[0].parts[0].text) == (WAITS, "c1", "thinking")
-    *updates, last = await answers(other, message("noon", id="m2", task_id=task.id))
+    first, *updates, last = await answers(other, message("noon", id="m2", task_id=task.id))
+    assert (first.id, first.status.state, list(first.artifacts)) == (task.id, TaskState.TASK_STATE_WORKING, [])
     assert last.status.state == DONE
     said = [each.artifact.parts[0].text for each in updates if hasattr(each, "artifact")]
     assert said == ["tea at noon"], "what the caller has already is not said again"
