@@ -14,7 +14,7 @@ import msgspec
 from mesh.agents.conversation import Conversation
 from mesh.agents.directory import Directory, Offer
 from mesh.agents.errors import NoProvider, ProvidersBusy
-from mesh.agents.large_values import Transfer, Transfers, fits_message, pack
+from mesh.agents.large_values import SINCE_VERSION, Transfer, Transfers, fits_message, pack
 from mesh.agents.provider_choice import LIMIT_USUAL, SECOND, Provider, Scheduler
 from mesh.agents.records import Entry, may_call
 from mesh.agents.results import as_type
@@ -32,7 +32,6 @@ from mesh.base.errors import (
     UnknownMember,
 )
 from mesh.core.extension import Context
-from mesh.protocol.record import PROTOCOL_VERSION
 from mesh.transport.identity import NodeId
 
 ASKED_MAX = 8  # providers that one call asks, refusals included
@@ -244,7 +243,7 @@ class Caller:
     def _body(self, selector: Selector, arguments: Any, provider: NodeId, transfer: Transfer) -> list[Any]:
         """Large arguments go into ``transfer``, unless the provider is too old to fetch them: then sending fails."""
         peer, replace = self._context.peers.get(provider), msgspec.structs.replace
-        is_current = peer is not None and peer.version >= PROTOCOL_VERSION
+        is_current = peer is not None and peer.version >= SINCE_VERSION
         ask = Ask(plain(arguments), is_external=selector.is_external, transfer=transfer.id if is_current else 0)
         if (conversation := selector.conversation) is not None:
             conversation.id = conversation.id or f"{self._rng.getrandbits(128):032x}"

@@ -22,6 +22,7 @@ from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
 
 VALUE_BYTES_MAX = 4 << 20  # as MessagePack: of the arguments of a call, its result, or one item of its stream
+SINCE_VERSION = 2  # of the protocol; an older provider would run the function without its large arguments
 CHUNK_BYTES = 128 << 10
 ARGUMENTS, RESULT = "mesh/call-arguments", "mesh/call-result"
 

@@ -26,7 +26,8 @@ _NARROW_FORMATS = ("date-time", "time", "duration")
 
 def options_of(schema: Any, root: Schema) -> list[Schema]:
     """The members of a union, or else the schema itself, with references followed."""
-    found, pending, seen = [], [schema], set()
+    found: list[Schema] = []
+    pending, seen = [schema], set()
     for each in pending:
         if each is True:
             found.append({})
@@ -37,7 +38,7 @@ def options_of(schema: Any, root: Schema) -> list[Schema]:
             elif isinstance(members := each.get("anyOf") or each.get("oneOf"), list):
                 pending += members
             else:
-                found.append(dict(each))
+                found.append(each)
     return found
 
 

@@ -1,6 +1,6 @@
 """Converts the parts of a message to the arguments of a function, and its result to a message.
 
-Values arrive from the mesh as plain values, in which a ``Part`` is a dict. The function's annotation says which it is.
+Values arrive from the mesh as plain values, in which a ``Part`` is a dict. The function's annotation decides its type.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ def to_reply(value: Any, schema: Schema | None = None) -> list[Part]:
 def parts_in(value: Any, schema: Schema | None = None) -> list[Part] | None:
     """The parts that ``value`` consists of by its type, or None if it is text or data.
 
-    Where no type is declared, as for ``ctx.emit``, a value is data unless it is a file, or a list of parts with a file.
+    Where no type is declared, as for ``ctx.emit``, a value is data unless it has a file, or parts of several kinds.
     """
     schema = schema or {}
     is_list = isinstance(value, list | tuple)
@@ -98,7 +98,9 @@ def parts_in(value: Any, schema: Schema | None = None) -> list[Part] | None:
     if (parts := as_parts(value)) is None:
         return None
     has_file = any(each.raw is not None or each.media_type or each.filename for each in parts)
-    return parts if DECLARED in parts[-1].metadata or (has_file and any(map(is_untyped, wanted))) else None
+    is_mixed = len({(each.text is None, each.url is None) for each in parts}) > 1
+    is_guessed = (has_file or is_mixed) and any(map(is_untyped, wanted))
+    return parts if is_guessed or DECLARED in parts[-1].metadata else None
 
 
 def as_parts(value: Any) -> list[Part] | None:
@@ -154,7 +156,7 @@ def _by_name(parts: Sequence[Part], schema: Schema, also: Mapping[str, str]) -> 
 
 
 def _assign(rest: list[Part], free: Mapping[str, Any], schema: Schema) -> dict[str, Any]:
-    """Text goes with the files, unless a parameter for text is required or comes first, or the files leave no room."""
+    """Text goes with the files if it fits there, unless a parameter for text is required or comes first."""
     texts = [each.text for each in rest if each.text is not None]
     others = [each for each in rest if each.text is None]
     whole = _as_files(rest, free, schema)

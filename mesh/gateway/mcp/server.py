@@ -15,6 +15,7 @@ from mcp.server.stdio import stdio_server
 from mcp.server.subscriptions import InMemorySubscriptionBus, ListenHandler, ToolsListChanged
 from mcp.server.transport_security import TransportSecuritySettings
 
+from mesh.agents import threads
 from mesh.agents.large_values import check_bytes, pack
 from mesh.gateway.base.mesh_access import Offer
 from mesh.gateway.base.values import check_size
@@ -97,7 +98,8 @@ class ToolServer:
             check_size(arguments, "the arguments")
             return await TaskCall(ctx, access, self._waits, names.answer).run(offer, arguments)
         value = await (_collect(ctx, access, offer, arguments) if offer.streams else access.call(offer.name, arguments))
-        return await asyncio.to_thread(to_result, value, offer.result, offer.streams)  # a large one takes seconds
+        # Checking a large result against its schema takes seconds.
+        return cast(Result, await threads.call(to_result, (value, offer.result, offer.streams), {}))
 
     async def _listen(self, ctx: Any, params: Any) -> Any:
         """Each client hears of the changes in its own namespace."""
@@ -118,7 +120,7 @@ class ToolServer:
 
     async def run_stdio(self) -> None:
         """Answer the program that started this one, until it closes standard input."""
-        sessions = []  # that of a client before 2026-07-28, which hears of changes without a subscription
+        sessions: list[Any] = []  # that of a client before 2026-07-28, which hears of changes without a subscription
 
         async def initialized(ctx: Any, _: Any) -> None:
             sessions[:] = [ctx.session]

@@ -132,6 +132,7 @@ LOOKALIKES = [{"url": "/s/1"}, {"text": "a"}, {"data": [1], "metadata": {"next":
         (str | Part, "look", [TEXT]),
         (Any, FILE, [FILE]),
         (Any, [TEXT, FILE], [TEXT, FILE]),
+        (Any, [TEXT, LINK], [TEXT, LINK]),
         (None, None, [Part(text="")]),
     ],
 )

@@ -12,7 +12,7 @@ from uuid import UUID
 
 import msgspec
 import pytest
-from hypothesis import example, given
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from jsonschema import Draft7Validator, Draft202012Validator
 
@@ -134,6 +134,7 @@ def check_result(value: Any, result: dict[str, Any], streams: bool) -> None:
             validator(schema, format_checker=validator.FORMAT_CHECKER).validate(data)
 
 
+@settings(max_examples=settings().max_examples // 2)  # each creates classes
 @given(typed, st.booleans(), st.booleans())
 @example((list[Post], [POST]), False, False)
 @example((dict[str, int] | None, {"result": 1}), False, True)
