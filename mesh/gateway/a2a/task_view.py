@@ -153,9 +153,10 @@ class View:
             self.state = TaskState.TASK_STATE_WORKING  # it moves to another node
         self._attempts += event.state in ("retrying", "failed")
         updates = []
+        is_answered = was_asking and is_answer(event)
         if was_asking and not self.is_asking:
-            self._close_question(event.value if is_answer(event) else None)
-        if event.value is not None and not self.is_asking and not is_answer(event):
+            self._close_question(event.value if is_answered else None)
+        if event.value is not None and not self.is_asking and not is_answered:
             updates = self._artifacts(event)
         message = None if was_asking and not self.is_over else self._status_message(event)
         if self.state != before or message is not None:

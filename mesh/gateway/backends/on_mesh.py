@@ -82,13 +82,17 @@ class MeshBackend:
     async def _follow(self, task: TaskHandle, turn: Turn, key: tuple[str, str], *, after: int) -> Reply:
         """Forward what a task emits, until it has ended or asks a question."""
         parts: list[Part] = []
+        was_asking = after > 0
         async with aclosing(task.events(after)) as events:
             async for event in events:
                 if event.question is not None:
+                    was_asking = True
                     if event.text not in task.known.outcomes:
                         remember(self._asking, key, (task, event))
                         return Reply.of([Part(text=event.question), *to_parts(event.value)], task, asks=True)
-                elif event.value is not None and event.state != "completed" and not is_answer(event):
+                elif was_asking and is_answer(event):
+                    was_asking = False
+                elif event.value is not None and event.state != "completed":
                     parts += await _forward(_each(to_parts(event.value)), turn.on_part)
         value = await task
         return Reply.of([*parts, *to_parts(value, await self._access_to(key[0]).result_schema(task))], task)

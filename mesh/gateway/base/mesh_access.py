@@ -73,7 +73,7 @@ class Event(Protocol):
 
 
 def is_answer(event: Event) -> bool:
-    """Whether the event says that a question was answered. Its value is then the answer, and no output of the task."""
+    """Whether this event of a task that was asking brings the answer. Its value is then no output of the task."""
     return event.question is None and event.text.startswith("answered by ")
 
 

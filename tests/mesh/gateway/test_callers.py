@@ -5,19 +5,21 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable
 from contextlib import AsyncExitStack, aclosing
+from importlib.util import find_spec
 from typing import Any
 
 import pytest
 
 pytest.importorskip("a2a", reason="needs gossamer[a2a]")
-pytest.importorskip("grpc", reason="needs gossamer[a2a-grpc]")
 pytest.importorskip("mcp", reason="needs gossamer[mcp]")
 
-import grpc
 import httpx
 from a2a import types
 from a2a.client import A2ACardResolver, ClientCallContext, ClientConfig, create_client
 from a2a.utils.errors import TaskNotFoundError
+from mcp import Client as McpClient
+from mcp.client.streamable_http import streamable_http_client
+from mcp.shared._httpx_utils import create_mcp_http_client
 
 from mesh import Agent, Node, TaskContext
 from mesh.gateway.a2a.gateway import A2AGateway
@@ -25,13 +27,15 @@ from mesh.gateway.base import mesh_access
 from mesh.gateway.http.admission import Limits
 from mesh.gateway.http.callers import Caller
 from mesh.gateway.http.outbound import Outbound
+from mesh.gateway.mcp.server import MCPGateway
 from tests.mesh.cli.fake import eventually
 from tests.mesh.gateway.agents import ANY
 from tests.mesh.gateway.test_a2a import message
 
 OWNER, OTHER, NAMESAKE = "a" * 16, "b" * 16, "c" * 16
 TOKENS = {OWNER: Caller("ada"), OTHER: Caller("bob"), NAMESAKE: Caller("ada", "elsewhere")}
-BINDINGS = ("JSONRPC", "HTTP+JSON", "GRPC")
+HAS_GRPC = find_spec("grpc") is not None  # the extra gossamer[a2a-grpc]
+BINDINGS = ("JSONRPC", "HTTP+JSON", *["GRPC"] * HAS_GRPC)
 HOOK = "http://localhost:9/hook"  # it is deleted before the task has another event
 DONE, CANCELED = types.TaskState.TASK_STATE_COMPLETED, types.TaskState.TASK_STATE_CANCELED
 
@@ -68,9 +72,14 @@ class Mesh:
             self.node.add(each)
         await eventually(lambda: sum(each.ready for each in self.node.agents()) == 3)
         options = {"tokens": TOKENS, "outbound": Outbound(["localhost"]), "limits": Limits(burst=10_000)}
-        self.gateway = await opened.enter_async_context(A2AGateway(self.node, grpc=ANY, **options))
+        self.gateway = await opened.enter_async_context(
+            A2AGateway(self.node, grpc=ANY if HAS_GRPC else None, **options)
+        )
         self._http = await opened.enter_async_context(httpx.AsyncClient(timeout=None))
-        self._channel = await opened.enter_async_context(grpc.aio.insecure_channel(self.gateway.grpc_address))
+        if HAS_GRPC:
+            import grpc
+
+            self._channel = await opened.enter_async_context(grpc.aio.insecure_channel(self.gateway.grpc_address))
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -161,6 +170,28 @@ async def test_a_task_exists_only_for_its_owner() -> None:
                 assert id in await owner.listed()
             assert (await owner.cancel(new)).status.state == CANCELED
             assert (await owner.send("noon", task_id=old.id))[-1].status.state == DONE
+
+
+async def test_the_owner_is_the_same_over_mcp() -> None:
+    async with Mesh() as mesh, MCPGateway(mesh.node, tokens=TOKENS) as gateway, AsyncExitStack() as opened:
+        tools = {}
+        for token in TOKENS:
+            http = await opened.enter_async_context(create_mcp_http_client({"authorization": f"Bearer {token}"}))
+            tools[token] = await opened.enter_async_context(
+                McpClient(streamable_http_client(gateway.url, http_client=http))
+            )
+        clients = {token: await mesh.client(token) for token in TOKENS}
+        await tools[OWNER].call_tool("plan", {"text": "tea"})
+        (over_mcp,) = await clients[OWNER].listed()
+        over_a2a = (await clients[OWNER].send(skill="plan"))[0].id
+        for id in (over_mcp, over_a2a):
+            for token in (OTHER, NAMESAKE):
+                assert await is_unknown(clients[token].send("noon", task_id=id))
+                for wait in (False, True):
+                    refused = await tools[token].call_tool("answer_task", {"task": id, "answer": "1", "wait": wait})
+                    assert refused.is_error and "there is no task" in refused.content[0].text
+            answered = await tools[OWNER].call_tool("answer_task", {"task": id, "answer": "noon"})
+            assert answered.content[0].text == "noon"
 
 
 async def test_the_agent_that_is_addressed_answers() -> None:
