@@ -74,7 +74,7 @@ def interfaces(base: str, target: Target, grpc: str, *, with_legacy: bool) -> li
 def card(name: str, offers: Collection[Offer], ways: list[Any], *, scheme: str, is_one: bool) -> Any:
     """Return the card of one agent (``is_one``), or of all together. ``ways`` are its interfaces.
 
-    ``scheme`` is how callers authenticate; see ``Callers``. An executor keeps what its own card says about it.
+    ``scheme`` is how callers authenticate; see ``Callers``. An executor keeps the description in its own card.
     """
     skills = [_skill(each) for each in offers]
     made = AgentCard(

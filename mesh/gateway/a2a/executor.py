@@ -38,6 +38,7 @@ from mesh.messaging.content.part import Part
 from mesh.tasks.context import TaskContext
 from mesh.tasks.errors import Fatal
 from mesh.tasks.extension import TasksExtension
+from mesh.transport.tasks import start_later
 
 CANCEL_S = 4.0  # time for an executor's ``cancel``; a gateway waits a little longer for the end of the task
 
@@ -125,7 +126,7 @@ class _Turns:
         request.message.CopyFrom(message)
         context = self._context(request, envelope)
         self._queue.begin_turn(request.message)
-        self._executing = asyncio.create_task(self._executor.execute(context, self._queue))
+        self._executing = start_later(self._executor.execute(context, self._queue), f"executor of {self._ctx.id}")
         await asyncio.shield(self._executing)
 
     async def _cancel(self) -> None:

@@ -6,6 +6,8 @@ import asyncio
 import json
 from collections.abc import AsyncIterator, Collection
 from contextlib import AsyncExitStack, asynccontextmanager
+from email.utils import formatdate
+from functools import lru_cache
 from hashlib import sha256
 from typing import Any
 from urllib.parse import urlsplit
@@ -169,4 +171,10 @@ def _answer(made: Any, request: Any) -> Any:
     headers = {"ETag": tag, "Cache-Control": f"private, max-age={CARD_S}", "Vary": f"{VERSION_HEADER}, Authorization"}
     if request.headers.get("if-none-match") == tag:
         return Response(status_code=304, headers=headers)
-    return JSONResponse(body, headers=headers)
+    return JSONResponse(body, headers={**headers, "Last-Modified": _first_served(tag)})
+
+
+@lru_cache(1024)
+def _first_served(tag: str) -> str:
+    """Return when this process first served the card with this tag. One that it has forgotten counts as new."""
+    return formatdate(usegmt=True)

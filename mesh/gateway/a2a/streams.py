@@ -30,7 +30,7 @@ PREFIX, REQUEST = "stream-", "mesh/a2a-stream"
 NODE_CHARS = 16  # of the node's id, in that of a task
 ASK_S = 10.0  # for an answer of that node
 ENDED_MAX = 100  # ended streams that a node remembers; the oldest is forgotten
-OUTPUT_BYTES_MAX = 128 << 10  # longer output is only streamed, and the task says so in its metadata
+OUTPUT_BYTES_MAX = 128 << 10  # longer output is only streamed, and the task has a remark in its metadata
 
 
 class Wanted(msgspec.Struct, frozen=True):

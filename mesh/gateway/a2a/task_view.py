@@ -55,7 +55,7 @@ class View:
     def __init__(self, id: str, context_id: str, history: list[Any], result: Schema, *, control: bool = False) -> None:
         self._fragments, self._result = Fragments(), result
         self.question = ""  # the name of the last one that was shown
-        self.takes_answer = False  # to that one; an executor says earlier that it asks, and may then continue alone
+        self.takes_answer = False  # to that one; an executor reports earlier that it asks, and may then continue alone
         self._ids = {"task_id": id, "context_id": context_id}
         self._control = control
         self.seq, self.state, self._has_begun = 0, TaskState.TASK_STATE_SUBMITTED, False
@@ -75,7 +75,7 @@ class View:
         return self.state in ASKING
 
     def task(self, at_ms: int | None = None) -> Any:
-        """Return the current task. ``at_ms`` is when it reached its state, unless an executor has said that."""
+        """Return the current task. ``at_ms`` is when it reached its state, unless an executor has reported that."""
         found = Task()
         found.CopyFrom(self._task)
         if at_ms is not None and not self._has_own_time:
@@ -119,7 +119,7 @@ class View:
         if event.question is not None:
             self.question, self.takes_answer = event.text, True
             if raw.status == self._task.status:
-                return []  # it has said so during its turn
+                return []  # it has reported that during its turn
         apply_event(self._task, raw)
         if not isinstance(raw, TaskArtifactUpdateEvent):
             self.state, self._has_own_time = raw.status.state, raw.status.HasField("timestamp")

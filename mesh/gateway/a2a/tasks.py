@@ -119,7 +119,7 @@ class Tasks:
         info = info_of(context)
         task = await self.named(info, params.id)
         if _has_executor(task) and not task.known.is_over:
-            if (await self.now(task)).is_over:  # its executor has said so, and has not returned yet
+            if (await self.now(task)).is_over:  # its executor has reported that, and has not returned yet
                 raise TaskNotCancelableError(f"the task {task.id} has ended")
             try:
                 await task.note(ENVELOPE, envelope_of(params, context))

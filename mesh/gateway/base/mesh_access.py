@@ -208,7 +208,7 @@ class NodeAccess:
 
         Tasks of older gateways look like those of members here. They come last, so they displace none of its own.
         """
-        found = {}
+        found: dict[str, str] = {}
         for is_open in (True, False):
             listed = await self._engine.list(namespace=self.scope.namespace, is_open=is_open, limit=SEARCHED_MAX)
             found |= {each.id: each.by for each in listed}
