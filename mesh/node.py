@@ -27,6 +27,7 @@ from mesh.tasks.extension import TasksExtension
 from mesh.work import Work
 
 if TYPE_CHECKING:
+    from pathlib import Path
     from ssl import SSLContext
 
     from mesh.agent_types import Agent
@@ -179,36 +180,45 @@ class Node(CoreNode, Work):
 
     async def import_a2a(
         self, url: str, *, name: str | None = None, namespace: str = "default",
-        keys: Iterable[str] | Mapping[str, Any] | None = None, allow: Iterable[str] = (), token: str = "",
-        tls: SSLContext | None = None,
+        keys: Iterable[str] | Mapping[str, Any] | None = None, allow: Iterable[str] = (),
+        token: str | Callable[[], str] = "", tls: SSLContext | None = None, tools: Iterable[str] | None = None,
     ) -> Agent:  # fmt: skip
         """Offer the skills of the A2A agent at ``url`` as capabilities of the mesh. Needs ``gossamer[a2a]``.
 
         - ``name``: the name of the returned agent. The default is the name in its agent card.
         - ``keys``: the card must be signed by one of these keys. Give node ids, or a mapping from key id to key.
         - ``allow``: private host names and networks that the card may point to.
-        - ``token``: a bearer token, sent only to the host of ``url``.
+        - ``token``: a bearer token, or a function that returns the current one. It is sent only to the host of ``url``.
         - ``tls``: an SSL context with your own certificate authority or client certificate.
+        - ``tools``: import only the skills with these ids.
 
-        Raises ``NoEndpoint``.
+        The node follows changes of the skills, and reconnects after a failure. Raises ``NoEndpoint``.
         """
         agent = await self._use(GatewayExtension, "node.import_a2a()").import_a2a(
-            url, name=name, namespace=namespace, keys=keys, allow=allow, token=token, tls=tls
+            url, name=name, namespace=namespace, keys=keys, allow=allow, token=token, tls=tls, tools=tools
         )
         return cast("Agent", agent)
 
     async def import_mcp(
         self, server: str | Sequence[str], *, name: str | None = None, namespace: str = "default", prefix: str = "",
-        token: str = "", allow: Iterable[str] = (), tls: SSLContext | None = None,
+        token: str | Callable[[], str] = "", allow: Iterable[str] = (), tls: SSLContext | None = None,
+        tools: Iterable[str] | None = None, env: Mapping[str, str] | None = None, cwd: str | Path | None = None,
     ) -> Agent:  # fmt: skip
         """Offer the tools of an MCP server as capabilities of the mesh. Needs ``gossamer[mcp]``.
 
-        ``server`` is a URL, or a command that starts a local server: ``["npx", "some-server"]``. ``prefix`` is put
-        before the name of each tool. ``allow``, ``token`` and ``tls`` are as in ``import_a2a``.
+        - ``server``: a URL, or a command that starts a local server: ``["npx", "some-server"]``.
+        - ``prefix``: is put before the name of each tool.
+        - ``tools``: import only the tools with these names.
+        - ``env``, ``cwd``: variables and the directory for the command. It inherits only a few, such as ``PATH``.
+        - ``allow``, ``token``, ``tls``: as in ``import_a2a``.
+
+        The node follows changes of the tools, and reconnects after a failure. Raises ``NoEndpoint``, and
+        ``ValueError`` if there are too many tools.
         """
         agent = await self._use(GatewayExtension, "node.import_mcp()").import_mcp(
-            server, name=name, namespace=namespace, prefix=prefix, token=token, allow=allow, tls=tls
-        )
+            server, name=name, namespace=namespace, prefix=prefix, token=token, allow=allow, tls=tls, tools=tools,
+            env=env, cwd=cwd,
+        )  # fmt: skip
         return cast("Agent", agent)
 
     def remote(

@@ -64,7 +64,7 @@ class Agent:
 
     Every duration of its decorators is a number of seconds or a ``timedelta``.
 
-    Internal: ``functions``, ``tasks``, ``loops``, ``starts``, ``warmups``, ``checks``.
+    Internal: ``functions``, ``tasks``, ``loops``, ``starts``, ``warmups``, ``checks``, ``problem``.
     """
 
     _is_value = True  # not bound to a node's loop: the blocking form returns it without a proxy
@@ -84,6 +84,7 @@ class Agent:
         self.starts: list[Work] = []
         self.warmups: list[Work] = []
         self.checks: list[Callable[[], Any]] = []
+        self.problem = ""  # why the server that it stands for cannot be used now
 
     @property
     def node(self) -> Any:

@@ -230,6 +230,8 @@ class Caller:
             return f"the agent {entry.name!r} is in {entry.state}"
         if not may_call(self._own(selector), entry):
             return f"the agent {entry.name!r} may be called by {', '.join(entry.callers or ())} only"
+        if entry.problem:
+            return f"the agent {entry.name!r} is disconnected: {entry.problem}"
         if not entry.is_ready:
             return f"the agent {entry.name!r} is not ready"
         if selector.match(offer) is None:

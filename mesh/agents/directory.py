@@ -167,9 +167,11 @@ class Directory:
             age = 0.0 if since is None else self._clock() - since
             if age > LISTED_S:
                 continue
-            state: State = entry.state if since is None else "disconnected"
+            state: State = entry.state
+            if since is not None or (entry.problem and state == "active"):
+                state = "disconnected"
             yield AgentRecord(
                 entry.name, member, entry.namespace, entry.type, entry.tags, state, entry.is_ready, age,
                 since is not None, {each.name: each for each in entry.capabilities}, entry.limit, entry.tasks,
-                entry.callers,
+                entry.callers, entry.problem,
             )  # fmt: skip

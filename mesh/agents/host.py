@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Protocol
+from functools import partial
+from typing import Any, Protocol
 
-from mesh.agents.agent import Agent
+import msgspec
+
+from crdt.core.value import VALUE_BYTES_MAX
+from mesh.agents.agent import Agent, Function
 from mesh.agents.caller import Caller
 from mesh.agents.directory import SPACE, Directory
 from mesh.agents.runner import Runner
@@ -15,6 +19,7 @@ from mesh.core.extension import Context
 from mesh.messaging.content.received import Request
 
 DRAIN_S = 86_400.0  # in effect no limit: the caller decides how long to wait
+RESERVE_BYTES = 32 << 10  # of a node's record in the directory, which imported tools leave to agents that come later
 
 
 class TaskRunner(Protocol):
@@ -37,6 +42,7 @@ class Host:
         self.directory = Directory(node.id, context.space(SPACE), node.members, context.clock)
         self.caller = Caller(context, self.directory)
         self.runners: dict[Agent, Runner] = {}
+        self._handlers: dict[Agent, list[Callable[..., Any]]] = {}
         node.observe(self.directory.on_fact)
         context.serve(DRAIN, self._drain, timeout=DRAIN_S)
         context.serve(LOAD, self._load)
@@ -49,12 +55,33 @@ class Host:
         if any((each.namespace, each.name) == (agent.namespace, agent.name) for each in self.runners):
             raise ValueError(f"this node has an agent {agent.name!r} in the namespace {agent.namespace!r} already")
         runner = self.runners[agent] = Runner(self._node, agent, self.publish, self.directory.on_node)
-        for each in agent.functions.values():
-            name = handler_name(agent.namespace, agent.name, each.name)
-            self._node.on(name, timeout=each.timeout)(runner.handler(each))
+        self._serve(agent)
         self._task_runner().add(runner)
         self._tasks.append(self._spawn(runner.run(), f"agent {agent.name}"))
         self.publish()
+
+    def update(self, agent: Agent, functions: dict[str, Function], problem: str) -> None:
+        """Replace the functions and the problem of a running agent. Calls that are running finish."""
+        agent.problem = problem
+        if functions is not agent.functions:
+            agent.functions = functions
+            self._serve(agent)
+        self.publish()
+
+    def _serve(self, agent: Agent) -> None:
+        """Let the node answer requests for the agent's functions, and no longer for its former ones."""
+        for handler in self._handlers.pop(agent, ()):
+            self._node.off(handler)
+        runner, named = self.runners[agent], partial(handler_name, agent.namespace, agent.name)
+        self._handlers[agent] = [
+            self._node.on(named(each.name), timeout=each.timeout)(runner.handler(each))
+            for each in agent.functions.values()
+        ]
+
+    def bytes_free(self, agent: Agent) -> int:
+        """Return how much of this node's record in the directory the capabilities of ``agent`` may take."""
+        others = [runner.entry() for each, runner in self.runners.items() if each is not agent]
+        return VALUE_BYTES_MAX - RESERVE_BYTES - len(msgspec.msgpack.encode(others))
 
     def publish(self) -> None:
         """Publish this node's agents in the directory."""

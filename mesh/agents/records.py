@@ -15,7 +15,9 @@ from mesh.core.membership import Member
 State: TypeAlias = Literal["active", "draining", "maintenance", "disconnected"]
 WORD_CHARS_MAX = 64
 AGENTS_MAX = 1024  # of one node
+CAPABILITIES_MAX = 256  # of one agent
 DESCRIPTION_CHARS_MAX = 1000
+PROBLEM_CHARS_MAX = 400
 
 Word: TypeAlias = Annotated[str, Meta(min_length=1, max_length=WORD_CHARS_MAX)]
 Words: TypeAlias = Annotated[tuple[Word, ...], Meta(max_length=64)]
@@ -66,8 +68,9 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     is_ready: bool = False
     limit: int | None = None
     callers: Words | None = None
-    capabilities: Annotated[tuple[Capability, ...], Meta(max_length=256)] = ()
+    capabilities: Annotated[tuple[Capability, ...], Meta(max_length=CAPABILITIES_MAX)] = ()
     tasks: Annotated[tuple[Capability, ...], Meta(max_length=256)] = ()
+    problem: Annotated[str, Meta(max_length=PROBLEM_CHARS_MAX)] = ""  # it is not ready then, also for older nodes
 
 
 def may_call(callers: list[Entry], entry: Entry) -> bool:
@@ -93,8 +96,9 @@ def decode(value: Any) -> list[Entry]:
 class AgentRecord:
     """An entry in this node's directory of agents.
 
-    - ``state``: "active", or "disconnected" while its node does not respond. An operator sets "draining" and
-      "maintenance".
+    - ``state``: "active", or "disconnected" while its node or its imported server does not respond. An operator sets
+      "draining" and "maintenance".
+    - ``problem``: why its imported server cannot be used now, or "".
     - ``age_s``: seconds since its node was last known to be alive.
     - ``stale``: its node is not alive now, so this entry may be out of date.
     - ``callers``: the agents that may call it, or None for all.
@@ -113,6 +117,7 @@ class AgentRecord:
     limit: int | None = None
     tasks: tuple[Capability, ...] = ()  # one for each version of each
     callers: tuple[str, ...] | None = None
+    problem: str = ""
 
     @property
     def is_callable(self) -> bool:

@@ -64,9 +64,10 @@ class Runner:
         """Return the agent's entry for the directory."""
         agent = self.agent
         offers = tuple(each.offer for each in agent.functions.values() if each.offer is not None)
+        is_ready = self._is_warm and self._is_healthy and not agent.problem
         return Entry(
-            agent.name, agent.namespace, agent.type, agent.tags, self.state, self._is_warm and self._is_healthy,
-            agent.max_concurrency, agent.callers, offers, tuple(each.offer for each in agent.tasks),
+            agent.name, agent.namespace, agent.type, agent.tags, self.state, is_ready,
+            agent.max_concurrency, agent.callers, offers, tuple(each.offer for each in agent.tasks), agent.problem,
         )  # fmt: skip
 
     # -- slots, which calls and tasks share ----------------------------------------------------------------------------
@@ -74,6 +75,8 @@ class Runner:
     def free_slots(self, name: str, limit: int | None, usual: int) -> int:
         """Return how many tasks ``name`` may start now. ``usual`` is the limit if neither it nor the agent has one."""
         if self.state != "active" or not (self._is_warm and self._is_healthy and self._started.is_set()):
+            return 0
+        if self.agent.problem:
             return 0
         free = (usual if self.agent.max_concurrency is None else self.agent.max_concurrency) - self.running
         return max(0, free if limit is None else min(free, limit - self._running[name]))
@@ -114,6 +117,8 @@ class Runner:
             return f"the agent {self.agent.name!r} may be called by {', '.join(self.agent.callers or ())} only"
         if self.state != "active":
             return f"the agent {self.agent.name!r} is in {self.state}"
+        if self.agent.problem:
+            return f"the agent {self.agent.name!r} is disconnected: {self.agent.problem}"
         if not (self._is_warm and self._is_healthy):
             return f"the agent {self.agent.name!r} is not ready"
         if self.agent.max_concurrency is not None and self.running >= self.agent.max_concurrency:

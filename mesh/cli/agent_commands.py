@@ -90,7 +90,10 @@ def agents(
          "state": row["state"] if row["ready"] or row["state"] != "active" else "not ready"}
         for row in rows
     ]  # fmt: skip
-    Output(json=as_json).table(shown, ("name", "node", "state", "callers", "capabilities", "tasks"), full=rows)
+    problem = ("problem",) if any(row.get("problem") for row in rows) else ()
+    Output(json=as_json).table(
+        shown, ("name", "node", "state", "callers", "capabilities", "tasks", *problem), full=rows
+    )
 
 
 @command()

@@ -2,32 +2,48 @@
 
 from __future__ import annotations
 
+import asyncio
+import logging
+import uuid
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import aclosing
 from ssl import SSLContext
 from typing import Any
 
 import httpx
 from a2a.client import A2ACardResolver, Client, ClientConfig, create_client
+from a2a.client.errors import A2AClientError
 from a2a.helpers import new_message
-from a2a.types import Role, SendMessageRequest, TaskState
+from a2a.types import CancelTaskRequest, GetExtendedAgentCardRequest, GetTaskRequest, Role, SendMessageRequest
+from a2a.utils.errors import A2AError
 from a2a.utils.signing import SignatureVerificationError, create_signature_verifier
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from jwt.exceptions import InvalidKeyError
 
 from mesh.gateway.a2a.cards import BINDINGS
-from mesh.gateway.a2a.parts import from_a2a, to_a2a
+from mesh.gateway.a2a.parts import to_a2a
+from mesh.gateway.a2a.replies import ReplyBuilder
 from mesh.gateway.a2a.request_info import SKILL
-from mesh.gateway.a2a.task_view import ENDED
 from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, remember
-from mesh.gateway.http.outbound import Outbound, own_machine
-from mesh.messaging.content.part import Part
+from mesh.gateway.http.outbound import (
+    NotAllowed,
+    Outbound,
+    Token,
+    explain_network,
+    explain_status,
+    own_machine,
+    token_now,
+    without_secrets,
+)
 from mesh.transport.identity import NodeId
 
 ALGORITHMS = ["EdDSA", "ES256", "ES384", "RS256", "PS256"]
-GOOD = frozenset(
-    {TaskState.TASK_STATE_COMPLETED, TaskState.TASK_STATE_INPUT_REQUIRED, TaskState.TASK_STATE_AUTH_REQUIRED}
-)
 ANSWER_S = 300.0
+CANCEL_S = 5.0  # how long an abandoned turn waits for the agent to cancel its task
+POLL_S, POLL_MAX_S = 0.05, 2.0  # between questions about a task that is not streamed; the pause doubles
+OUT_OF_USE = (401, 502, 503, 504)  # statuses that concern every request, and not just one method
+
+log = logging.getLogger("gossamer.gateway")
 
 Keys = Iterable[str] | Mapping[str, Any]
 
@@ -38,18 +54,20 @@ class A2ABackend:
     - ``keys``: an agent card must be signed by one of these keys. Give node ids, or a mapping from key id to key. Keys
       that the card itself names are ignored.
     - ``allow``: private host names and networks that a card may point to.
-    - ``token``: a bearer token, sent only to the host of the address.
+    - ``token``: a bearer token, or a function that returns the current one. It is sent only to the host of the address.
     - ``tls``: an SSL context with your own certificate authority or client certificate.
+
+    Internal: ``ask``, ``explain``, ``probe``, ``read_card``.
     """
 
     def __init__(
-        self, *, keys: Keys | None = None, allow: Iterable[str] = (), token: str = "", tls: SSLContext | None = None
+        self, *, keys: Keys | None = None, allow: Iterable[str] = (), token: Token = "", tls: SSLContext | None = None
     ) -> None:
         self._check = None if keys is None else create_signature_verifier(_provider(keys), ALGORITHMS)
         self._allow, self._token, self._tls = tuple(allow), token, tls
         self._addresses: dict[str, str] = {}
         self._clients: dict[str, tuple[Client, httpx.AsyncClient, Any]] = {}
-        self._tasks: dict[tuple[str, str], str] = {}  # tasks that wait for input, by agent and context
+        self._tasks: dict[tuple[str, str], str] = {}  # tasks that wait for input, by agent and skill, and by context
 
     async def register_endpoint(self, name: str, address: str) -> None:
         self._addresses[name] = address
@@ -65,30 +83,98 @@ class A2ABackend:
                 card = await A2ACardResolver(http, url).get_agent_card(signature_verifier=self._check)
                 config = ClientConfig(httpx_client=http, supported_protocol_bindings=[*BINDINGS])
                 self._clients[name] = await create_client(card, config), http, card
-            except Exception as failed:
+            except BaseException as failed:
                 await http.aclose()
-                if isinstance(failed, SignatureVerificationError):
-                    raise NoEndpoint(name, f"its card is not signed by a key that you chose: {failed}") from None
-                raise NoEndpoint(name, str(failed)) from failed
+                if not isinstance(failed, Exception):
+                    raise
+                raise NoEndpoint(name, self.explain(failed) or str(failed)) from failed
         return name
 
     def card(self, name: str) -> Any:
         """Return the agent card of a connected agent."""
         return self._clients[name][2]
 
+    async def read_card(self, name: str) -> Any:
+        """Fetch the card of a connected agent again: the extended one, if it has one and there is a token."""
+        client, http, _ = self._clients[name]
+        card = await A2ACardResolver(http, self._addresses[name]).get_agent_card(signature_verifier=self._check)
+        if self._token and card.capabilities.extended_agent_card:
+            try:
+                return await client.get_extended_agent_card(
+                    GetExtendedAgentCardRequest(), signature_verifier=self._check
+                )
+            except (A2AError, SignatureVerificationError) as failed:
+                if _is_out_of_use(failed) or not card.skills:
+                    raise
+        return card
+
+    async def probe(self, name: str) -> None:
+        """Raise the SDK's error if the agent refuses the token or does not answer. Its card is often public."""
+        try:
+            await self._clients[name][0].get_task(GetTaskRequest(id=str(uuid.uuid4())))
+        except A2AError as failed:
+            if _is_out_of_use(failed):
+                raise
+
+    def explain(self, failed: BaseException) -> str:
+        """Say why the agent cannot be reached, or return "" if ``failed`` is an answer of the agent."""
+        match failed.__cause__ or failed:
+            case httpx.HTTPStatusError(response=response) if isinstance(failed, A2AClientError):
+                return explain_status(response.status_code, has_token=bool(self._token))
+            case httpx.RequestError() as broken:
+                return explain_network(broken)
+            case NotAllowed() as refused:
+                return str(refused)
+        if isinstance(failed, SignatureVerificationError):
+            return f"its card is not signed by a key that you chose: {failed}"
+        return str(failed) if isinstance(failed, NotAllowed) else ""
+
     async def send(self, connection: str, turn: Turn, *, skill: str = "") -> Reply:
-        """Send one turn and return the reply. ``skill`` selects a skill, if the agent supports that."""
-        key = (connection, turn.context)
+        """Send one turn and return the reply. ``skill`` selects a skill, if the agent supports that.
+
+        A question is answered by the next turn with the same context and skill. A turn without a context answers none.
+        """
+        return await self.ask(connection, turn, skill, self._tasks, (f"{connection} {skill}", turn.context))
+
+    async def ask(
+        self, connection: str, turn: Turn, skill: str, waiting: dict[tuple[str, str], str], key: tuple[str, str]
+    ) -> Reply:
+        """Like ``send``. ``waiting`` has the id of the task that waits for this turn, if any, under ``key``."""
+        client, _, card = self._clients[connection]
         message = new_message([to_a2a(each) for each in turn.parts], role=Role.ROLE_USER)
-        message.context_id, message.task_id = turn.context, self._tasks.pop(key, "")
+        message.context_id, message.task_id = turn.context, waiting.pop(key, "")
         if skill:
             message.metadata[SKILL] = skill
-        builder = _ReplyBuilder(turn.on_part)
-        async for event in self._clients[connection][0].send_message(SendMessageRequest(message=message)):
-            builder.take(getattr(event, event.WhichOneof("payload")))
-        if builder.asks:
-            remember(self._tasks, key, builder.task_id)
+        builder = ReplyBuilder(turn.on_part, message.task_id)
+        request = SendMessageRequest(message=message)
+        if not card.capabilities.streaming and not message.task_id:
+            request.configuration.return_immediately = True  # else the task's id comes only at its end
+        try:
+            await _exchange(client, request, builder)
+        except BaseException as failed:
+            if message.task_id and builder.is_empty and self.explain(failed):
+                remember(waiting, key, message.task_id)  # the answer may be sent again
+            elif builder.is_open and (not builder.is_empty or isinstance(failed, asyncio.CancelledError)):
+                await self._cancel(connection, builder.task_id)
+            raise
+        if builder.asks and turn.context:
+            remember(waiting, key, builder.task_id)
+        elif builder.asks:
+            url = without_secrets(self._addresses[connection])
+            log.warning(
+                "%s asks a question, which only a call with conversation= can answer: its task is cancelled", url
+            )
+            await self._cancel(connection, builder.task_id)
         return builder.reply()
+
+    async def _cancel(self, connection: str, task_id: str) -> None:
+        """Cancel a task whose id no caller has."""
+        try:
+            async with asyncio.timeout(CANCEL_S):
+                await self._clients[connection][0].cancel_task(CancelTaskRequest(id=task_id))
+        except Exception as failed:  # noqa: BLE001 - the turn has its own outcome
+            url = without_secrets(self._addresses[connection])
+            log.warning("the task %.100r of %s is not cancelled, and may still run: %.300r", task_id, url, failed)
 
     async def health_check(self, name: str) -> bool:
         try:
@@ -104,50 +190,23 @@ class A2ABackend:
         self._clients.clear()
 
 
-class _ReplyBuilder:
-    """Assembles an agent's reply from its events."""
+async def _exchange(client: Client, request: Any, builder: ReplyBuilder) -> None:
+    """Send ``request``, and pass what follows to ``builder`` until the task has ended or asks something."""
+    async with aclosing(client.send_message(request)) as events:
+        async for event in events:
+            builder.take(getattr(event, event.WhichOneof("payload")))
+    pause = POLL_S
+    while builder.is_working:
+        await asyncio.sleep(pause)
+        pause = min(2 * pause, POLL_MAX_S)
+        builder.take(await client.get_task(GetTaskRequest(id=builder.task_id, history_length=0)))
 
-    def __init__(self, on_part: Callable[[Part], None] | None) -> None:
-        self._on_part = on_part
-        self._parts: list[Part] = []
-        self._status: Any = None
-        self._raw: Any = None
-        self.task_id = ""
 
-    def take(self, event: Any) -> None:
-        self._raw = event
-        match type(event).__name__:
-            case "Message":
-                self._add(event.parts)
-            case "Task":
-                self.task_id, self._status = event.id, event.status
-                for artifact in event.artifacts:
-                    self._add(artifact.parts)
-            case "TaskArtifactUpdateEvent":
-                self._add(event.artifact.parts)
-            case "TaskStatusUpdateEvent":
-                self.task_id, self._status = event.task_id, event.status
-
-    def _add(self, parts: Iterable[Any]) -> None:
-        for part in map(from_a2a, parts):
-            self._parts.append(part)
-            if self._on_part is not None:
-                self._on_part(part)
-
-    @property
-    def asks(self) -> bool:
-        return self._status is not None and self._status.state in GOOD and self._status.state not in ENDED
-
-    def reply(self) -> Reply:
-        status_parts = [] if self._status is None else [from_a2a(each) for each in self._status.message.parts]
-        if self._status is not None and self._status.state not in GOOD:
-            text = "".join(each.text or "" for each in status_parts)
-            return Reply(self._raw, error=text or f"the task is {TaskState.Name(self._status.state)}")
-        if self._raw is None:
-            return Reply(error="the agent said nothing")
-        return Reply.of(
-            [*self._parts, *(status_parts if self.asks or not self._parts else ())], self._raw, asks=self.asks
-        )
+def _is_out_of_use(failed: Exception) -> bool:
+    cause = failed.__cause__
+    if isinstance(cause, httpx.HTTPStatusError):
+        return cause.response.status_code in OUT_OF_USE
+    return isinstance(cause, httpx.RequestError)
 
 
 def _provider(keys: Keys) -> Callable[[str | None, str | None], Any]:
@@ -168,13 +227,16 @@ def _provider(keys: Keys) -> Callable[[str | None, str | None], Any]:
 class _Token(httpx.Auth):
     """Sends the token only to the origin of ``url``, because a card may name another host."""
 
-    def __init__(self, url: str, token: str) -> None:
+    def __init__(self, url: str, token: Token) -> None:
         self._origin, self._token = httpx.URL(url), token
 
     def auth_flow(self, request: Any) -> Any:
         target = request.url
-        if self._token and (target.scheme, target.host, target.port) == (
-            self._origin.scheme, self._origin.host, self._origin.port,
-        ):  # fmt: skip
-            request.headers["authorization"] = f"Bearer {self._token}"
+        is_same = (target.scheme, target.host, target.port) == (
+            self._origin.scheme,
+            self._origin.host,
+            self._origin.port,
+        )
+        if is_same and (token := token_now(self._token)):
+            request.headers["authorization"] = f"Bearer {token}"
         yield request

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import asyncio
+from collections.abc import AsyncIterator, Iterable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from ssl import SSLContext
 from typing import Any
 
 from mesh.agents.agent import Agent
 from mesh.agents.call import Call
-from mesh.agents.extension import AgentsExtension
 from mesh.core.node import CoreNode
 from mesh.gateway.a2a.backend import A2ABackend, Keys
-from mesh.gateway.backends.base import Reply, Turn, parts_of
-from mesh.gateway.base.external_functions import add_function, as_word
+from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, parts_of
+from mesh.gateway.backends.imported import Connection, Failure, Imported
+from mesh.gateway.backends.tool_list import Tool
 from mesh.gateway.base.values import as_parts
+from mesh.gateway.http.outbound import Token, without_secrets
 
+CALLER = "a2a caller"  # in what a conversation has saved: the node on which it began
 TEXT = {
     "type": "object",
     "properties": {"text": {"type": "string"}, "parts": {"type": "array"}},
@@ -24,33 +28,67 @@ TEXT = {
 
 async def import_a2a(
     node: CoreNode, url: str, *, name: str | None = None, namespace: str = "default", keys: Keys | None = None,
-    allow: Iterable[str] = (), token: str = "", tls: SSLContext | None = None,
+    allow: Iterable[str] = (), token: Token = "", tls: SSLContext | None = None, tools: Iterable[str] | None = None,
 ) -> Agent:  # fmt: skip
-    """Offer the skills of the A2A agent at ``url`` as capabilities. Raises ``NoEndpoint``.
+    """Offer the skills of the A2A agent at ``url`` as capabilities. ``Node.import_a2a`` describes the options."""
+    outside = Outside(url, A2ABackend(keys=keys, allow=allow, token=token, tls=tls))
+    return await Imported(node, without_secrets(url), outside.connected).add(name, namespace, "a2a", tools)
 
-    ``A2ABackend`` describes the other options.
-    """
-    backend = A2ABackend(keys=keys, allow=allow, token=token, tls=tls)
-    await backend.register_endpoint(url, url)
-    await backend.connect(url)
-    card = backend.card(url)
-    agent = Agent(as_word(name or card.name), namespace=namespace, type="a2a")
 
-    def calling(skill: str) -> Any:
-        async def run(arguments: dict[str, Any], call: Call) -> Any:
-            reply = await backend.send(url, Turn(_parts(arguments), call.conversation), skill=skill)
-            if reply.error:
-                raise RuntimeError(reply.error)
-            return _value(reply)
+class Outside(Connection):
+    """An A2A agent. It has no session, so one object serves for all connections, and questions outlast them."""
 
-        return run
+    def __init__(self, url: str, backend: A2ABackend) -> None:
+        super().__init__()
+        self._url, self._backend = url, backend
+        self._waiting: dict[tuple[str, str], str] = {}
+        self._has_failed = False  # the next check then asks for more than the card, which is often public
 
-    for skill in card.skills:
-        add_function(
-            agent, skill.id, calling(skill.id), description=skill.description or skill.name, schema=TEXT,
-            tags=tuple(skill.tags),
-        )  # fmt: skip
-    return AgentsExtension.of(node).add(agent)
+    @asynccontextmanager
+    async def connected(self) -> AsyncIterator[Connection]:
+        """Read the card, and use the addresses in it during the block."""
+        self.doubt = asyncio.Event()  # the node may have started again on another loop
+        await self._backend.register_endpoint(self._url, self._url)
+        try:
+            await self._backend.connect(self._url)
+        except NoEndpoint as failed:
+            raise Failure(failed.why) from failed
+        try:
+            yield self
+        finally:
+            await self._backend.close()
+
+    async def tools(self) -> list[Tool]:
+        has_failed, self._has_failed = self._has_failed, False
+        with self._explained():
+            card = await self._backend.read_card(self._url)
+            if has_failed or card.security_requirements or not card.skills:
+                await self._backend.probe(self._url)
+        self.name = card.name
+        return [Tool(each.id, each.description or each.name, TEXT, tags=tuple(each.tags)) for each in card.skills]
+
+    async def call(self, tool: Tool, arguments: dict[str, Any], call: Call) -> Any:
+        # Two callers may choose one id for their conversations. A conversation that moves to another node, as between
+        # gateways, takes along what it has saved.
+        caller = str(call.saved.get(CALLER, call.sender) if isinstance(call.saved, dict) else call.sender)
+        turn, key = Turn(_parts(arguments), call.conversation), (f"{caller} {tool.name}", call.conversation)
+        with self._explained():
+            reply = await self._backend.ask(self._url, turn, tool.name, self._waiting, key)
+        if reply.error:
+            raise RuntimeError(reply.error)
+        if reply.asks and call.conversation and call.saved is None:
+            call.save({CALLER: caller})
+        return _value(reply)
+
+    @contextmanager
+    def _explained(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as failed:
+            if not (cause := self._backend.explain(failed)):
+                raise
+            self._has_failed = True
+            raise Failure(cause) from failed
 
 
 def _parts(arguments: dict[str, Any]) -> Any:

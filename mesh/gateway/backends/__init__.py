@@ -1,7 +1,7 @@
 """Ways to reach an agent, all with the same six methods: on the mesh, in this process, or by A2A.
 
 ``base`` defines their interface, ``remote`` is a conversation over any of them, and ``suite`` has the tests that each
-one passes. Further backends may be defined in any package.
+one passes. Further backends may be defined in any package. ``imported`` makes an agent of a server outside.
 """
 
-__all__ = ["base", "local", "on_mesh", "remote", "suite"]
+__all__ = ["base", "imported", "local", "on_mesh", "remote", "suite"]

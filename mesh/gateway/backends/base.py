@@ -20,7 +20,7 @@ class NoEndpoint(MeshError):
 
     def __init__(self, name: str, why: str = "") -> None:
         super().__init__(f"there is no agent {name!r} to talk to: {why or 'register it first'}")
-        self.name = name
+        self.name, self.why = name, why
 
 
 class NotAMessage(TypeError):

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
+from mesh.gateway.base.values import REQUEST_BYTES_MAX
 from mesh.gateway.http.callers import Caller, Callers, IssuedTokens, bearer_token
 from mesh.gateway.http.tls import Certificates
 
@@ -19,7 +20,7 @@ BUCKETS_MAX = 10_000  # callers whose rate is tracked; the least recent one is d
 class Limits:
     """The limits of one gateway on the size, rate and number of requests. The defaults suit calls that take seconds."""
 
-    body_bytes_max: int = 4 << 20  # bytes in the body of one request
+    body_bytes_max: int = REQUEST_BYTES_MAX  # bytes in the body of one request: 8 MiB, which holds a file of 4 MiB
     requests_per_s: float = 50.0  # of one caller, on average
     burst: int = 200  # of one caller, at once
     open_max: int = 256  # requests and streams of one caller that are not answered yet

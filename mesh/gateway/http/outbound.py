@@ -7,6 +7,7 @@ A name is resolved once, all of its addresses are checked, and only those are di
 from __future__ import annotations
 
 import asyncio
+import functools
 import socket
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
@@ -18,6 +19,7 @@ from urllib.parse import urlsplit
 
 Address: TypeAlias = IPv4Address | IPv6Address
 Resolver: TypeAlias = Callable[[str, int], Awaitable[list[str]]]
+Token: TypeAlias = str | Callable[[], str]  # a bearer token, or a function that returns the current one
 
 PORTS = {"http": 80, "https": 443}
 NAT64 = ip_network("64:ff9b::/96")  # the last four bytes are an IPv4 address
@@ -79,7 +81,7 @@ class Outbound:
         ``tls`` sets the trusted authorities and the client certificate. The default trusts the public authorities.
         """
         limits = http.Limits(max_keepalive_connections=0)  # a pooled one may have been opened for another name
-        inner = http.AsyncHTTPTransport(verify=tls or True, limits=limits, trust_env=False)
+        inner = http.AsyncHTTPTransport(verify=tls or _public_authorities(http), limits=limits, trust_env=False)
         outbound = self
 
         class Checked(http.AsyncBaseTransport):  # type: ignore[name-defined]
@@ -105,6 +107,12 @@ class Outbound:
         return http.AsyncClient(transport=Checked(), follow_redirects=False, trust_env=False, **options)
 
 
+@functools.cache
+def _public_authorities(http: ModuleType) -> Any:
+    """Reading them blocks the event loop, so it is not repeated for each connection."""
+    return http.create_ssl_context(trust_env=False)
+
+
 def own_machine(url: str) -> tuple[str, ...]:
     """Return the host of a URL that the local user gave, if it is an IP address or localhost.
 
@@ -115,6 +123,34 @@ def own_machine(url: str) -> tuple[str, ...]:
         return (str(ip_address(host)),)
     except ValueError:
         return (host,) if host == "localhost" else ()
+
+
+def token_now(token: Token) -> str:
+    """Return the token for a request, without the line end and byte-order mark of the file that it was read from."""
+    text = (token() if callable(token) else token).removeprefix("\ufeff").strip()
+    if not (text.isascii() and text.isprintable()):  # the error of the HTTP library would show it
+        raise ValueError("the token has a line break or a character outside of ASCII: give only the token itself")
+    return text
+
+
+def without_secrets(url: str) -> str:
+    """Return ``url`` for a log: without password and query."""
+    parts = urlsplit(url)
+    return parts._replace(netloc=parts.netloc.rpartition("@")[2], query="", fragment="").geturl()
+
+
+def explain_status(status: int, *, has_token: bool) -> str:
+    """Say what an error status of an imported server means."""
+    if status in (401, 403):
+        return (
+            f"it refuses the token (HTTP {status})" if has_token else f"it refuses access (HTTP {status}): give token="
+        )
+    return f"it answers with HTTP {status}" + (": check the path of the URL" if status in (404, 405) else "")
+
+
+def explain_network(failed: Exception) -> str:
+    """Say what an error of httpx or httpx2 means."""
+    return f"the connection to it failed: {str(failed) or type(failed).__name__}"
 
 
 def is_public(address: Address) -> bool:

@@ -53,6 +53,9 @@ async def test_an_agent_outside_is_in_the_directory(both: Any) -> None:
     async with A2AGateway(access, tokens={TOKEN: Caller("away")}) as gateway:
         with pytest.raises(NoEndpoint):
             await away.import_a2a(f"{gateway.url}/agents/nobody", token=TOKEN)
+        for token, cause in ((TOKEN[::-1], "refuses the token"), ("", "give token=")):  # its card is public
+            with pytest.raises(NoEndpoint, match=cause):
+                await away.import_a2a(f"{gateway.url}/agents/worker", token=token)
         agent = await away.import_a2a(f"{gateway.url}/agents/worker", token=TOKEN, keys=[str(access.id)])
         (listed,) = away.agents("translate")
         assert (listed.name, listed.type, agent.name) == ("worker", "a2a", "worker")
