@@ -73,7 +73,7 @@ class Event(Protocol):
 
 
 def is_answer(event: Event) -> bool:
-    """Whether the event says that a question was answered. Its value is then the answer, and no output of the task."""
+    """Whether this event of a task that was asking brings the answer. Its value is then no output of the task."""
     return event.question is None and event.text.startswith("answered by ")
 
 
@@ -208,7 +208,7 @@ class NodeAccess:
 
         Tasks of older gateways look like those of members here. They come last, so they displace none of its own.
         """
-        found = {}
+        found: dict[str, str] = {}
         for is_open in (True, False):
             listed = await self._engine.list(namespace=self.scope.namespace, is_open=is_open, limit=SEARCHED_MAX)
             found |= {each.id: each.by for each in listed}
