@@ -42,6 +42,9 @@ class Gateways:
     tls_key: Path | None = None
     client_ca: Path | None = None
     no_auth: bool = False
+    hosts: tuple[str, ...] = ()
+    public_url: str | None = None
+    proxies: tuple[str, ...] = ()
 
     @property
     def callers(self) -> Any:
@@ -112,7 +115,10 @@ async def _opened(
 ) -> AsyncIterator[Endpoint]:
     address = getattr(options, kind)
     try:
-        made = gateway(node, address, tokens=callers, no_auth=options.no_auth, tls=tls)
+        made = gateway(
+            node, address, tokens=callers, no_auth=options.no_auth, tls=tls, hosts=options.hosts,
+            public_url=options.public_url, proxies=options.proxies,
+        )  # fmt: skip
     except ValueError as wrong:
         text = str(wrong)
         for call, typed in AS_TYPED.items():
@@ -133,11 +139,14 @@ async def _opened(
 async def serve_stdio(data: Path, namespace: str) -> None:
     """Answer an MCP client on standard input and output, with the agents that the node of ``data`` knows."""
     load("mcp")
-    from mesh.cli.node_access import ControlAccess
+    from mesh.cli.tool_access import ControlToolAccess
     from mesh.gateway.mcp.server import ToolServer
 
     logging.getLogger("mcp").setLevel(logging.ERROR)
-    access = ControlAccess(data, namespace)
+    log = logging.getLogger("gossamer.gateway")  # clients keep standard error, so the ids of tasks outlast this process
+    log.setLevel(logging.INFO)
+    log.addHandler(logging.StreamHandler())
+    access = ControlToolAccess(data, namespace)
     try:
         await ToolServer(lambda _: access, name="gossamer").run_stdio()
     except ControlError as failed:

@@ -11,13 +11,14 @@ from mesh.agents.conversation import Conversation
 from mesh.agents.extension import AgentsExtension
 from mesh.core.node import CoreNode
 from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, remember
-from mesh.gateway.base.mesh_access import NodeAccess, Offer, the_one
+from mesh.gateway.base.mesh_access import NodeAccess, Offer, is_answer, the_one
+from mesh.gateway.base.schemas import Schema
 from mesh.gateway.base.values import to_arguments, to_parts
 from mesh.messaging.content.part import Part
-from mesh.tasks.extension import TasksExtension
 
 if TYPE_CHECKING:
     from mesh.tasks.handle import TaskHandle
+    from mesh.tasks.status import TaskEvent
 
 
 class MeshBackend:
@@ -31,7 +32,7 @@ class MeshBackend:
         self._node, self._namespace = node, namespace
         self._addresses: dict[str, str] = {}
         self._conversations: dict[tuple[str, str], Conversation] = {}
-        self._asking: dict[tuple[str, str], TaskHandle] = {}
+        self._asking: dict[tuple[str, str], tuple[TaskHandle, TaskEvent]] = {}  # with the event that asked
 
     async def register_endpoint(self, name: str, address: str) -> None:
         self._addresses[name] = address
@@ -47,26 +48,26 @@ class MeshBackend:
         await self._offer(address)
         return address
 
+    def _access_to(self, address: str) -> NodeAccess:
+        return NodeAccess(self._node, self._namespace, agent=address.partition("/")[0])
+
     async def _offer(self, address: str) -> Offer:
         agent, _, skill = address.partition("/")
-        offers = await NodeAccess(self._node, self._namespace).offers()
-        found = {name: each for name, each in offers.items() if agent in each.agents}
-        if not found:
+        if not agent or not (offers := await self._access_to(address).offers()):
             raise NoEndpoint(agent, "no node has it, or none that answers")
-        return the_one(found, skill)
+        return the_one(offers, skill)
 
     async def send(self, connection: str, turn: Turn) -> Reply:
-        key = (connection, turn.context)
-        if (task := self._asking.pop(key, None)) is not None:
-            seen = task.known.seq
-            await task.answer(_plain_answer(turn.parts))
-            return await self._follow(task, turn, key, after=seen + 1)
+        key, access = (connection, turn.context), self._access_to(connection)
+        if (asking := self._asking.pop(key, None)) is not None:
+            task, asked = asking
+            await task.answer(_plain_answer(turn.parts), question=asked.text)  # a late one answers no later question
+            return await self._follow(task, turn, key, after=asked.seq)
         offer = await self._offer(connection)
         arguments = to_arguments(turn.parts, offer.arguments, {"context_id": turn.context})
         if offer.is_task:
-            task = await TasksExtension.of(self._node).engine.submit(offer.name, arguments, namespace=self._namespace)
-            return await self._follow(task, turn, key, after=0)
-        options: dict[str, Any] = {"namespace": self._namespace, "agent": connection.partition("/")[0]}
+            return await self._follow(await access.create(offer.name, arguments), turn, key, after=0)
+        options: dict[str, Any] = {"namespace": self._namespace, "agent": access.scope.agent}
         if turn.context:
             options["conversation"] = conversation = self._conversations.get(key) or Conversation()
             remember(self._conversations, key, conversation)
@@ -74,23 +75,27 @@ class MeshBackend:
             async with aclosing(
                 AgentsExtension.of(self._node).call(offer.name, arguments, stream=True, **options)
             ) as items:
-                return Reply.of(await _forward(items, turn.on_part))
+                return Reply.of(await _forward(items, turn.on_part, offer.result))
         value = await AgentsExtension.of(self._node).call(offer.name, arguments, **options)
-        return Reply.of(to_parts(value), value)
+        return Reply.of(to_parts(value, offer.result), value)
 
     async def _follow(self, task: TaskHandle, turn: Turn, key: tuple[str, str], *, after: int) -> Reply:
         """Forward what a task emits, until it has ended or asks a question."""
         parts: list[Part] = []
+        was_asking = after > 0
         async with aclosing(task.events(after)) as events:
-            was_asking = False
             async for event in events:
                 if event.question is not None:
-                    remember(self._asking, key, task)
-                    return Reply.of([Part(text=event.question), *to_parts(event.value)], task, asks=True)
-                if event.value is not None and event.state != "completed" and not was_asking:
+                    was_asking = True
+                    if event.text not in task.known.outcomes:
+                        remember(self._asking, key, (task, event))
+                        return Reply.of([Part(text=event.question), *to_parts(event.value)], task, asks=True)
+                elif was_asking and is_answer(event):
+                    was_asking = False
+                elif event.value is not None and event.state != "completed":
                     parts += await _forward(_each(to_parts(event.value)), turn.on_part)
         value = await task
-        return Reply.of([*parts, *to_parts(value)], task)
+        return Reply.of([*parts, *to_parts(value, await self._access_to(key[0]).result_schema(task))], task)
 
     async def health_check(self, name: str) -> bool:
         agent = self._addresses.get(name, name).partition("/")[0]
@@ -109,11 +114,13 @@ async def _each(parts: list[Part]) -> AsyncIterator[Part]:
         yield part
 
 
-async def _forward(items: AsyncIterator[Any], on_part: Callable[[Part], None] | None) -> list[Part]:
+async def _forward(
+    items: AsyncIterator[Any], on_part: Callable[[Part], None] | None, schema: Schema | None = None
+) -> list[Part]:
     """Collect the items as parts, and pass each to ``on_part`` as it arrives."""
     parts = []
     async for item in items:
-        for part in [item] if isinstance(item, Part) else to_parts(item):
+        for part in to_parts(item, schema):
             parts.append(part)
             if on_part is not None:
                 on_part(part)

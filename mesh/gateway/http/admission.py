@@ -9,7 +9,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from mesh.gateway.http.callers import Caller, Callers
+from mesh.gateway.base.values import REQUEST_BYTES_MAX
+from mesh.gateway.http.callers import Caller, Callers, IssuedTokens, bearer_token
 from mesh.gateway.http.tls import Certificates
 
 BUCKETS_MAX = 10_000  # callers whose rate is tracked; the least recent one is dropped first
@@ -19,7 +20,7 @@ BUCKETS_MAX = 10_000  # callers whose rate is tracked; the least recent one is d
 class Limits:
     """The limits of one gateway on the size, rate and number of requests. The defaults suit calls that take seconds."""
 
-    body_bytes_max: int = 4 << 20  # bytes in the body of one request
+    body_bytes_max: int = REQUEST_BYTES_MAX  # bytes in the body of one request: 8 MiB, which holds a file of 4 MiB
     requests_per_s: float = 50.0  # of one caller, on average
     burst: int = 200  # of one caller, at once
     open_max: int = 256  # requests and streams of one caller that are not answered yet
@@ -57,6 +58,8 @@ class Admission:
         if caller is None and not is_public:
             if self.callers.scheme == Certificates.scheme:
                 raise Refused(403, "your certificate names nobody: it needs a common name")
+            if isinstance(self.callers, IssuedTokens) and not self.callers.is_available and bearer_token(headers):
+                raise Refused(503, "tokens cannot be checked now: their provider does not answer", {"retry-after": "5"})
             raise Refused(401, "send a known token: Authorization: Bearer TOKEN", {"www-authenticate": "Bearer"})
         if caller is not None and self.callers.scheme:
             who = f"caller {caller.name}"
