@@ -15,6 +15,7 @@ import pytest
 
 pytest.importorskip("a2a", reason="needs gossamer[a2a]")
 
+import httpx
 from a2a.client import create_client
 
 from mesh.cli.gateway import main
@@ -62,15 +63,20 @@ async def test_a_gateway_joins_as_the_node_beside_it_did(home: dict[str, str], t
     joined = ("--mesh", "m", "--secret-file", str(secret), "--listen", "127.0.0.1:0", "--no-discovery")
     with running(home, "run", str(program), "ann", *joined) as node:
         ids = []
-        for _ in range(2):
-            with running(home, "gateway", "--a2a", "127.0.0.1:0") as ready:
+        for public in ("http://inner.example", "https://mesh.example:8443/team"):
+            proxied = ("--public-url", public, "--proxy", "10.0.0.0/8") if "team" in public else ()
+            with running(home, "gateway", "--a2a", "127.0.0.1:0", "--host", "inner.example", *proxied) as ready:
                 ids.append(ready["id"])
                 assert (ready["name"], ready["mesh"]) == ("ann-gateway", "m")
-                async with await create_client(ready["a2a"]) as client:
-                    (reply,) = await answers(client, message("tea", skill="translate"))
-                assert reply.parts[0].text == "tea in en"
+                if not proxied:
+                    async with await create_client(ready["a2a"]) as client:
+                        (reply,) = await answers(client, message("tea", skill="translate"))
+                    assert reply.parts[0].text == "tea in en"
                 members = json.loads(gossamer(home, "members", "--json").stdout)  # one node is meant: it has no socket
                 assert {each["id"] for each in members} == {node["id"], ready["id"]}
+                async with httpx.AsyncClient(headers={"host": "inner.example"}, timeout=NEVER_S) as http:
+                    card = await http.get(f"{ready['a2a']}/.well-known/agent-card.json")
+                assert card.json()["supportedInterfaces"][0]["url"].startswith(public)
         assert ids[0] == ids[1], "its cards are signed with the same key"
 
 
