@@ -64,6 +64,10 @@ DOORS = (
     "mesh/cli/stopping.py",  # the time between two signals, also while the loop is blocked
     "mesh/cli/times.py",  # what `--since 1d` means now
     "mesh/gateway/http/tls.py",  # whether a certificate has expired
+    "mesh/gateway/http/token_file.py",  # how long ago a real file has changed
+    "mesh/gateway/http/provider_keys.py",  # how old the keys of a real provider are
+    "mesh/gateway/http/refusal_log.py",  # the rate of a real server's log
+    "mesh/gateway/mcp/transports.py",  # a thread reads the error output of a real process
     "mesh/tasks/values.py", "mesh/tasks/failures.py",  # import the class UUID, and generate none
 )  # fmt: skip
 WORLD_MODULES = frozenset({"time", "uuid", "secrets", "threading", "concurrent", "multiprocessing"})

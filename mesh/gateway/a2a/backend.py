@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import uuid
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import aclosing
 from ssl import SSLContext
@@ -41,6 +40,7 @@ ALGORITHMS = ["EdDSA", "ES256", "ES384", "RS256", "PS256"]
 ANSWER_S = 300.0
 CANCEL_S = 5.0  # how long an abandoned turn waits for the agent to cancel its task
 POLL_S, POLL_MAX_S = 0.05, 2.0  # between questions about a task that is not streamed; the pause doubles
+NO_TASK = "00000000-0000-0000-0000-000000000000"
 OUT_OF_USE = (401, 502, 503, 504)  # statuses that concern every request, and not just one method
 
 log = logging.getLogger("gossamer.gateway")
@@ -111,7 +111,7 @@ class A2ABackend:
     async def probe(self, name: str) -> None:
         """Raise the SDK's error if the agent refuses the token or does not answer. Its card is often public."""
         try:
-            await self._clients[name][0].get_task(GetTaskRequest(id=str(uuid.uuid4())))
+            await self._clients[name][0].get_task(GetTaskRequest(id=NO_TASK))
         except A2AError as failed:
             if _is_out_of_use(failed):
                 raise
@@ -119,7 +119,9 @@ class A2ABackend:
     def explain(self, failed: BaseException) -> str:
         """Say why the agent cannot be reached, or return "" if ``failed`` is an answer of the agent."""
         match failed.__cause__ or failed:
-            case httpx.HTTPStatusError(response=response) if isinstance(failed, A2AClientError):
+            case httpx.HTTPStatusError(response=response) if isinstance(failed, A2AClientError) or _is_out_of_use(
+                failed
+            ):
                 return explain_status(response.status_code, has_token=bool(self._token))
             case httpx.RequestError() as broken:
                 return explain_network(broken)
@@ -202,7 +204,7 @@ async def _exchange(client: Client, request: Any, builder: ReplyBuilder) -> None
         builder.take(await client.get_task(GetTaskRequest(id=builder.task_id, history_length=0)))
 
 
-def _is_out_of_use(failed: Exception) -> bool:
+def _is_out_of_use(failed: BaseException) -> bool:
     cause = failed.__cause__
     if isinstance(cause, httpx.HTTPStatusError):
         return cause.response.status_code in OUT_OF_USE

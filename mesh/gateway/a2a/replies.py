@@ -81,10 +81,10 @@ class ReplyBuilder:
             return Reply(error="the agent said nothing")
         parts = [part for each in self._parts.values() for part in each]
         if self._status is not None:
-            said = [*map(from_a2a, self._status.message.parts)]
+            status_parts = [*map(from_a2a, self._status.message.parts)]
             if self._status.state not in {TaskState.TASK_STATE_COMPLETED, *ASKING, *WORKING}:
-                text = "".join(each.text or "" for each in said)
+                text = "".join(each.text or "" for each in status_parts)
                 return Reply(self._raw, error=text or f"the task is {TaskState.Name(self._status.state)}")
             if self.asks or not parts:
-                parts += said
+                parts += status_parts
         return Reply.of(parts, self._raw, asks=self.asks)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
@@ -32,7 +31,7 @@ log = logging.getLogger("gossamer.gateway")
 
 
 class Failure(Exception):
-    """A server cannot be used. The text says why, and what to do."""
+    """A server cannot be used. The text has the cause."""
 
 
 class SessionLost(Failure):
@@ -61,7 +60,7 @@ class Connection(ABC):
 class Imported:
     """Keeps an agent in step with a server. ``connect`` opens a connection, and ``where`` names the server in errors.
 
-    While the server cannot be used, the agent is "disconnected" and its ``problem`` says why.
+    While the server cannot be used, the agent is "disconnected" and its ``problem`` has the cause.
     """
 
     agent: Agent
@@ -114,7 +113,7 @@ class Imported:
                 continue
             if clock() - began >= PAUSE_MAX_S:
                 pause = PAUSE_S
-            await asyncio.sleep(pause * random.uniform(0.5, 1.0))  # so that the nodes of a mesh do not all come at once
+            await asyncio.sleep(pause)
             pause = min(2 * pause, PAUSE_MAX_S)
 
     async def _follow(self, connection: Connection) -> None:

@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from mesh.transport.address import is_loopback
+from mesh.transport.tasks import start_later
 
 REFRESH_S = 60.0  # older keys are fetched again, in the background
 DOUBT_S = 300.0  # with older keys, as after a quiet time, a request waits ``DOUBT_WAIT_S`` for that fetch
@@ -56,7 +57,7 @@ class ProviderKeys:
     async def refresh(self, wait_s: float = ANSWER_S) -> None:
         """Fetch the keys unless that was just done, and wait at most ``wait_s`` for it."""
         if (self._fetching is None or self._fetching.done()) and time.monotonic() >= self._next_at:
-            self._fetching = asyncio.create_task(self._renew())
+            self._fetching = start_later(self._renew(), "provider keys")
         if wait_s and self._fetching is not None and not self._fetching.done():
             await asyncio.wait([self._fetching], timeout=wait_s)
 

@@ -97,7 +97,7 @@ class TokenFile:
         return self._holders
 
     def _stat(self) -> tuple[tuple[int, ...], float]:
-        """Return what tells versions of the file apart, and when it was changed or removed."""
+        """Return the version of the file, and when it was changed or removed."""
         for each in (self._path, self._path.parent):
             with suppress(OSError):
                 found = each.stat()

@@ -62,7 +62,7 @@ async def _connected(way: Process | Web) -> AsyncIterator[Connection]:
     try:
         async with session.opened(way.open_events(session.end), "legacy"):
             yield session
-    except Exception as failed:  # noqa: BLE001 - the first error says more, unless the token is refused
+    except Exception as failed:  # noqa: BLE001 - the first error is more useful, unless the token is refused
         is_refused = getattr(_origin(failed), "status", 0) in (401, 403)
         raise (await session.explain(failed) if is_refused else first) from None
 
@@ -109,7 +109,8 @@ class Session(Connection):
                 await asyncio.sleep(LISTEN_AGAIN_S)
 
     async def tools(self) -> list[Tool]:
-        found, cursor = [], None
+        found: list[Tool] = []
+        cursor = None
         for _ in range(PAGES_MAX):
             try:
                 if self.has_ended:
@@ -166,7 +167,7 @@ async def _watched(transport: Any, on_end: Callable[[], None]) -> AsyncIterator[
 
 
 class _Watched:
-    """A stream of messages that reports its end. The SDK's client stays open when its server is gone."""
+    """A stream of messages that reports its end. The SDK's client stays open after its server has crashed."""
 
     def __init__(self, stream: Any, on_end: Callable[[], None]) -> None:
         self._stream, self._on_end = stream, on_end

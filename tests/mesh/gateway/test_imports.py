@@ -9,10 +9,11 @@ from typing import Any
 
 import pytest
 
-from mesh import HandlerFailed, Node, NodeId
+from mesh import HandlerFailed, Node, NodeId, ProvidersBusy
 from mesh.gateway.backends.base import NoEndpoint
 from mesh.gateway.http.callers import Caller
 from tests.lan.lan import NEVER_S
+from tests.mesh.cli.fake import eventually
 from tests.mesh.gateway.agents import two_nodes, worker
 
 TOKEN = "0123456789abcdef"
@@ -56,7 +57,8 @@ async def test_an_agent_outside_is_in_the_directory(both: Any) -> None:
         for token, cause in ((TOKEN[::-1], "refuses the token"), ("", "give token=")):  # its card is public
             with pytest.raises(NoEndpoint, match=cause):
                 await away.import_a2a(f"{gateway.url}/agents/worker", token=token)
-        agent = await away.import_a2a(f"{gateway.url}/agents/worker", token=TOKEN, keys=[str(access.id)])
+        tokens = [TOKEN]
+        agent = await away.import_a2a(f"{gateway.url}/agents/worker", token=lambda: tokens[-1], keys=[str(access.id)])
         (listed,) = away.agents("translate")
         assert (listed.name, listed.type, agent.name) == ("worker", "a2a", "worker")
         assert await away.call("translate", {"text": "tea"}) == "tea in en"
@@ -65,6 +67,10 @@ async def test_an_agent_outside_is_in_the_directory(both: Any) -> None:
         assert [each["media_type"] for each in (await away.call("draw", "a dot"))[1:]] == ["image/png"]
         with pytest.raises(HandlerFailed, match="out of tea"):
             await away.call("fail", {"why": "out of tea"})
+        tokens.append(TOKEN[::-1])
+        with pytest.raises((HandlerFailed, ProvidersBusy), match="refuses the token"):
+            await away.call("translate", "tea")
+        await eventually(lambda: away.agents()[0].state == "disconnected", NEVER_S)
 
 
 async def test_a_card_that_another_key_signed_is_refused(both: Any) -> None:

@@ -66,7 +66,7 @@ async def test_a2a_callers_are_known_by_their_certificates(nodes: Any, authority
         for name, skill, said in (("ada", "translate", "tea in en"), ("ann", "hello", "from team-a")):
             http = httpx.AsyncClient(verify=as_client(authority, authority.sign(name)))
             card = (await http.get(f"{url}/.well-known/agent-card.json")).json()
-            assert card["securitySchemes"] == {"certificate": {"mtlsSecurityScheme": {}}}
+            assert card["securitySchemes"] == {"certificate": {"mtlsSecurityScheme": {}, "type": "mutualTLS"}}
             assert card["supportedInterfaces"][0]["url"] == url
             async with await create_client(url, ClientConfig(httpx_client=http)) as client:
                 (reply,) = await answers(client, message("tea" if name == "ada" else "", skill=skill, data={}))
