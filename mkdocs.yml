@@ -89,6 +89,8 @@ nav:
       - A cluster on a LAN: lan-cluster.md
       - A2A: a2a.md
       - MCP: mcp.md
+      - Running a gateway: gateways.md
+      - Agents and tools elsewhere: imports.md
       - pydantic-ai: pydantic-ai.md
       - OpenAI Agents SDK: openai-agents.md
       - LangGraph: langgraph.md

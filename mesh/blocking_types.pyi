@@ -65,6 +65,7 @@ from mesh.tasks.step_options import T as T___
 from mesh.transport.identity import NodeId
 from mesh.work import T
 from os import PathLike
+from pathlib import Path
 from ssl import SSLContext
 from types import TracebackType
 from typing import Any
@@ -408,8 +409,9 @@ class BlockingNode:
         namespace: str = "default",
         keys: Iterable[str] | Mapping[str, Any] | None = None,
         allow: Iterable[str] = ...,
-        token: str = "",
+        token: str | Callable[[], str] = "",
         tls: SSLContext | None = None,
+        tools: Iterable[str] | None = None,
     ) -> Agent: ...
     def import_mcp(
         self,
@@ -418,9 +420,12 @@ class BlockingNode:
         name: str | None = None,
         namespace: str = "default",
         prefix: str = "",
-        token: str = "",
+        token: str | Callable[[], str] = "",
         allow: Iterable[str] = ...,
         tls: SSLContext | None = None,
+        tools: Iterable[str] | None = None,
+        env: Mapping[str, str] | None = None,
+        cwd: str | Path | None = None,
     ) -> Agent: ...
     def remote(
         self, name: str, *, context: str = "", namespace: str = "default", backend: Backend | None = None
