@@ -11,11 +11,15 @@ import sys
 import warnings
 from collections.abc import Callable, Sequence
 from importlib import import_module
-from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec
 from pathlib import Path
 from types import ModuleType
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
+
+if TYPE_CHECKING:
+    from importlib.abc import Loader
+else:
+    Loader = object  # on Python 3.11 ``importlib.abc`` loads twenty modules, for each command
 
 PACKAGES = ("crdt", "sim", "mesh.gateway", "mesh.messaging", "mesh.state")  # whose modules moved into folders
 RENAMED = {  # modules that also have another name now, by package
@@ -86,12 +90,15 @@ class _Old(Loader):
     def __init__(self, new: str) -> None:
         self._new = new
 
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
+
     def exec_module(self, module: ModuleType) -> None:
         warnings.warn(f"{module.__name__} is now {self._new}", DeprecationWarning, stacklevel=2)
         sys.modules[module.__name__] = import_module(self._new)
 
 
-class _Moved(MetaPathFinder):
+class _Moved:
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:

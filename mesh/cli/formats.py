@@ -30,7 +30,7 @@ FORMATS = {
 def in_format(text: str, name: str) -> str | None:
     """``text`` as a node reads the format ``name``, or None if it is no such value."""
     cls, read, _ = FORMATS[name]
-    with suppress(ValueError):
+    with suppress(ValueError, msgspec.ValidationError):
         msgspec.convert(text, cls)
         return text
     if text.isdecimal():  # a model reads it as seconds, and Python might read it as a date

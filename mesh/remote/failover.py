@@ -233,7 +233,7 @@ class Failover:
             pause = min(2 * pause, LOOK_MAX_S)
             some = self.env.rng("client").sample(down, min(len(down), MEMBERS_TRIED_MAX))
             if (other := await self._dial([address for each in some for address in each.addresses], {})) is not None:
-                with suppress(Lost, MeshError, ValueError), closing(other):
+                with suppress(Lost, MeshError, ValueError, msgspec.DecodeError), closing(other):
                     theirs: Changes = from_plain(await anext(other.open(msgspec.msgpack.encode(WatchMesh()))), Changes)
                     if _alive(filter(None, theirs.members.values())) > alive:
                         self._better = [other.link.remote]

@@ -180,7 +180,8 @@ def _may_be_cut_short(task: Task, op: Once) -> bool:
 def recorded_steps_do_not_run_again(task: Task) -> Iterator[str]:
     """No run repeats a step that has returned, whatever its value. Without faults no later run repeats a step that has
     an outcome. The steps in a step that is tried again are exempt."""
-    nested = {inner.name for each in walk(task.job.program) if isinstance(each, Step) for inner in walk(each.body)}
+    steps = [each for each in walk(task.job.program) if isinstance(each, Step)]
+    nested = {inner.name for each in steps for inner in walk(each.body) if hasattr(inner, "name")}
     returned, ended = set(), set()
     for each in task.of("begin", "finish", "outcome"):
         if each.kind == "finish" and each.token:
