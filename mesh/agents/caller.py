@@ -17,7 +17,7 @@ from mesh.agents.errors import NoProvider, ProvidersBusy
 from mesh.agents.large_values import SINCE_VERSION, Transfer, Transfers, fits_message, pack
 from mesh.agents.provider_choice import LIMIT_USUAL, SECOND, Provider, Scheduler
 from mesh.agents.records import Entry, may_call
-from mesh.agents.results import as_type
+from mesh.agents.results import Marked, as_type
 from mesh.agents.values.plain import plain
 from mesh.agents.wire import FULL, INVALID, SENT, Answer, Ask, as_body, handler_name
 from mesh.base.errors import (
@@ -132,7 +132,7 @@ class Caller:
                     tries.full.add(_key(offer))
                     tries.refusals.append(str(answer.value))
                     continue
-                return as_type(self._value(offer, selector, answer), returns, f"the call of {selector.capability!r}")
+                return _result(self._value(offer, selector, answer), answer.is_parts, returns, selector)
             finally:
                 self._transfers.close(transfer)
 
@@ -332,9 +332,10 @@ class Answers:
         return self
 
     async def __anext__(self) -> Any:
-        return as_type(await self._next(), self._returns, f"the call of {self._selector.capability!r}")
+        value, is_parts = await self._next()
+        return _result(value, is_parts, self._returns, self._selector)
 
-    async def _next(self) -> Any:
+    async def _next(self) -> tuple[Any, bool | None]:
         if self._is_over:
             raise StopAsyncIteration
         try:
@@ -342,17 +343,17 @@ class Answers:
                 await self._ask()
             item = await anext(self._items)
             if (conversation := self._selector.conversation) is None and not self._answer.value:
-                return item
+                return item, None
             match item:
+                case [code, item, bool(is_parts)] if self._transfer is not None:
+                    return _received(self._transfer, self._offer) if code == SENT else item, is_parts
                 case [item]:
-                    return item
-                case [] if self._transfer is not None:
-                    return _received(self._transfer, self._offer)
+                    return item, None
                 case [None, saved] if conversation is not None:
                     conversation.saved = saved
                 case _:
                     raise HandlerFailed(self._offer[0], self._offer[2].name, "an item of its answer cannot be read")
-            return await anext(self._items)  # there is none
+            return await anext(self._items), None  # there is none
         except RuntimeError:
             raise  # another read is in progress, and continues
         except Exception as ended:
@@ -405,6 +406,12 @@ class Answers:
         if self._items is not None:
             with suppress(RuntimeError):  # its loop is closed, so there is nothing left to update
                 self._loop.call_soon_threadsafe(self._release, self._answer)
+
+
+def _result(value: Any, is_parts: bool | None, returns: Any, selector: Selector) -> Any:
+    if returns is Marked:
+        return Marked(value, is_parts)
+    return as_type(value, returns, f"the call of {selector.capability!r}")
 
 
 def _received(transfer: Transfer, offer: Offer) -> Any:

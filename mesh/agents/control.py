@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from dataclasses import asdict
-from typing import Annotated, Any
+from typing import Annotated, Any, ClassVar
 
 from msgspec import Meta
 
 from mesh.agents.extension import AgentsExtension
 from mesh.agents.records import AgentRecord, Capability
+from mesh.agents.results import Marked
 from mesh.agents.wire import DRAIN
 from mesh.core.control_request import ControlRequest, ControlStream, Name, Seconds, member
 from mesh.core.node import CoreNode
@@ -53,6 +54,7 @@ class Wanted(ControlRequest, frozen=True):
     on behalf of this node's agents."""
 
     for_clients = delays_stop = True
+    returns: ClassVar[Any] = None
 
     capability: Name
     arguments: Any = None
@@ -71,7 +73,7 @@ class Call(Wanted, frozen=True, tag="call"):
     async def answer(self, node: CoreNode) -> Any:
         return await AgentsExtension.of(node).call(
             self.capability, self.arguments, timeout=self.timeout, retries=self.retries, version=self.version,
-            namespace=self.namespace, agent=self.agent, is_external=self.is_external,
+            namespace=self.namespace, agent=self.agent, is_external=self.is_external, returns=self.returns,
         )  # fmt: skip
 
 
@@ -90,11 +92,23 @@ class CallStream(Wanted, ControlStream, frozen=True, tag="call-stream"):
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         answers = AgentsExtension.of(node).call(
             self.capability, self.arguments, stream=True, version=self.version, namespace=self.namespace,
-            agent=self.agent, is_external=self.is_external,
+            agent=self.agent, is_external=self.is_external, returns=self.returns,
         )  # fmt: skip
         async with aclosing(answers):
             async for item in answers:
                 yield item
+
+
+class MarkedCall(Call, frozen=True, tag="marked-call"):
+    """Like ``Call``, but the answer is a ``Marked``."""
+
+    returns = Marked
+
+
+class MarkedCallStream(CallStream, frozen=True, tag="marked-call-stream"):
+    """Like ``CallStream``, but each item is a ``Marked``."""
+
+    returns = Marked
 
 
 class Drain(ControlRequest, frozen=True, tag="drain"):

@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from mesh.base.errors import Busy
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.messaging.content.received import Request
@@ -24,6 +25,7 @@ from mesh.transport.identity import NodeId
 VALUE_BYTES_MAX = 4 << 20  # as MessagePack: of the arguments of a call, its result, or one item of its stream
 SINCE_VERSION = 2  # of the protocol; an older provider would run the function without its large arguments
 CHUNK_BYTES = 128 << 10
+AGAIN_S = 0.1  # before a result is offered again to a caller that receives too many at once; a guess
 ARGUMENTS, RESULT = "mesh/call-arguments", "mesh/call-result"
 
 
@@ -108,7 +110,13 @@ async def send_result(node: CoreNode, caller: NodeId, transfer: int, value: Any)
         for each in (transfer, *_chunks(raw)):
             yield each
 
-    await node.request(caller, RESULT, items(), timeout=None)
+    while True:
+        try:
+            await node.request(caller, RESULT, items(), timeout=None)
+        except Busy:  # the function has run, so its result waits
+            await asyncio.sleep(AGAIN_S)
+        else:
+            return
 
 
 def _chunks(raw: bytes) -> list[bytes]:

@@ -2,11 +2,28 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NamedTuple
 
 from mesh.agents.errors import UnexpectedResult
 from mesh.agents.values.converter import converter_of
 from mesh.agents.values.hints import type_name
+from mesh.agents.values.plain import plain
+from mesh.messaging.content.part import is_parts
+
+
+class Marked(NamedTuple):
+    """Plain values, and whether they were a ``Part`` or a list of them. None: a node of 457a18f has sent them.
+
+    A call with ``returns=Marked`` returns this.
+    """
+
+    value: Any
+    is_parts: bool | None
+
+
+def marked(value: Any) -> Marked:
+    """What a function has returned or yielded, as it is sent. Raises ``TypeError``."""
+    return Marked(plain(value), is_parts(value))
 
 
 def as_type(value: Any, returns: Any, source: str) -> Any:

@@ -18,10 +18,11 @@ from mesh.agents.large_values import fetch_arguments, fits_message, send_result
 from mesh.agents.parameters import ArgumentsRefused
 from mesh.agents.provider_choice import LIMIT_USUAL
 from mesh.agents.records import Entry, may_call
+from mesh.agents.results import marked
 from mesh.agents.values.plain import plain
 from mesh.agents.waiting import HOLDER
 from mesh.agents.wire import FULL, INVALID, OK, SENT, Answer, Ask, as_body, handler_name
-from mesh.base.errors import AnotherThread
+from mesh.base.errors import AnotherThread, MeshError
 from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
 from mesh.messaging.content.received import Request
@@ -34,6 +35,10 @@ START_WAIT_S = 5.0  # calls wait at most this long for a plain `on_start` functi
 _NO_LOOP = ("no running event loop", "There is no current event loop")  # how asyncio's errors in a thread begin
 
 log = escaping_logger("gossamer.agents")
+
+
+class _NotFetched(Exception):
+    """Large arguments did not arrive. The function did not run, so another provider may be asked."""
 
 
 class Runner:
@@ -137,14 +142,18 @@ class Runner:
                 ask, call, given = await self._read(function, request)
             except ArgumentsRefused as wrong:
                 return as_body(Answer(INVALID, str(wrong), self.running))
-            value = plain(await threads.call(function.call, (), given, thread_ends.append))
+            except _NotFetched as failed:
+                if request.key:  # a refusal would be stored as the answer
+                    raise
+                return as_body(Answer(FULL, str(failed), self.running))
+            value, is_parts = marked(await threads.call(function.call, (), given, thread_ends.append))
             saved = [plain(call.saved)] if call.is_new else None
-            answer = as_body(Answer(OK, value, self.running, saved))
+            answer = as_body(Answer(OK, value, self.running, saved, is_parts))
             # The answer under a key is stored for repeats, so it has to contain the result.
             if not ask.transfer or request.key or fits_message(answer):
                 return answer
             await send_result(self._node, request.sender, ask.transfer, value)
-            return as_body(Answer(SENT, None, self.running, saved))
+            return as_body(Answer(SENT, None, self.running, saved, is_parts))
         finally:
             if thread_ends and not thread_ends[0].done():  # the caller gave up, and the thread still uses the slot
                 thread_ends[0].add_done_callback(lambda _: self._end(function))
@@ -162,15 +171,20 @@ class Runner:
             except ArgumentsRefused as wrong:
                 yield as_body(Answer(INVALID, str(wrong), self.running))
                 return
+            except _NotFetched as failed:
+                yield as_body(Answer(FULL, str(failed), self.running))
+                return
             yield as_body(Answer(OK, bool(ask.transfer) or None, self.running))
             async with aclosing(function.call(**given)) as items:
                 async for item in items:
-                    value = plain(item)
-                    if ask.transfer and not fits_message([value]):
-                        await send_result(self._node, request.sender, ask.transfer, value)
-                        yield []
+                    value, is_parts = marked(item)
+                    if not ask.transfer:
+                        yield [value] if call.conversation else value
+                    elif fits_message(body := [OK, value, is_parts]):
+                        yield body
                     else:
-                        yield [value] if ask.transfer or call.conversation else value
+                        await send_result(self._node, request.sender, ask.transfer, value)
+                        yield [SENT, None, is_parts]
             if call.conversation and call.is_new:
                 yield [None, plain(call.saved)]
         except SystemExit as error:
@@ -179,12 +193,17 @@ class Runner:
             self._end(function)
 
     async def _read(self, function: Function, request: Request[Any]) -> tuple[Ask, Call, dict[str, Any]]:
-        """The body, the call, and the arguments for ``function``. Raises ``ArgumentsRefused``."""
+        """The body, the call, and the arguments for ``function``. Raises ``ArgumentsRefused``, ``_NotFetched``."""
         try:
             ask = msgspec.convert(request.body, Ask)
         except msgspec.ValidationError as wrong:
             raise ArgumentsRefused(f"this is no call of an agent: {wrong}") from None
-        arguments = await fetch_arguments(self._node, request.sender, ask.transfer) if ask.is_large else ask.arguments
+        arguments = ask.arguments
+        if ask.is_large:
+            try:
+                arguments = await fetch_arguments(self._node, request.sender, ask.transfer)
+            except MeshError as failed:
+                raise _NotFetched(f"the agent {self.agent.name!r} could not fetch the arguments: {failed}") from None
         call = Call(request.sender, request.deadline, ask.conversation, ask.saved, ask.observed, ask.interrupted)
         return ask, call, function.parameters.read(arguments, call)
 

@@ -42,14 +42,16 @@ class Answer(msgspec.Struct, array_like=True, frozen=True):
     """The result of a call: ``value`` is the return value, or an error message.
 
     ``running`` is the provider's current number of calls. ``saved`` is a list of one value if the function saved one. A
-    stream's first item is an answer. If its value is True, and in a conversation, each further item is wrapped in a
-    list. An empty list stands for a large item. A list of None and the saved value follows the last one.
+    stream's first item is an answer. If its value is True, each further item is a list of ``code``, ``value`` and
+    ``is_parts``. Otherwise it is the value, which a conversation wraps in a list. A list of None and the saved value
+    follows the last one. For ``is_parts``, see ``Marked``.
     """
 
     code: int
     value: Any = None
     running: int = 0
     saved: list[Any] | None = None
+    is_parts: bool | None = None
 
 
 def as_body(message: Ask | Answer) -> list[Any]:

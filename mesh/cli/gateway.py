@@ -9,12 +9,12 @@ from pathlib import Path
 from typing import Any
 
 from mesh import MembersMissing
+from mesh.base.escaping import escape
 from mesh.cli.gateways import Gateways, prepare
 from mesh.cli.output import EventLines
 from mesh.cli.stopping import handle_signals
 from mesh.cli.up import UpOptions, start_node, stop_node, surface
 from mesh.cli.up import main as run_until_left
-from mesh.cli.values import escape
 from mesh.control.errors import ControlError, Misused
 from mesh.transport.address import host_of
 

@@ -139,14 +139,14 @@ async def _opened(
 async def serve_stdio(data: Path, namespace: str) -> None:
     """Answer an MCP client on standard input and output, with the agents that the node of ``data`` knows."""
     load("mcp")
-    from mesh.cli.tool_access import ControlToolAccess
+    from mesh.cli.node_access import ControlAccess
     from mesh.gateway.mcp.server import ToolServer
 
     logging.getLogger("mcp").setLevel(logging.ERROR)
     log = logging.getLogger("gossamer.gateway")  # clients keep standard error, so the ids of tasks outlast this process
     log.setLevel(logging.INFO)
     log.addHandler(logging.StreamHandler())
-    access = ControlToolAccess(data, namespace)
+    access = ControlAccess(data, namespace)
     try:
         await ToolServer(lambda _: access, name="gossamer").run_stdio()
     except ControlError as failed:

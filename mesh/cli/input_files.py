@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 F = TypeVar("F", bound=Callable[..., Any])
 
 STDIN = "-"
-FILE_BYTES_MAX = 4 << 20  # a request has at most 2 MiB, and UTF-16 takes twice as much
+FILE_BYTES_MAX = 8 << 20  # arguments have at most 4 MiB, and UTF-16 takes twice as much
 
 
 def value_parameters(function: F) -> F:

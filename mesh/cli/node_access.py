@@ -8,47 +8,77 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, Self
 
 import msgspec
 
 from mesh.agents.directory import SPACE
 from mesh.agents.records import Capability
+from mesh.agents.results import Marked
 from mesh.cli.task_details import open_questions
 from mesh.control import data_directories
 from mesh.control.connection import ANSWER_BYTES_MAX, LENGTH, REQUEST_BYTES_MAX, pack, result, unknown_to_node, unpack
 from mesh.control.errors import ControlError, NoNode, Unanswered, UnknownRequest
 from mesh.control.version import own_version
 from mesh.gateway.base.mesh_access import CALL_S, Described, Event, Offer, offers_of
+from mesh.gateway.base.values import with_parts
+from mesh.gateway.mcp.tool_access import Question, TaskInfo
+from mesh.tasks.errors import UnknownTask
 
 
 class ControlAccess:
-    """Implements ``MeshAccess`` over the control socket. Each request uses its own connection."""
+    """Implements ``ToolAccess`` over the control socket. Each request uses its own connection."""
 
-    def __init__(self, data: Path, namespace: str = "default") -> None:
-        self._data, self._namespace = data, namespace
+    def __init__(self, data: Path, namespace: str = "default", agent: str = "") -> None:
+        self._data, self._namespace, self._agent = data, namespace, agent
+
+    def for_agent(self, agent: str) -> Self:
+        return type(self)(self._data, self._namespace, agent)
 
     async def offers(self) -> dict[str, Offer]:
         found = await self._ask("agents", namespace=self._namespace)
-        agents = [each for each in found if not each["stale"] and each["state"] == "active"]
+        active = (each for each in found if not each["stale"] and each["state"] == "active")
+        agents = [each for each in active if self._agent in ("", each["name"])]
         return offers_of(_described(agents, "tasks"), is_task=True) | offers_of(_described(agents, "capabilities"))
 
-    async def call(self, name: str, arguments: Any) -> Any:
-        return await self._ask("call", capability=name, arguments=arguments, namespace=self._namespace, timeout=CALL_S)
+    async def call(self, name: str, arguments: Any) -> Marked:
+        fields = {"capability": name, "timeout": CALL_S, **self._fields(arguments)}
+        try:
+            return Marked(*await self._ask("marked-call", **fields))
+        except UnknownRequest:  # a node of 457a18f
+            return Marked(await self._ask("call", **fields), None)
 
-    def stream(self, name: str, arguments: Any) -> AsyncGenerator[Any, None]:
-        return self._stream("call-stream", capability=name, arguments=arguments, namespace=self._namespace)
+    async def stream(self, name: str, arguments: Any) -> AsyncGenerator[Marked, None]:
+        fields = {"capability": name, **self._fields(arguments)}
+        try:
+            async with aclosing(self._stream("marked-call-stream", **fields)) as items:
+                async for item in items:
+                    yield Marked(*item)
+        except UnknownRequest:
+            async with aclosing(self._stream("call-stream", **fields)) as items:
+                async for item in items:
+                    yield Marked(item, None)
 
     async def submit(self, name: str, arguments: Any) -> str:
-        return str((await self._ask("task-submit", name=name, arguments=arguments, namespace=self._namespace))["id"])
+        do = "task-submit-2" if self._agent else "task-submit"
+        return str((await self._ask(do, name=name, **self._fields(arguments)))["id"])
+
+    def _fields(self, arguments: Any) -> dict[str, Any]:
+        return {"arguments": arguments, "namespace": self._namespace, "agent": self._agent or None}
 
     async def events(self, id: str, after: int = 0) -> AsyncGenerator[Event, None]:
         async with aclosing(self._stream("task-watch", id=id, after=after)) as events:
             async for event in events:
-                yield SimpleNamespace(**{"question": None, **event})  # an older node sends none
+                yield SimpleNamespace(**{"question": None, "is_parts": None, **event})  # an older node sends neither
+
+    async def info(self, id: str) -> TaskInfo:
+        task = await self._ask("task-show", id=id)
+        if task["namespace"] != self._namespace:
+            raise UnknownTask(id)
+        return TaskInfo(task["name"], task.get("agent") or "", [*map(_question, open_questions(task))])
 
     async def questions(self, id: str) -> list[str]:
-        return [each["name"] for each in open_questions(await self._ask("task-show", id=id))]
+        return [each.name for each in (await self.info(id)).questions]
 
     async def answer(self, id: str, value: Any, question: str | None = None) -> None:
         await self._ask("task-answer", id=id, value=value, question=question)
@@ -96,6 +126,11 @@ class ControlAccess:
             raise ControlError("the node went away while it was asked", "start it again: gossamer up") from None
         finally:
             writer.close()
+
+
+def _question(fields: dict[str, Any]) -> Question:
+    data = with_parts(fields["data"], fields.get("is_parts"))
+    return Question(fields["name"], fields.get("text", fields["name"]), data, fields.get("schema"))
 
 
 def _described(agents: list[dict[str, Any]], what: str) -> Iterator[Described]:

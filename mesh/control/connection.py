@@ -34,7 +34,7 @@ from mesh.control.version import own_version
 if TYPE_CHECKING:
     from typing import Self
 
-REQUEST_BYTES_MAX = 2 << 20  # above the largest value that may be replicated
+REQUEST_BYTES_MAX = 5 << 20  # above the 4 MiB that the arguments of a call may have
 ANSWER_BYTES_MAX = 256 << 20  # a whole space, dumped
 LENGTH = struct.Struct(">I")
 READS = frozenset((

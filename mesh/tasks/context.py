@@ -14,6 +14,7 @@ from mesh.agents.task_function import BaseTaskContext
 from mesh.base import durations
 from mesh.base.loggers import escaping_logger
 from mesh.core.blocking import Blocking
+from mesh.messaging.content.part import is_parts
 from mesh.tasks import operations, submission, values
 from mesh.tasks.attempt import STEP, Attempt
 from mesh.tasks.child_handle import ChildHandle
@@ -26,6 +27,7 @@ from mesh.tasks.name_reuse import digest_of
 from mesh.tasks.operations import Step
 from mesh.tasks.progress import ProgressReports
 from mesh.tasks.replay import Operation
+from mesh.tasks.status import Status
 from mesh.tasks.step_options import DEFAULT, Policy, StepOptions, policy_of
 from mesh.tasks.submission import Submission, encoded
 
@@ -329,7 +331,9 @@ class TaskContext(BaseTaskContext):
                 f"{BACKLOG_BYTES_MAX} bytes of the task {self.id} wait for its keepers, so nothing was emitted; "
                 "`await ctx.checkpoint(…)` now and then waits for them"
             )
-        self._report(lambda reports: reports.emit_text(value) if type(value) is str else reports.emit(raw))
+        self._report(
+            lambda reports: reports.emit_text(value) if type(value) is str else reports.emit(raw, is_parts(value))
+        )
 
     def _report(self, report: Callable[[Any], None]) -> None:
         attempt = self._attempt
@@ -440,6 +444,11 @@ class _Answer(Coroutine[Any, Any, Any]):
 
     def close(self) -> None:
         self._pending.close()
+
+
+def status_of(context: TaskContext) -> Status:
+    """The status of a running task, as its owner has it. For the gateways, which must not change it."""
+    return context._attempt.status
 
 
 def _unnamed() -> str:

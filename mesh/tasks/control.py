@@ -197,6 +197,7 @@ def _event_fields(node: CoreNode, task: TaskHandle, event: TaskEvent) -> dict[st
         "epoch": event.epoch,
         "node": _name(node, event.node),
         "value": event.value,
+        "is_parts": event.is_parts,
         "provisional": task.known.is_provisional and event.seq >= task.known.seq,
     }
 
@@ -246,7 +247,7 @@ def task_fields(node: CoreNode, task: TaskHandle) -> dict[str, Any]:
         "id": task.id, "name": status.task.name, "namespace": status.task.namespace, "state": task.state,
         "progress": status.progress, "text": status.text, "question": task.question,
         "data": status.question and status.question.data, "reason": task.reason, "result": status.result,
-        "error": status.error, "parent": status.parent,
+        "error": status.error, "parent": status.parent, "agent": status.task.agent,
         "attempts": [
             {"error": each.error, "at_ms": each.at_ms, "step": each.step, "traceback": each.traceback}
             for each in status.attempts
@@ -256,7 +257,8 @@ def task_fields(node: CoreNode, task: TaskHandle) -> dict[str, Any]:
         "ended_ms": status.ended_ms, "events": status.seq, "epoch": status.epoch[0],
         "node": _name(node, status.epoch[1]), "provisional": status.is_provisional,
         "questions": [
-            {"name": each.name, "text": each.text or each.name, "data": each.data, "schema": each.returns}
+            {"name": each.name, "text": each.text or each.name, "data": each.data, "schema": each.returns,
+             "is_parts": each.is_parts}
             for each in status.open_questions
         ],
         "unresolved": sorted(status.begun.difference(steps)) if can_resolve else [],

@@ -2,6 +2,7 @@
 
 An entry is an array that begins with its tag. Readers skip tags and trailing fields that they do not know, so a new
 field goes at the end. ``stored`` is one encoded value (``values``), or a reference to a large one.
+``is_parts``: whether that value was a ``Part`` or a list of them; None if 457a18f wrote the entry.
 """
 
 from __future__ import annotations
@@ -157,6 +158,7 @@ class Asked(Entry, frozen=True, tag="asked"):
     timeout_ms: int = 0
     text: str = ""
     at_ms: int = 0
+    is_parts: bool | None = None
 
     @property
     def data(self) -> Any:
@@ -170,6 +172,7 @@ class Answered(Entry, frozen=True, tag="answered"):
     stored: Raw
     by: str = ""
     id: str = ""
+    is_parts: bool | None = None
 
 
 class AnswerSeen(Entry, frozen=True, tag="seen"):
@@ -308,6 +311,7 @@ class Progress(Entry, frozen=True, tag="news"):
     progress: float | None = None
     text: str | None = None
     stored: Raw = NOTHING
+    is_parts: bool | None = None
 
 
 class AttemptFailed(Entry, frozen=True, tag="attempt"):
@@ -345,6 +349,7 @@ class Ended(Entry, frozen=True, tag="ended"):
     keep_ms: int = 0  # in place of that of its start
     step: str = ""  # as in ``AttemptFailed``
     traceback: str = ""
+    is_parts: bool | None = None
 
 
 class Requested(Entry, frozen=True, tag="requested"):

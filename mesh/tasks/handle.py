@@ -18,6 +18,7 @@ from mesh.base.durations import seconds
 from mesh.base.errors import Closed, MeshError
 from mesh.core.extension import Spawn
 from mesh.keepers.errors import KeepersUnreachable, UnknownBlob, UnknownRecord
+from mesh.messaging.content.part import is_parts
 from mesh.tasks import values
 from mesh.tasks.entries import Answered, Command, Requested, Resolved, large_of, shown, with_stored
 from mesh.tasks.errors import NotAsked, TaskCanceled, TaskFailed, UnknownTask
@@ -348,7 +349,7 @@ class TaskHandle(Generic[Result]):
             )
         if question is None:
             raise NotAsked(self.id)
-        answer = Answered(question, Raw(raw), self._by(by), self._tasks.new_id())
+        answer = Answered(question, Raw(raw), self._by(by), self._tasks.new_id(), is_parts(value))
         if (asked := status.questions.get(question)) is None:
             raise NotAsked(self.id, f"it has not asked {question!r:.200}")
         try:

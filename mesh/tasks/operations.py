@@ -13,6 +13,7 @@ from msgspec import Raw
 
 from mesh.agents.values.hints import Unresolved
 from mesh.base.loggers import escaping_logger
+from mesh.messaging.content.part import is_parts
 from mesh.tasks import failures, values
 from mesh.tasks.attempt import STEP, Attempt
 from mesh.tasks.entries import (
@@ -266,6 +267,7 @@ async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, retu
     """Ask a question, or replay it. Raises ``TimeoutError``."""
     name, loop = operation.name, asyncio.get_running_loop()
     stored = Raw(encoded(data, f"the data of the question {name!r}"))
+    has_parts = is_parts(data)
     text = "" if text == name else str(text).encode(errors="replace").decode()[:QUESTION_CHARS_MAX]
     try:
         schema = None if returns is None else values.answer_schema(returns)
@@ -277,8 +279,9 @@ async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, retu
         at_ms = attempt.own.wall_ms()
         if asked is None and timeout is not None:
             ends, timeout_ms = loop.time() + timeout, round(timeout * 1000)
-            asked = Asked(name, stored, schema, await attempt.own.clock.now_ms() + timeout_ms, timeout_ms, text, at_ms)
-        await attempt.write(operation, asked or Asked(name, stored, schema, text=text, at_ms=at_ms))
+            until_ms = await attempt.own.clock.now_ms() + timeout_ms
+            asked = Asked(name, stored, schema, until_ms, timeout_ms, text, at_ms, has_parts)
+        await attempt.write(operation, asked or Asked(name, stored, schema, text=text, at_ms=at_ms, is_parts=has_parts))
         if ends is None and asked is not None and asked.until_ms is not None:
             ends = await _loop_time(attempt, operation, asked.until_ms, asked.timeout_ms)
         seconds = None if ends is None else ends - loop.time()

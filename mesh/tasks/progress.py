@@ -40,10 +40,10 @@ class ProgressReports:
         self._chars += len(text)
         self._flush_at(self._loop.time() + JOINED_S)
 
-    def emit(self, stored: bytes) -> None:
+    def emit(self, stored: bytes, is_parts: bool) -> None:
         """An event of its own."""
         self.flush()
-        self._journal.add(Progress(stored=Raw(stored)))
+        self._journal.add(Progress(stored=Raw(stored), is_parts=is_parts))
 
     def _flush_at(self, when: float) -> None:
         if self._timer is None or when < self._timer.when():

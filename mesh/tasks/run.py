@@ -19,6 +19,7 @@ from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.keepers.errors import KeepersUnreachable, UnknownRecord
+from mesh.messaging.content.part import is_parts
 from mesh.tasks import failures, values
 from mesh.tasks.attempt import CATCH_UP_S, CLEANUP_S, SLOW_WRITE_S, Attempt
 from mesh.tasks.children import Children
@@ -249,7 +250,8 @@ class Run:
             error = attempt.forgotten.error()
         if error is None:
             try:
-                return Ended("completed", now_ms, Raw(encoded(main.result(), "the result of the task")))
+                stored = Raw(encoded(main.result(), "the result of the task"))
+                return Ended("completed", now_ms, stored, is_parts=is_parts(main.result()))
             except UnfitValue as wrong:
                 error = wrong
         self._owes_cleanup = attempt.why == "timeout" and self.status.tries < function.retries

@@ -82,6 +82,7 @@ class TaskEvent:
 
     ``value`` is what the task emitted. ``text`` is the progress text, the name of a step or question, or the reason for
     a change of state. If the event asks a question, ``question`` is its text and ``value`` is its data.
+    ``is_parts``: whether ``value`` was a ``Part`` or a list of them, or None if that is not recorded.
     """
 
     seq: int
@@ -92,6 +93,7 @@ class TaskEvent:
     text: str = ""
     value: Any = None
     question: str | None = None
+    is_parts: bool | None = field(default=None, repr=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +107,7 @@ class Attempt:
 
 
 Settling: TypeAlias = StepCompleted | StepFailed | Answered | TimedOut | TimerFired | ChildCreated | Joined
+Valued: TypeAlias = Progress | Asked | Answered | Ended  # entries whose event has their value
 
 
 class Outcome(NamedTuple):
@@ -517,7 +520,7 @@ class Status:
             case Progress():
                 self.progress = self.progress if entry.progress is None else entry.progress
                 self.text = self.text if entry.text is None else entry.text
-                self._event(self.text, entry.stored)
+                self._event(self.text, entry)
             case Filled():
                 self.filled[entry.name] = entry.stored
             case StateChanged(state="recovering"):
@@ -573,7 +576,7 @@ class Status:
     def _apply_command(self, command: Command) -> None:
         match command:
             case Answered(name=name, by=by):
-                self._settle(name, command, f"answered by {by}" if by else "", command.stored)
+                self._settle(name, command, f"answered by {by}" if by else "", command)
             case Resolved(name=name):
                 self.outcomes.pop(name, None)
                 self.cancelled.pop(name, None)
@@ -617,7 +620,7 @@ class Status:
             self.progress = 1.0
         elif entry.state == "failed":
             self.attempts.append(Attempt(entry.error, entry.at_ms, entry.step, entry.traceback))
-        self._event(entry.error, entry.stored)
+        self._event(entry.error, entry)
 
     def _retry(self) -> None:
         assert self.end is not None
@@ -647,7 +650,7 @@ class Status:
         operation: str,
         entry: Settling,
         text: str | None,
-        stored: Raw = NOTHING,
+        answer: Answered | None = None,
     ) -> None:
         """The first outcome counts. ``text``: of its event; None: it has none."""
         if operation in self.outcomes:
@@ -657,7 +660,7 @@ class Status:
         self.failed_tries.pop(operation, None)
         self.deaths, self.silent, self.releases = 0, (), 0
         if text is not None:
-            self._work_event(text, stored)
+            self._work_event(text, answer)
 
     def _clear(self, entry: Cleared) -> None:
         operation = entry.operation
@@ -689,20 +692,21 @@ class Status:
     # -- events ------------------------------------------------------------------------------------------------------
 
     def _event(
-        self, text: str = "", stored: Raw = NOTHING, state: State | None = None, question: str | None = None
+        self, text: str = "", entry: Valued | None = None, state: State | None = None, question: str | None = None
     ) -> None:
         self.seq += 1
         if self.events is not None:
             state = state or self.state
-            self.events.append(TaskEvent(self.seq, state, self.progress, *self.epoch, text, stored, question))
+            stored, is_parts = (NOTHING, None) if entry is None else (entry.stored, entry.is_parts)
+            self.events.append(TaskEvent(self.seq, state, self.progress, *self.epoch, text, stored, question, is_parts))
 
     def _question_event(self, asked: Asked) -> None:
-        self._event(asked.name, asked.stored, question=asked.text or asked.name)
+        self._event(asked.name, asked, question=asked.text or asked.name)
 
-    def _work_event(self, text: str, stored: Raw = NOTHING) -> None:
+    def _work_event(self, text: str, answer: Answered | None = None) -> None:
         """The event of one operation. A question that is still open follows it, so that "waiting_input" comes with the
         question."""
         question = self.question if self.waits and self.state == "waiting_input" else None
-        self._event(text, stored, None if question is None else "processing")
+        self._event(text, answer, None if question is None else "processing")
         if question is not None:
             self._question_event(question)

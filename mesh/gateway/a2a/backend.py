@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import aclosing
 from ssl import SSLContext
@@ -19,6 +18,7 @@ from a2a.utils.signing import SignatureVerificationError, create_signature_verif
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from jwt.exceptions import InvalidKeyError
 
+from mesh.base.loggers import escaping_logger
 from mesh.gateway.a2a.cards import BINDINGS
 from mesh.gateway.a2a.parts import to_a2a
 from mesh.gateway.a2a.replies import ReplyBuilder
@@ -43,7 +43,7 @@ POLL_S, POLL_MAX_S = 0.05, 2.0  # between questions about a task that is not str
 NO_TASK = "00000000-0000-0000-0000-000000000000"
 OUT_OF_USE = (401, 502, 503, 504)  # statuses that concern every request, and not just one method
 
-log = logging.getLogger("gossamer.gateway")
+log = escaping_logger("gossamer.gateway")
 
 Keys = Iterable[str] | Mapping[str, Any]
 

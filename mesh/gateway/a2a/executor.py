@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from dataclasses import replace
 from typing import Any
 
@@ -25,6 +24,7 @@ from a2a.types import (
 )
 
 from mesh.agents.agent import HERE, Agent
+from mesh.base.loggers import escaping_logger
 from mesh.gateway.a2a.cards import own_card
 from mesh.gateway.a2a.parts import to_a2a
 from mesh.gateway.a2a.raw import ENVELOPE, Envelope, fragments, packed, read_envelope, unpacked
@@ -32,17 +32,18 @@ from mesh.gateway.a2a.request_info import CallerUser
 from mesh.gateway.a2a.task_view import ASKING, ENDED, add_message, apply_event
 from mesh.gateway.base.external_functions import as_word
 from mesh.gateway.base.task_owners import origin_in
-from mesh.gateway.base.values import to_parts
+from mesh.gateway.base.values import to_parts, with_parts
 from mesh.gateway.http.callers import Caller
 from mesh.messaging.content.part import Part
-from mesh.tasks.context import TaskContext
+from mesh.tasks.context import TaskContext, status_of
+from mesh.tasks.entries import Answered
 from mesh.tasks.errors import Fatal
 from mesh.tasks.extension import TasksExtension
 from mesh.transport.tasks import start_later
 
 CANCEL_S = 4.0  # time for an executor's ``cancel``; a gateway waits a little longer for the end of the task
 
-log = logging.getLogger("gossamer.gateway")
+log = escaping_logger("gossamer.gateway")
 
 
 class A2AExecutorAgent(Agent):
@@ -89,7 +90,7 @@ class _Turns:
         try:
             return await self._turns(message, envelope)
         except asyncio.CancelledError:
-            if self._ctx._attempt.status.request.do == "cancel":  # else the task only moves to another node
+            if status_of(self._ctx).request.do == "cancel":  # else the task only moves to another node
                 await self._cancel()
             raise
         finally:
@@ -108,9 +109,12 @@ class _Turns:
             asked = TaskStatusUpdateEvent(
                 task_id=ctx.id, context_id=queue.current.context_id, status=queue.current.status
             )
-            answer = await ctx.ask(get_message_text(asked.status.message) or "?", packed(asked), name=f"turn {turn}")
+            name = f"turn {turn}"
+            answer = await ctx.ask(get_message_text(asked.status.message) or "?", packed(asked), name=name)
             turn += 1
             if (message := unpacked(answer)) is None:
+                entry = status_of(ctx).outcomes[name].entry
+                answer = with_parts(answer, isinstance(entry, Answered) and entry.is_parts)
                 await self._execute(_user(to_parts(answer)), Envelope())
             else:
                 await self._execute(message, read_envelope(answer.get(ENVELOPE)))
@@ -146,7 +150,7 @@ class _Turns:
             state={"headers": {}, **envelope.state}, tenant=envelope.tenant,
             requested_extensions={*envelope.extensions},
         )  # fmt: skip
-        if (origin := origin_in(self._ctx._attempt.status.task.about)) is not None and not origin.is_anonymous:
+        if (origin := origin_in(status_of(self._ctx).task.about)) is not None and not origin.is_anonymous:
             call.user = CallerUser(Caller(origin.caller, origin.namespace))
         current = self._queue.current
         task = Task.FromString(current.SerializeToString()) if self._queue.has_task else None

@@ -23,8 +23,7 @@ from mesh.gateway.a2a.streams import PREFIX, StreamsExtension
 from mesh.gateway.a2a.task_view import CONTROL, View
 from mesh.gateway.a2a.tasks import Tasks, a2a_errors, snapshot
 from mesh.gateway.base.mesh_access import Offer
-from mesh.gateway.base.schemas import Schema
-from mesh.gateway.base.values import parts_in, to_reply
+from mesh.gateway.base.values import parts_in, to_reply, with_parts
 from mesh.gateway.http.outbound import NotAllowed, Outbound
 from mesh.messaging.content.part import Part
 
@@ -100,9 +99,10 @@ class Handler(RequestHandler):
             async with self._conversation(context, context_id) as conversation:
                 if offer.streams:
                     async with aclosing(info.access.stream(offer.name, arguments, conversation)) as items:
-                        parts = _joined([item async for item in items], offer.result)
+                        parts = _joined([with_parts(*item, offer.result) async for item in items])
                 else:
-                    parts = to_reply(await info.access.call(offer.name, arguments, conversation), offer.result)
+                    answer = await info.access.call(offer.name, arguments, conversation)
+                    parts = to_reply(with_parts(*answer, offer.result))
         return Message(
             message_id=info.name_for("answer", params.message.message_id), context_id=context_id, role=Role.ROLE_AGENT,
             parts=[to_a2a(each) for each in parts],
@@ -239,10 +239,10 @@ def _has_executor_begun(view: View) -> bool:
     return view.has_executor_event or view.is_asking
 
 
-def _joined(items: list[Any], schema: Schema) -> list[Part]:
+def _joined(items: list[Any]) -> list[Part]:
     """Return the items of a stream as one message: one text, its parts, or a list as data."""
     if all(isinstance(each, str) for each in items):
         return [Part(text="".join(items))]
-    if any(parts_in(each, schema) for each in items):
-        return [part for each in items for part in to_reply(each, schema)]
+    if any(map(parts_in, items)):
+        return [part for each in items for part in to_reply(each)]
     return [Part(data=items)]

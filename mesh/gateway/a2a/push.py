@@ -7,7 +7,6 @@ event is sent to it only once, until it answers. Other targets of the task do no
 from __future__ import annotations
 
 import asyncio
-import logging
 from contextlib import aclosing, suppress
 from hashlib import blake2b
 from typing import Any
@@ -19,6 +18,7 @@ from a2a.utils.proto_utils import to_stream_response
 from google.protobuf.json_format import MessageToDict
 
 from mesh.base.errors import MeshError
+from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
 from mesh.gateway.a2a.push_targets import KEY, PushTargets
 from mesh.gateway.a2a.questions import note_shown
@@ -34,7 +34,7 @@ POLL_S = 5.0  # how often the set of live gateways is checked
 TRIES_S = (1.0, 3.0, 9.0, 27.0, *(60.0,) * 9)  # pauses before a push that failed is sent again
 PRUNE_S = 600.0  # how often the targets of expired tasks are removed
 
-log = logging.getLogger("gossamer.gateway")
+log = escaping_logger("gossamer.gateway")
 
 
 class Push:

@@ -8,7 +8,8 @@ import msgspec
 from a2a.types import Message, Task, TaskArtifactUpdateEvent, TaskStatusUpdateEvent
 from google.protobuf.message import DecodeError
 
-RAW = "$a2a"
+from mesh.gateway.base.values import RAW
+
 MESSAGE = "a2a_message"  # a parameter of this name gets the whole message
 ENVELOPE = "a2a_envelope"  # the rest of its request: a parameter, a key beside an answer, and the note of a cancel
 FRAGMENT_BYTES = 90 << 10  # an event of a task has at most 96 KiB

@@ -16,6 +16,7 @@ from a2a.helpers import new_text_message
 from a2a.types import Artifact, Task, TaskArtifactUpdateEvent, TaskState, TaskStatusUpdateEvent
 from a2a.utils.errors import TaskNotCancelableError, TaskNotFoundError
 
+from mesh.agents.results import Marked
 from mesh.base.errors import MeshError, NoHandler, UnknownMember
 from mesh.core.extension import Context, Extension
 from mesh.gateway.a2a.parts import to_a2a
@@ -23,7 +24,7 @@ from mesh.gateway.a2a.task_view import ENDED, OUTPUT, apply_event, status
 from mesh.gateway.a2a.tasks import a2a_errors
 from mesh.gateway.base.schemas import Schema
 from mesh.gateway.base.task_owners import Origin, Scope
-from mesh.gateway.base.values import to_reply
+from mesh.gateway.base.values import to_reply, with_parts
 from mesh.messaging.content.received import Request
 
 PREFIX, REQUEST = "stream-", "mesh/a2a-stream"
@@ -59,9 +60,9 @@ class _Stream:
     def is_over(self) -> bool:
         return self.task.status.state in ENDED
 
-    def add(self, item: Any, schema: Schema) -> Any:
+    def add(self, item: Any) -> Any:
         """Return the update for an item."""
-        artifact = Artifact(artifact_id=OUTPUT, parts=[to_a2a(each) for each in to_reply(item, schema)])
+        artifact = Artifact(artifact_id=OUTPUT, parts=[to_a2a(each) for each in to_reply(item)])
         update = TaskArtifactUpdateEvent(
             task_id=self.task.id, context_id=self.task.context_id, artifact=artifact, append=self.output_bytes > 0
         )
@@ -93,7 +94,7 @@ class StreamsExtension(Extension):
         context.serve(REQUEST, self._on_request)
 
     async def run(
-        self, scope: Scope, context_id: str, items: AsyncGenerator[Any, None], schema: Schema
+        self, scope: Scope, context_id: str, items: AsyncGenerator[Marked, None], schema: Schema
     ) -> AsyncGenerator[Any, None]:
         """Yield a new task, each item as a part of its artifact, and its end. ``schema`` is that of an item."""
         id = f"{PREFIX}{str(self.context.id)[:NODE_CHARS]}-{self._rng.getrandbits(80):020x}"
@@ -111,7 +112,7 @@ class StreamsExtension(Extension):
                     except (MeshError, TimeoutError) as failed:  # a cancel is a timeout, and has ended it already
                         stream.end(TaskState.TASK_STATE_FAILED, str(failed))
                     else:
-                        yield stream.add(item, schema)
+                        yield stream.add(with_parts(*item, schema))
             yield TaskStatusUpdateEvent(task_id=id, context_id=context_id, status=task.status)
         finally:
             stream.end(TaskState.TASK_STATE_CANCELED, "its connection was closed")
@@ -148,7 +149,7 @@ class StreamsExtension(Extension):
         return Found(stream.task.SerializeToString(), was_over)
 
 
-async def _next(stream: _Stream, items: AsyncGenerator[Any, None]) -> Any:
+async def _next(stream: _Stream, items: AsyncGenerator[Marked, None]) -> Marked:
     try:
         async with asyncio.timeout(None) as stream.waiting:
             return await anext(items)

@@ -19,9 +19,9 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from mesh.gateway.a2a.parts import to_a2a
 from mesh.gateway.a2a.raw import Fragments, unpacked
-from mesh.gateway.base.mesh_access import is_answer
+from mesh.gateway.base.mesh_access import is_answer, value_of
 from mesh.gateway.base.schemas import Schema
-from mesh.gateway.base.values import to_parts
+from mesh.gateway.base.values import result_refusal, to_parts
 from mesh.messaging.content.part import Part
 
 STATES = {
@@ -89,7 +89,7 @@ class View:
         if value is None and event.value is not None:
             updates = []
         elif self.has_executor_event or raw is not None:
-            updates = self._executor(event, value, raw)
+            updates = self._executor(event, raw)
         elif was_asking and event.state == "waiting_input":
             updates = self._artifacts(event) if event.value is not None and event.question is None else []
         else:
@@ -105,11 +105,11 @@ class View:
                 each.metadata[CONTROL] = self._phase(event)
         return updates
 
-    def _executor(self, event: Any, value: Any, raw: Any) -> list[Any]:
+    def _executor(self, event: Any, raw: Any) -> list[Any]:
         """Apply an event of a task with an ``AgentExecutor``, which reports the task's state itself."""
         is_first, self.has_executor_event = not self.has_executor_event, True
         if is_answer(event) and (isinstance(raw, Message) or (raw is None and self.takes_answer)):
-            add_message(self._task, self._message(Role.ROLE_USER, to_parts(value)) if raw is None else raw)
+            add_message(self._task, self._message(Role.ROLE_USER, to_parts(value_of(event))) if raw is None else raw)
             return [self._reach(TaskState.TASK_STATE_WORKING)]
         if isinstance(raw, Message):
             self.message, raw.context_id = raw, self._ids["context_id"]
@@ -155,7 +155,10 @@ class View:
         updates = []
         is_answered = was_asking and is_answer(event)
         if was_asking and not self.is_asking:
-            self._close_question(event.value if is_answered else None)
+            self._close_question(value_of(event) if is_answered else None)
+        if event.state == "completed" and (refusal := result_refusal(event.value, self._task.id)):
+            self.state = TaskState.TASK_STATE_FAILED
+            return [self._status(self._message(Role.ROLE_AGENT, [Part(text=refusal)]))]
         if event.value is not None and not self.is_asking and not is_answered:
             updates = self._artifacts(event)
         message = None if was_asking and not self.is_over else self._status_message(event)
@@ -174,7 +177,7 @@ class View:
             history = self._task.history
             if event.text == self.question and history and history[-1].role == Role.ROLE_AGENT:
                 del history[-1]  # it had no answer, and is open again
-            return self._message(Role.ROLE_AGENT, [Part(text=event.question or event.text), *to_parts(event.value)])
+            return self._message(Role.ROLE_AGENT, [Part(text=event.question or event.text), *to_parts(value_of(event))])
         # A new owner starts with its own text.
         is_new = event.text not in ("", self._last_text) and event.epoch == self._epoch
         if event.state in ("failed", "rejected") or (is_new and event.state == "processing"):
@@ -194,7 +197,7 @@ class View:
 
     def _artifacts(self, event: Any) -> list[Any]:
         """Add the task's output: text is appended to one artifact, and any other value gets its own."""
-        parts = to_parts(event.value, self._result if event.state == "completed" else None)
+        parts = to_parts(value_of(event, self._result))
         is_text = event.state != "completed" and all(each.text is not None and not each.filename for each in parts)
         id = OUTPUT if is_text else RESULT if event.state == "completed" else f"{OUTPUT}-{event.seq}"
         name = next((each.filename for each in parts if each.filename), "")

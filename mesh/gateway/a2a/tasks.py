@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import logging
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from hashlib import blake2b
@@ -21,6 +20,7 @@ from a2a.utils.errors import (
 
 from mesh.agents.errors import NoProvider
 from mesh.base.errors import BodyInvalid, MeshError, ValueRefused
+from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
 from mesh.gateway.a2a.parts import from_a2a, from_value
 from mesh.gateway.a2a.questions import next_question, was_shown
@@ -42,7 +42,7 @@ COMMANDS = ("pause", "resume", "retry")
 
 Begins = Callable[[View], bool]  # whether a response begins with the task as it is after this event
 
-log = logging.getLogger("gossamer.gateway")
+log = escaping_logger("gossamer.gateway")
 
 
 class Tasks:

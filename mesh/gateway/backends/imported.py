@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
@@ -14,6 +13,7 @@ from mesh.agents.agent import Agent, Function
 from mesh.agents.call import Call
 from mesh.agents.extension import AgentsExtension
 from mesh.agents.records import PROBLEM_CHARS_MAX
+from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
 from mesh.gateway.backends.base import NoEndpoint
 from mesh.gateway.backends.tool_list import Tool, TooManyTools, fitting
@@ -27,7 +27,7 @@ REFUSALS_S = 1.0  # how long a lost session stays open, so that running calls ar
 PAUSE_S = 0.25  # before reconnecting; it doubles each time, and is reset by a connection that lasts ``PAUSE_MAX_S``
 PAUSE_MAX_S = 30.0
 
-log = logging.getLogger("gossamer.gateway")
+log = escaping_logger("gossamer.gateway")
 
 
 class Failure(Exception):

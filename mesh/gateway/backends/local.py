@@ -7,9 +7,10 @@ from collections.abc import Callable
 from typing import Any
 
 from mesh.agents.agent import Agent
+from mesh.agents.results import marked
 from mesh.agents.values.plain import plain
 from mesh.gateway.backends.base import NoEndpoint, Reply, Turn
-from mesh.gateway.base.values import to_arguments, to_parts
+from mesh.gateway.base.values import to_arguments, to_parts, with_parts
 
 
 class LocalBackend:
@@ -46,10 +47,11 @@ class LocalBackend:
         text = "".join(each.text or "" for each in turn.parts)
         value = connection(text if "text" in inspect.signature(connection).parameters else turn)
         if not inspect.isasyncgen(value):
-            return Reply.of(to_parts(plain(await value if inspect.isawaitable(value) else value)), value)
+            value = await value if inspect.isawaitable(value) else value
+            return Reply.of(to_parts(with_parts(*marked(value))), value)
         parts = []
         async for item in value:
-            for part in to_parts(plain(item)):
+            for part in to_parts(with_parts(*marked(item))):
                 parts.append(part)
                 if turn.on_part is not None:
                     turn.on_part(part)

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any
 
 from mesh.agents.agent import Agent
 from mesh.agents.conversation import Conversation
 from mesh.agents.extension import AgentsExtension
+from mesh.agents.results import Marked
 from mesh.core.node import CoreNode
 from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, remember
-from mesh.gateway.base.mesh_access import NodeAccess, Offer, is_answer, the_one
-from mesh.gateway.base.schemas import Schema
-from mesh.gateway.base.values import to_arguments, to_parts
+from mesh.gateway.base.mesh_access import NodeAccess, Offer, is_answer, the_one, value_of
+from mesh.gateway.base.values import to_arguments, to_parts, with_parts
 from mesh.messaging.content.part import Part
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ class MeshBackend:
         arguments = to_arguments(turn.parts, offer.arguments, {"context_id": turn.context})
         if offer.is_task:
             return await self._follow(await access.create(offer.name, arguments), turn, key, after=0)
-        options: dict[str, Any] = {"namespace": self._namespace, "agent": access.scope.agent}
+        options: dict[str, Any] = {"namespace": self._namespace, "agent": access.scope.agent, "returns": Marked}
         if turn.context:
             options["conversation"] = conversation = self._conversations.get(key) or Conversation()
             remember(self._conversations, key, conversation)
@@ -75,9 +75,12 @@ class MeshBackend:
             async with aclosing(
                 AgentsExtension.of(self._node).call(offer.name, arguments, stream=True, **options)
             ) as items:
-                return Reply.of(await _forward(items, turn.on_part, offer.result))
-        value = await AgentsExtension.of(self._node).call(offer.name, arguments, **options)
-        return Reply.of(to_parts(value, offer.result), value)
+                parts: list[Part] = []
+                async for value, is_parts in items:
+                    parts += _forward(with_parts(value, is_parts, offer.result), turn.on_part)
+                return Reply.of(parts)
+        value, is_parts = await AgentsExtension.of(self._node).call(offer.name, arguments, **options)
+        return Reply.of(to_parts(with_parts(value, is_parts, offer.result)), value)
 
     async def _follow(self, task: TaskHandle, turn: Turn, key: tuple[str, str], *, after: int) -> Reply:
         """Forward what a task emits, until it has ended or asks a question."""
@@ -89,13 +92,15 @@ class MeshBackend:
                     was_asking = True
                     if event.text not in task.known.outcomes:
                         remember(self._asking, key, (task, event))
-                        return Reply.of([Part(text=event.question), *to_parts(event.value)], task, asks=True)
+                        return Reply.of([Part(text=event.question), *to_parts(value_of(event))], task, asks=True)
                 elif was_asking and is_answer(event):
                     was_asking = False
                 elif event.value is not None and event.state != "completed":
-                    parts += await _forward(_each(to_parts(event.value)), turn.on_part)
-        value = await task
-        return Reply.of([*parts, *to_parts(value, await self._access_to(key[0]).result_schema(task))], task)
+                    parts += _forward(value_of(event), turn.on_part)
+        value, end = await task, task.known.end
+        assert end is not None
+        result = with_parts(value, end.is_parts, await self._access_to(key[0]).result_schema(task))
+        return Reply.of([*parts, *to_parts(result)], task)
 
     async def health_check(self, name: str) -> bool:
         agent = self._addresses.get(name, name).partition("/")[0]
@@ -109,21 +114,12 @@ class MeshBackend:
         self._asking.clear()
 
 
-async def _each(parts: list[Part]) -> AsyncIterator[Part]:
-    for part in parts:
-        yield part
-
-
-async def _forward(
-    items: AsyncIterator[Any], on_part: Callable[[Part], None] | None, schema: Schema | None = None
-) -> list[Part]:
-    """Collect the items as parts, and pass each to ``on_part`` as it arrives."""
-    parts = []
-    async for item in items:
-        for part in to_parts(item, schema):
-            parts.append(part)
-            if on_part is not None:
-                on_part(part)
+def _forward(value: Any, on_part: Callable[[Part], None] | None) -> list[Part]:
+    """Return the parts of a value, and pass each to ``on_part``."""
+    parts = to_parts(value)
+    if on_part is not None:
+        for part in parts:
+            on_part(part)
     return parts
 
 

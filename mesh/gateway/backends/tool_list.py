@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -10,13 +9,14 @@ from typing import Any
 import msgspec
 
 from mesh.agents.records import CAPABILITIES_MAX, DESCRIPTION_CHARS_MAX, WORD_CHARS_MAX
+from mesh.base.loggers import escaping_logger
 
 SHORT_CHARS_MAX = 200  # of a description in a list that would not fit otherwise
 DEPTH_MAX = 28  # of a schema: a shared value has 32 levels, of which the directory takes 4
 FIELDS_BYTES = 2 * WORD_CHARS_MAX  # what the directory stores with a tool, besides its own texts and schemas
 VALUES = ("const", "default", "enum", "examples")  # keywords whose values are no schemas
 
-log = logging.getLogger("gossamer.gateway")
+log = escaping_logger("gossamer.gateway")
 
 
 class TooManyTools(ValueError):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 import msgspec
 
@@ -13,8 +13,11 @@ from mesh.agents.conversation import Conversation
 from mesh.agents.directory import SPACE
 from mesh.agents.extension import AgentsExtension
 from mesh.agents.records import Capability
+from mesh.agents.results import Marked
 from mesh.core.node import CoreNode
+from mesh.gateway.base.schemas import Schema
 from mesh.gateway.base.task_owners import VIA, Origin, Scope, origin_in
+from mesh.gateway.base.values import with_parts
 from mesh.tasks.errors import UnknownTask
 from mesh.tasks.extension import TasksExtension
 
@@ -70,6 +73,13 @@ class Event(Protocol):
     def value(self) -> Any: ...
     @property
     def question(self) -> str | None: ...
+    @property
+    def is_parts(self) -> bool | None: ...
+
+
+def value_of(event: Event, result: Schema | None = None) -> Any:
+    """The value of an event, with its parts as ``Part``. ``result`` is the schema of the task's result."""
+    return with_parts(event.value, event.is_parts, result if event.state == "completed" else None)
 
 
 def is_answer(event: Event) -> bool:
@@ -83,10 +93,10 @@ class MeshAccess(Protocol):
     async def offers(self) -> dict[str, Offer]:
         """Return the capabilities and tasks that can be called now, by name."""
 
-    async def call(self, name: str, arguments: Any) -> Any:
+    async def call(self, name: str, arguments: Any) -> Marked:
         """Call a capability, and return its result."""
 
-    def stream(self, name: str, arguments: Any) -> AsyncGenerator[Any, None]:
+    def stream(self, name: str, arguments: Any) -> AsyncGenerator[Marked, None]:
         """Call a capability, and yield its items."""
 
     async def submit(self, name: str, arguments: Any) -> str:
@@ -140,19 +150,19 @@ class NodeAccess:
             (agent.name, agent.tags, each) for agent in agents for each in agent.capabilities.values()
         )
 
-    async def call(self, name: str, arguments: Any, conversation: Conversation | None = None) -> Any:
-        return await self._call(name, arguments, timeout=CALL_S, conversation=conversation)
+    async def call(self, name: str, arguments: Any, conversation: Conversation | None = None) -> Marked:
+        return cast(Marked, await self._call(name, arguments, timeout=CALL_S, conversation=conversation))
 
     async def stream(
         self, name: str, arguments: Any, conversation: Conversation | None = None
-    ) -> AsyncGenerator[Any, None]:
+    ) -> AsyncGenerator[Marked, None]:
         async with aclosing(self._call(name, arguments, stream=True, conversation=conversation)) as items:
             async for item in items:
                 yield item
 
     def _call(self, name: str, arguments: Any, **options: Any) -> Any:
         return AgentsExtension.of(self._node).call(
-            name, arguments, namespace=self.scope.namespace, agent=self.scope.agent or None, **options
+            name, arguments, namespace=self.scope.namespace, agent=self.scope.agent or None, returns=Marked, **options
         )
 
     async def submit(self, name: str, arguments: Any) -> str:

@@ -1,6 +1,6 @@
 """Converts the parts of a message to the arguments of a function, and its result to a message.
 
-Values arrive from the mesh as plain values, in which a ``Part`` is a dict. The function's annotation decides its type.
+Values arrive from the mesh as plain values, in which a ``Part`` is a dict. ``with_parts`` gives it its type again.
 """
 
 from __future__ import annotations
@@ -15,11 +15,12 @@ import msgspec
 from mesh.agents.large_values import VALUE_BYTES_MAX, pack
 from mesh.agents.values.plain import plain
 from mesh.gateway.base.schemas import Schema, is_part, is_untyped, items_of, options_of, takes
-from mesh.messaging.content.part import Part
+from mesh.messaging.content.part import Part, is_parts
 from mesh.transport.errors import ValueRefused
 
 REQUEST_BYTES_MAX = 2 * VALUE_BYTES_MAX  # holds the largest value as JSON, where a file takes a third more
 PART_FIELDS = frozenset(Part.__struct_fields__)
+RAW = "$a2a"  # the key of a value that carries an event of an ``AgentExecutor``
 DECLARED = "gossamer.result"  # in the metadata of a last part: its data is the declared result, and files came with it
 
 
@@ -37,6 +38,15 @@ def check_size(value: Any, what: str) -> None:
         pack(plain(value), what)
     except ValueRefused as refused:
         raise TooLarge(str(refused)) from None
+
+
+def result_refusal(value: Any, task: str) -> str:
+    """Why the result of this task may not pass a gateway, or "" if it may."""
+    try:
+        check_size(value, "the result")
+    except TooLarge as large:
+        return f"{large}. The task has completed, and `gossamer task watch {task}` shows its result"
+    return ""
 
 
 def to_json(value: Any) -> Any:
@@ -67,40 +77,40 @@ def _finite(value: Any) -> Any:
 # -- results ---------------------------------------------------------------------------------------------------------
 
 
-def to_parts(value: Any, schema: Schema | None = None) -> list[Part]:
-    """Convert a value to parts: parts unchanged, text as text, anything else as data, and None to no part.
+def with_parts(value: Any, was_parts: bool | None, schema: Schema | None = None) -> Any:
+    """``value``, with its parts as ``Part`` again. The first two arguments are the fields of a ``Marked``.
 
-    ``schema`` is that of its type, such as ``Offer.result``. Without one, see ``parts_in``.
+    ``schema`` is that of its declared type. A dict counts as a part if that type allows no other dict, since a function
+    may pass on the plain result of a call. Keys decide only for a value from 457a18f whose type is not declared.
     """
+    schema, is_list = schema or {}, isinstance(value, list | tuple)
+    wanted = items_of(schema, schema) if is_list else options_of(schema, schema)
+    allows_data = any(takes(each, "object", schema) for each in wanted if not is_part(each))
+    if was_parts or (any(map(is_part, wanted)) and (was_parts is None or not allows_data)):
+        parts = as_parts([Part(text=each) if isinstance(each, str) else each for each in value] if is_list else value)
+    else:
+        parts = as_parts(value) if was_parts is None and any(map(is_untyped, wanted)) else None
+    return value if parts is None else parts if is_list else parts[0]
+
+
+def to_parts(value: Any) -> list[Part]:
+    """Convert a value to parts: parts unchanged, text as text, anything else as data, and None to no part."""
     if value is None:
         return []
-    if (parts := parts_in(value, schema)) is not None:
-        return parts
-    return [Part(text=value) if isinstance(value, str) else Part(data=value)]
+    return parts_in(value) or [Part(text=value) if isinstance(value, str) else Part(data=value)]
 
 
-def to_reply(value: Any, schema: Schema | None = None) -> list[Part]:
+def to_reply(value: Any) -> list[Part]:
     """Like ``to_parts``, for a message or an artifact, which has at least one part. None becomes an empty text."""
-    return to_parts(value, schema) or [Part(text="")]
+    return to_parts(value) or [Part(text="")]
 
 
-def parts_in(value: Any, schema: Schema | None = None) -> list[Part] | None:
-    """The parts that ``value`` consists of by its type, or None if it is text or data.
-
-    Where no type is declared, as for ``ctx.emit``, a value is data unless it has a file, or parts of several kinds.
-    """
-    schema = schema or {}
-    is_list = isinstance(value, list | tuple)
-    items = value if is_list else [value]
-    wanted = items_of(schema, schema) if is_list else options_of(schema, schema)
-    if any(map(is_part, wanted)) or any(isinstance(each, Part) for each in items):
-        return as_parts([Part(text=each) if is_list and isinstance(each, str) else each for each in items])
-    if (parts := as_parts(value)) is None:
-        return None
-    has_file = any(each.raw is not None or each.media_type or each.filename for each in parts)
-    is_mixed = len({(each.text is None, each.url is None) for each in parts}) > 1
-    is_guessed = (has_file or is_mixed) and any(map(is_untyped, wanted))
-    return parts if is_guessed or DECLARED in parts[-1].metadata else None
+def parts_in(value: Any) -> list[Part]:
+    """The parts that ``value`` consists of; none if it is text or data."""
+    if not is_parts(value):
+        return []
+    items = [value] if isinstance(value, Part) else value
+    return [Part(text=each) if isinstance(each, str) else each for each in items]
 
 
 def as_parts(value: Any) -> list[Part] | None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
@@ -13,6 +12,7 @@ from types import TracebackType
 from typing import Any, Self
 from urllib.parse import urlsplit
 
+from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
 from mesh.gateway.http.admission import Admission, Limits
 from mesh.gateway.http.callers import Anyone, Caller, Callers, Tokens
@@ -23,7 +23,7 @@ from mesh.gateway.http.server import address_of, listen, serving
 from mesh.gateway.http.tls import Certificates, Tls
 from mesh.transport.address import is_loopback, read_address, split_address
 
-log = logging.getLogger("gossamer.gateway")
+log = escaping_logger("gossamer.gateway")
 
 
 class Endpoint(ABC):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import logging
 import math
 import time
 from typing import Any
@@ -12,6 +11,7 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
+from mesh.base.loggers import escaping_logger
 from mesh.transport.address import is_loopback
 from mesh.transport.tasks import start_later
 
@@ -24,7 +24,7 @@ RETRY_S = 1.0  # the same after a failed fetch; it doubles up to ``AGAIN_S``
 ANSWER_S = 10.0
 ANSWER_BYTES_MAX = 1 << 20
 
-log = logging.getLogger("gossamer.gateway")
+log = escaping_logger("gossamer.gateway")
 
 Key = dict[str, Any]  # a JSON Web Key (RFC 7517)
 

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import Callable
+
+from mesh.base.loggers import escaping_logger
 
 PERIOD_S = 60.0
 LINES_MAX = 10  # in one period; further refusals are counted, and the next line has their number
 CAUSE_CHARS_MAX = 300
 
-log = logging.getLogger("gossamer.gateway")
+log = escaping_logger("gossamer.gateway")
 
 
 class RefusalLog:

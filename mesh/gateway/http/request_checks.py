@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import json
-import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping
 from typing import Any, TypeAlias
 from urllib.parse import quote, unquote
 
+from mesh.base.loggers import escaping_logger
 from mesh.gateway.http.admission import Admission, Refused
 from mesh.gateway.http.callers import IssuedTokens
 from mesh.gateway.http.proxies import FORWARDED, PUBLIC_URL, Proxies, PublicAddress, public_url, without_port
@@ -28,7 +28,7 @@ JSON = ("application/json", "application/a2a+json")
 BODY_S = 30.0  # time limit for a body to arrive
 CLOSE = {"connection": "close"}  # the rest of the body is not read
 
-log = logging.getLogger("gossamer.gateway")
+log = escaping_logger("gossamer.gateway")
 
 
 def plain(_path: str, _status: int, text: str) -> Any:

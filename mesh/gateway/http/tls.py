@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import re
 import ssl
 from collections.abc import Mapping
@@ -15,9 +14,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from cryptography.x509.oid import NameOID
 
+from mesh.base.loggers import escaping_logger
 from mesh.gateway.http.callers import Caller
 
-log = logging.getLogger("gossamer.gateway")
+log = escaping_logger("gossamer.gateway")
 
 FILE_BYTES_MAX = 1 << 20
 CLIENT = "gossamer.client"  # the key in a connection's state for the name in the client's certificate

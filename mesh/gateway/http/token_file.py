@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import codecs
 import hashlib
-import logging
 import time
 import unicodedata
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from mesh.base.loggers import escaping_logger
+
 TOKEN_CHARS_LEAST = 16  # a shorter one can be guessed
 FILE_BYTES_MAX = 1 << 20
 WRITE_S = 3.0  # how long after a change a file may be incomplete because its writer is not done (a guess)
 
-log = logging.getLogger("gossamer.gateway")
+log = escaping_logger("gossamer.gateway")
 
 Holders = dict[str, tuple[str, str]]  # the name and the namespace of each token
 

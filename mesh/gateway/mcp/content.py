@@ -77,13 +77,13 @@ def to_result(value: Any, result: Schema, streams: bool = False) -> types.CallTo
     ``result`` is the schema of the value, or of each item of a stream. Clients refuse data that does not fit the
     tool's schema, so such a result is marked as an error, and keeps its content.
     """
-    if streams and any(parts_in(each, result) for each in value):
-        content = [block for each in value for block in to_contents(each, result)]
+    if streams and any(map(parts_in, value)):
+        content = [block for each in value for block in to_contents(each)]
     else:
-        content = to_contents(value, {"type": "array", "items": False} if streams else result)
+        content = to_contents(value)
     if (schema := output_schema(result, streams)) is None:
         return types.CallToolResult(content=content)
-    parts = None if streams else parts_in(value, result)
+    parts = [] if streams else parts_in(value)
     data = to_json(parts[-1].data if parts and DECLARED in parts[-1].metadata else value)
     structured = {WRAPPED: data} if _is_wrapped(result, streams) else data
     if (misfit := _misfit(structured, schema)) is not None:
@@ -100,15 +100,30 @@ def _misfit(value: Any, schema: Schema) -> str | None:
     return None
 
 
-def to_contents(value: Any, schema: Schema) -> list[Any]:
-    """Convert a value with this schema to content."""
-    return [*map(to_content, to_parts(value, schema))]
+def to_contents(value: Any) -> list[Any]:
+    """Convert a value to content."""
+    return [*map(to_content, to_parts(value))]
 
 
 def as_text(value: Any, *, quote: bool = False) -> str:
     """A text itself, unless ``quote`` is true, and any other value as JSON."""
     data = to_json(value)
     return data if isinstance(data, str) and not quote else json.dumps(data, ensure_ascii=False)
+
+
+def as_progress(value: Any) -> str:
+    """An item of a stream or an emitted value as the text of a progress report. Of a file, that is its name."""
+    return "\n".join(map(_label, to_parts(value)))[:MESSAGE_CHARS_MAX]
+
+
+def _label(part: Part) -> str:
+    if is_file(part):
+        return part.filename or part.url or part.media_type or "a file"
+    return as_text(part.data) if part.text is None else part.text
+
+
+def is_file(part: Part) -> bool:
+    return part.raw is not None or part.url is not None or bool(part.filename)
 
 
 def failure(text: str) -> types.CallToolResult:

@@ -18,13 +18,12 @@ from mcp.server.transport_security import TransportSecuritySettings
 from mesh.agents import threads
 from mesh.agents.large_values import check_bytes, pack
 from mesh.gateway.base.mesh_access import Offer
-from mesh.gateway.base.values import check_size
+from mesh.gateway.base.values import check_size, with_parts
 from mesh.gateway.http.endpoint import Endpoint
 from mesh.gateway.http.request_checks import CALLER, App
 from mesh.gateway.http.server import beside
 from mesh.gateway.mcp.content import (
-    MESSAGE_CHARS_MAX,
-    as_text,
+    as_progress,
     failure,
     from_arguments,
     input_schema,
@@ -94,10 +93,13 @@ class ToolServer:
         if target is None or (offer := offers.get(target.function)) is None:
             raise MCPError(types.INVALID_PARAMS, f"no agent offers {params.name!r:.200} now; list the tools again")
         arguments = from_arguments(given, offer.arguments)
+        check_size(arguments, "the arguments")
         if offer.is_task:
-            check_size(arguments, "the arguments")
             return await TaskCall(ctx, access, self._waits, names.answer).run(offer, arguments)
-        value = await (_collect(ctx, access, offer, arguments) if offer.streams else access.call(offer.name, arguments))
+        if offer.streams:
+            value = await _collect(ctx, access, offer, arguments)
+        else:
+            value = with_parts(*await access.call(offer.name, arguments), offer.result)
         # Checking a large result against its schema takes seconds.
         return cast(Result, await threads.call(to_result, (value, offer.result, offer.streams), {}))
 
@@ -141,10 +143,10 @@ async def _collect(ctx: Any, access: ToolAccess, offer: Offer, arguments: Any) -
     size = 0
     async with aclosing(access.stream(offer.name, arguments)) as stream:
         async for item in stream:
-            size += len(pack(item, "an item"))
+            size += len(pack(item.value, "an item"))
             check_bytes(size, "the items of the stream")
-            items.append(item)
-            await ctx.session.report_progress(len(items), None, as_text(item)[:MESSAGE_CHARS_MAX])
+            items.append(with_parts(*item, offer.result))
+            await ctx.session.report_progress(len(items), None, as_progress(items[-1]))
     return items
 
 

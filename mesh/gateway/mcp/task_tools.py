@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-import logging
 from contextlib import aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
 import anyio
@@ -15,13 +14,25 @@ import msgspec
 from mcp import MCPError
 from mcp_types.version import MODERN_PROTOCOL_VERSIONS
 
-from mesh.gateway.base.mesh_access import Offer
+from mesh.agents.large_values import VALUE_BYTES_MAX
+from mesh.base.loggers import escaping_logger
+from mesh.gateway.base.mesh_access import Event, Offer, is_answer, value_of
 from mesh.gateway.base.schemas import Schema, for_clients
-from mesh.gateway.base.values import TooLarge, check_size, parts_in
-from mesh.gateway.mcp.content import MESSAGE_CHARS_MAX, as_text, failure, reason, to_content, to_contents
+from mesh.gateway.base.values import RAW, check_size, parts_in, result_refusal
+from mesh.gateway.mcp.content import (
+    MESSAGE_CHARS_MAX,
+    as_progress,
+    as_text,
+    failure,
+    is_file,
+    reason,
+    to_content,
+    to_contents,
+)
 from mesh.gateway.mcp.forms import FIELD, Form, form_for
 from mesh.gateway.mcp.names import ANSWER, ToolNames
 from mesh.gateway.mcp.tool_access import Question, ToolAccess
+from mesh.messaging.content.part import Part
 
 CANCEL_S = 15.0  # longer than a cancel waits for a majority
 ENDED = frozenset({"completed", "failed", "canceled", "rejected"})
@@ -30,7 +41,7 @@ ROUNDS_MAX = 8  # forms in one call of a client that repeats it for each; the of
 
 Result: TypeAlias = types.CallToolResult | types.InputRequiredResult
 
-log = logging.getLogger("gossamer.gateway")
+log = escaping_logger("gossamer.gateway")
 
 
 class Answer(msgspec.Struct, frozen=True):
@@ -79,6 +90,30 @@ class Waits:
         self.is_closed = True
         while self.open:
             self.open.pop().reschedule(0)
+
+
+@dataclass(slots=True)
+class _Files:
+    """The files that a task has emitted, up to ``VALUE_BYTES_MAX`` in all. The others are only counted."""
+
+    kept: list[Part] = field(default_factory=list)
+    size: int = 0
+    omitted: int = 0
+
+    def add(self, emitted: Any) -> None:
+        for part in filter(is_file, parts_in(emitted)):
+            self.size += len(msgspec.msgpack.encode(part))
+            if self.size <= VALUE_BYTES_MAX:
+                self.kept.append(part)
+            else:
+                self.omitted += 1
+
+    def content(self, task: str) -> list[Any]:
+        note = (
+            f"The emitted files are above the limit of {VALUE_BYTES_MAX >> 20} MiB, so {self.omitted} of them are "
+            f"missing. `gossamer task watch {task}` shows them"
+        )
+        return to_contents([*self.kept, Part(text=note)] if self.omitted else self.kept or None)
 
 
 @dataclass(slots=True)
@@ -162,9 +197,12 @@ class TaskCall:
         """Report progress until the task has ended, or waits for answers."""
         if self._after and (questions := (await self.access.info(self._id)).questions):
             return questions
-        last = None
-        async with aclosing(self.access.events(self._id, self._after)) as events:
+        last, files = None, _Files()
+        async with aclosing(self.access.events(self._id)) as events:  # all of them, for the files of earlier calls
             async for last in events:
+                files.add(emitted := _emitted(last))
+                if last.seq <= self._after:
+                    continue
                 # Earlier events may show a question that has its answer by now, or an end that was followed by a retry.
                 if last.state == "waiting_input":
                     questions = (await self.access.info(self._id)).questions
@@ -172,17 +210,18 @@ class TaskCall:
                         self._after = last.seq
                         return questions
                 elif last.state not in ENDED:
-                    await self._report(last.progress, last.value if isinstance(last.value, str) else last.text)
+                    await self._report(last.progress, last.text if emitted is None else as_progress(emitted))
         if last is None or last.state not in ENDED:
             self._after = 0
             return self._interrupted("the events of the task ended before its result")
         if last.state != "completed":
-            return failure(f"the task was {last.state}: {last.text} (its id is {self._id})")
-        try:
-            check_size(last.value, "the result")
-        except TooLarge as large:
-            return failure(f"{large}. The task has completed, and `gossamer task watch {self._id}` shows its result")
-        return types.CallToolResult(content=to_contents(last.value, result))
+            ended = failure(f"the task was {last.state}: {last.text} (its id is {self._id})")
+        elif refusal := result_refusal(last.value, self._id):
+            ended = failure(refusal)
+        else:
+            ended = types.CallToolResult(content=to_contents(value_of(last, result)))
+        ended.content += files.content(self._id)
+        return ended
 
     async def _report(self, progress: float, text: str) -> None:
         if text or progress > self._progress:
@@ -241,7 +280,7 @@ class TaskCall:
     def _through_model(self, questions: list[Question], trouble: str = "") -> types.CallToolResult:
         """A result that has the model ask the user. Its first text ends with the arguments of the next call."""
         first, *others = questions
-        files = parts_in(first.data) or []
+        files = parts_in(first.data)
         data = "" if first.data is None or files else f" {as_text(first.data, quote=True)}"
         names = ", ".join(repr(each.name) for each in others)
         lines = [
@@ -256,6 +295,12 @@ class TaskCall:
             texts.append(f"The JSON schema of the answer: {as_text(for_clients(first.schema))}")
         content = [*(types.TextContent(text=each) for each in texts), *map(to_content, files)]
         return types.CallToolResult(content=content, is_error=bool(trouble))
+
+
+def _emitted(event: Event) -> Any:
+    """What a task has emitted with this event, or None. The events of an ``AgentExecutor`` are only for A2A."""
+    is_other = event.question is not None or event.state in ENDED or is_answer(event)
+    return None if is_other or (isinstance(event.value, dict) and RAW in event.value) else value_of(event)
 
 
 def _has_forms(client: types.ClientCapabilities | None) -> bool:

@@ -8,10 +8,11 @@ from typing import Any, NamedTuple, Protocol, Self
 import msgspec
 
 from mesh.gateway.base.mesh_access import MeshAccess, NodeAccess
+from mesh.gateway.base.values import with_parts
 
 
 class Question(NamedTuple):
-    """``schema`` is that of an answer, or None."""
+    """``data`` has its parts as ``Part``. ``schema`` is that of an answer, or None."""
 
     name: str
     text: str
@@ -47,5 +48,8 @@ class NodeToolAccess(NodeAccess):
 
     async def info(self, id: str) -> TaskInfo:
         status = (await self.task(id)).known
-        asked = [Question(each.name, each.text or each.name, each.data, each.returns) for each in status.open_questions]
+        asked = [
+            Question(each.name, each.text or each.name, with_parts(each.data, each.is_parts), each.returns)
+            for each in status.open_questions
+        ]
         return TaskInfo(status.task.name, status.task.agent or "", asked)

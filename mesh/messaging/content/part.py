@@ -29,3 +29,10 @@ class Part(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, repr_o
             raise ValueError(
                 f"a part has exactly one of text, raw, url and data, got {' and '.join(given) or 'none of them'}"
             )
+
+
+def is_parts(value: object) -> bool:
+    """Whether ``value`` is a ``Part``, or a list of them. Texts may stand between the parts of a list."""
+    if isinstance(value, list | tuple):
+        return all(isinstance(each, Part | str) for each in value) and any(isinstance(each, Part) for each in value)
+    return isinstance(value, Part)

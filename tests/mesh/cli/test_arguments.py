@@ -151,7 +151,7 @@ def test_files_as_people_save_them(encoding: str, line_end: str) -> None:
     ("content", "error"),
     [
         (b"", "is empty"), ('{\n"topic": "für"}'.encode("cp1252"), r"UTF-16 \(line 2\)"), (b"tea", "not valid JSON"),
-        (b" " * (FILE_BYTES_MAX + 1), "more than 4 MiB"), (None, "No such file"),
+        (b" " * (FILE_BYTES_MAX + 1), "more than 8 MiB"), (None, "No such file"),
     ],
     ids=range(5),
 )  # fmt: skip

@@ -121,7 +121,7 @@ def test_what_may_be_asked_twice_changes_nothing() -> None:
     others = {"leave", "retire", "send", "request", "publish", "redeliver", "cut", "heal", "watch", "subscribe"}
     others |= {"drop-space", "discard-letters", "call", "call-stream", "drain", "blob-put", "blob-get"}
     others |= {"task-submit", "task-wish", "task-answer", "task-resolve", "task-watch", "blob-delete"}
-    others |= {"admission", "blob-upload", "blob-list", "task-submit-2"}
+    others |= {"admission", "blob-upload", "blob-list", "task-submit-2", "marked-call", "marked-call-stream"}
     assert READS | writes | others == set(kinds) and not READS & (writes | others)
 
 

@@ -24,7 +24,7 @@ from mesh import Agent, Node, Part, TaskContext
 from mesh.agents.large_values import VALUE_BYTES_MAX
 from mesh.agents.values.plain import plain
 from mesh.gateway.base.mesh_access import Offer
-from mesh.gateway.base.values import REQUEST_BYTES_MAX
+from mesh.gateway.base.values import REQUEST_BYTES_MAX, with_parts
 from mesh.gateway.http.admission import Limits
 from mesh.gateway.http.callers import Caller
 from mesh.gateway.mcp.content import from_result, to_result
@@ -252,5 +252,5 @@ def test_a_picture_beside_data_arrives_and_is_offered_again_as_both() -> None:
     picture = types.ImageContent(data="cG5n", mime_type="image/png")
     value = plain(from_result(types.CallToolResult(content=[picture], structured_content={"width": 640}), schema))
     assert (value[0]["raw"], value[1]["data"]) == (b"png", {"width": 640})
-    again = to_result(value, schema)
+    again = to_result(with_parts(value, True, schema), schema)
     assert (again.content[0], again.structured_content) == (picture, {"width": 640})

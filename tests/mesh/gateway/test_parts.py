@@ -21,9 +21,10 @@ from google.protobuf.struct_pb2 import Value
 from mesh import Part
 from mesh.agents.large_values import VALUE_BYTES_MAX
 from mesh.agents.parameters import Parameters, schema_of
+from mesh.agents.results import marked
 from mesh.agents.values.plain import plain as as_plain
 from mesh.gateway.a2a.parts import from_a2a, to_a2a
-from mesh.gateway.base.values import NoParameter, to_arguments, to_json, to_reply
+from mesh.gateway.base.values import NoParameter, to_arguments, to_json, to_reply, with_parts
 
 words = st.text(st.characters(exclude_categories=["Cs"]), max_size=8)
 plain = st.one_of(
@@ -130,6 +131,10 @@ LOOKALIKES = [{"url": "/s/1"}, {"text": "a"}, {"data": [1], "metadata": {"next":
         *((kind, [TEXT, LINK], [TEXT, LINK]) for kind in (list[Part], tuple[Part, Part], list[Part] | None)),
         (list[str | Part], ["look", LINK], [TEXT, LINK]),
         (str | Part, "look", [TEXT]),
+        (Part, as_plain(LINK), [LINK]),
+        (Part | dict[str, str], as_plain(LINK), [Part(data=as_plain(LINK))]),
+        (Any, TEXT, [TEXT]),
+        (Any, ["look", LINK], [TEXT, LINK]),
         (Any, FILE, [FILE]),
         (Any, [TEXT, FILE], [TEXT, FILE]),
         (Any, [TEXT, LINK], [TEXT, LINK]),
@@ -137,7 +142,21 @@ LOOKALIKES = [{"url": "/s/1"}, {"text": "a"}, {"data": [1], "metadata": {"next":
     ],
 )
 def test_the_type_says_what_a_result_is(annotation: Any, value: Any, wanted: list[Part]) -> None:
-    assert to_reply(as_plain(value), schema_of(annotation)) == wanted
+    assert to_reply(with_parts(*marked(value), schema_of(annotation))) == wanted
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "wanted"),
+    [
+        *((kind, {"text": "look"}, [TEXT]) for kind in (Any, Part, Part | dict[str, str])),
+        (Any, [{"text": "look"}, {"url": "/s/1"}], [TEXT, LINK]),
+        (Any, ["look"], [Part(data=["look"])]),
+        (Any, {"text": 1}, [Part(data={"text": 1})]),
+        (dict[str, str], {"text": "look"}, [Part(data={"text": "look"})]),
+    ],
+)
+def test_keys_decide_for_an_undeclared_value_of_an_older_node(annotation: Any, value: Any, wanted: list[Part]) -> None:
+    assert to_reply(with_parts(value, None, schema_of(annotation))) == wanted
 
 
 def one(file: Part) -> None: ...
