@@ -199,3 +199,8 @@ def keeping(node: Any) -> Any:
 def record_store(node: Any, archive: str = "records") -> Any:
     """What a node keeps of all records, or "blobs"."""
     return KeepersExtension.of(node).archives.archive(archive).store
+
+
+def call_transfers(node: Any) -> dict[int, Any]:
+    """The transfers of large values that the calls of ``node`` have open."""
+    return AgentsExtension.of(node).host.caller._transfers._open

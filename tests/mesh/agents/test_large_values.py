@@ -16,6 +16,7 @@ from mesh.agents.large_values import ARGUMENTS, RESULT, VALUE_BYTES_MAX
 from mesh.client import Client
 from mesh.transport import codec
 from sim import World
+from tests import inside
 from tests.mesh.gateway.agents import two_nodes
 
 SECRET = "the secret of one test"
@@ -78,7 +79,7 @@ def providers(world: World, mesh: Any, function: Any) -> Any:
         agent.capability("work", idempotent=True)(function)
         each.node.add(agent)
     world.run_until(lambda: len(mesh[0].node.agents()) == len(mesh) - 1, within=5.0)
-    return AgentsExtension.of(mesh[0].node).host.caller._transfers._open
+    return inside.call_transfers(mesh[0].node)
 
 
 async def identity(value: bytes) -> bytes:
