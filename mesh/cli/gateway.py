@@ -3,22 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from mesh import MembersMissing
 from mesh.base.escaping import escape
+from mesh.cli.crew_data import is_running
 from mesh.cli.gateways import Gateways, prepare
-from mesh.cli.output import EventLines
+from mesh.cli.output import EventLines, complain
 from mesh.cli.stopping import handle_signals
 from mesh.cli.up import UpOptions, start_node, stop_node, surface
 from mesh.cli.up import main as run_until_left
+from mesh.control import data_directories
+from mesh.control.connection import running
 from mesh.control.errors import ControlError, Misused
 from mesh.transport.address import host_of
 
 JOIN_S = 30.0
+INVITATION = "invitation.json"  # in the gateway's data directory. It names the secret file, and has no secret
 
 
 def main(invitation: dict[str, Any], secret_file: Path | None, *, as_json: bool, **gateways: Any) -> None:
@@ -33,7 +39,24 @@ def main(invitation: dict[str, Any], secret_file: Path | None, *, as_json: bool,
         join=tuple(invitation["addresses"]), discovery=invitation["discovery"], data=None, json=as_json, chaos=False,
         gateways=wanted,
     )  # fmt: skip
-    run_until_left(options, partial(_run, beside=invitation["name"]))
+    run_until_left(options, partial(_run, invitation=invitation))
+
+
+def last_invitation(node: Path | None, mesh: str | None) -> dict[str, Any] | None:
+    """Return the invitation with which a gateway last joined through ``node``, a name or a data directory.
+
+    Without ``node``, no node may run here, and only one may have had a gateway. Else the result is None.
+    """
+    if node is None and running(mesh):
+        return None
+    found = {}
+    for each in data_directories.used_directories(mesh):
+        with suppress(OSError, ValueError, KeyError):
+            saved = json.loads((each / INVITATION).read_bytes())
+            is_meant = node is None or str(node) == saved["name"] or str(node.resolve()) == saved["data"]
+            if is_meant and saved["data"] and not is_running(Path(saved["data"])):
+                found[saved["data"]] = {**saved, "is_down": True}
+    return found.popitem()[1] if len(found) == 1 else None
 
 
 def _listen_address(invitation: dict[str, Any]) -> str | None:
@@ -42,7 +65,7 @@ def _listen_address(invitation: dict[str, Any]) -> str | None:
     return f"{hosts.pop()}:0" if len(hosts) == 1 else None
 
 
-async def _run(options: UpOptions, lines: EventLines, *, beside: str) -> None:
+async def _run(options: UpOptions, lines: EventLines, *, invitation: dict[str, Any]) -> None:
     """Serve clients until a signal arrives, then leave the mesh."""
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(surface)
@@ -51,11 +74,17 @@ async def _run(options: UpOptions, lines: EventLines, *, beside: str) -> None:
     handle_signals(over.set)
     open_gateways = prepare(options.gateways)
     node, data = await start_node(options)
+    beside = invitation["name"]
     try:
-        try:
-            await node.wait_for_members(2, JOIN_S)
-        except MembersMissing as failed:
-            raise ControlError(f"{beside} does not let the gateway in: {failed}", "was its secret changed?") from None
+        if invitation.get("is_down"):
+            complain(f"{beside} is not running: the gateway starts with its last settings, and looks for other members")
+        else:
+            try:
+                await node.wait_for_members(2, JOIN_S)
+            except MembersMissing as failed:
+                why = f"{beside} does not let the gateway in: {failed}"
+                raise ControlError(why, "was its secret changed?") from None
+            (data / INVITATION).write_text(json.dumps(invitation))
         async with open_gateways(node) as urls:
             lines.event(
                 {

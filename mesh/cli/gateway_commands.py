@@ -72,10 +72,16 @@ def gateway(secret_file: Path | None, data: Path | None, mesh: str | None, as_js
     It joins through the node that runs here, as a member with the name NODE-gateway. It goes on when that node stops,
     and can be stopped and started without it.
     """
-    from mesh.cli.gateway import main
+    from mesh.cli.gateway import last_invitation, main
+    from mesh.control.errors import NoNode
 
-    with client_of(data, mesh) as client:
-        invitation = client.ask("invite")
+    try:
+        with client_of(data, mesh) as client:
+            invitation = {**client.ask("invite"), "data": client.data and str(client.data.resolve())}
+    except NoNode:
+        if (last := last_invitation(data, mesh)) is None:
+            raise
+        invitation = last
     main(invitation, secret_file, as_json=as_json, **gateways)
 
 

@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing
+from copy import copy
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Self
@@ -20,10 +21,12 @@ from mesh.control import data_directories
 from mesh.control.connection import ANSWER_BYTES_MAX, LENGTH, REQUEST_BYTES_MAX, pack, result, unknown_to_node, unpack
 from mesh.control.errors import ControlError, NoNode, Unanswered, UnknownRequest
 from mesh.control.version import own_version
-from mesh.gateway.base.mesh_access import CALL_S, Described, Event, Offer, offers_of
+from mesh.gateway.base.mesh_access import CALL_S, Described, Event, Offer, all_offers
 from mesh.gateway.base.values import with_parts
 from mesh.gateway.mcp.tool_access import Question, TaskInfo
 from mesh.tasks.errors import UnknownTask
+
+SHOWN_MAX = 1000  # tasks whose last shown question is remembered; the oldest is forgotten
 
 
 class ControlAccess:
@@ -31,15 +34,18 @@ class ControlAccess:
 
     def __init__(self, data: Path, namespace: str = "default", agent: str = "") -> None:
         self._data, self._namespace, self._agent = data, namespace, agent
+        self._shown: dict[str, str] = {}  # by task. This process has one client, so it needs no notes in the mesh
 
     def for_agent(self, agent: str) -> Self:
-        return type(self)(self._data, self._namespace, agent)
+        narrowed = copy(self)
+        narrowed._agent = agent
+        return narrowed
 
     async def offers(self) -> dict[str, Offer]:
         found = await self._ask("agents", namespace=self._namespace)
         active = (each for each in found if not each["stale"] and each["state"] == "active")
         agents = [each for each in active if self._agent in ("", each["name"])]
-        return offers_of(_described(agents, "tasks"), is_task=True) | offers_of(_described(agents, "capabilities"))
+        return all_offers(_described(agents, "capabilities"), _described(agents, "tasks"))
 
     async def call(self, name: str, arguments: Any) -> Marked:
         fields = {"capability": name, "timeout": CALL_S, **self._fields(arguments)}
@@ -76,6 +82,14 @@ class ControlAccess:
         if task["namespace"] != self._namespace:
             raise UnknownTask(id)
         return TaskInfo(task["name"], task.get("agent") or "", [*map(_question, open_questions(task))])
+
+    async def note_shown(self, id: str, question: str) -> None:
+        self._shown[id] = question
+        if len(self._shown) > SHOWN_MAX:
+            del self._shown[next(iter(self._shown))]
+
+    async def was_shown(self, id: str, question: str) -> bool:
+        return self._shown.get(id, question) == question
 
     async def questions(self, id: str) -> list[str]:
         return [each.name for each in (await self.info(id)).questions]

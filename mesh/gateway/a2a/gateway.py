@@ -16,7 +16,7 @@ from a2a.server.request_handlers.response_helpers import agent_card_to_dict, bui
 from a2a.server.routes import create_jsonrpc_routes, create_rest_routes
 from a2a.utils.constants import AGENT_CARD_WELL_KNOWN_PATH, VERSION_HEADER
 from a2a.utils.error_handlers import build_rest_error_payload
-from a2a.utils.errors import ContentTypeNotSupportedError, InvalidRequestError
+from a2a.utils.errors import ContentTypeNotSupportedError, InternalError, InvalidRequestError
 from sse_starlette import EventSourceResponse
 from starlette.applications import Starlette
 from starlette.responses import JSONResponse, Response
@@ -67,7 +67,7 @@ class A2AGateway(Endpoint):
     async def _application(self) -> AsyncIterator[App]:
         targets = PushTargets(self._node)
         tasks = Tasks(self._node)
-        handler = Handler(self._node, tasks, targets, self._outbound, self._extended_card)
+        self._handler = handler = Handler(self._node, tasks, targets, self._outbound, self._extended_card)
         contexts = ContextBuilder(self._node, is_known=self.is_known)
         routes = [
             *(Route(each, self._card, methods=["GET"]) for each in CARDS),
@@ -84,12 +84,15 @@ class A2AGateway(Endpoint):
             await opened.enter_async_context(beside(push.run()))
             yield _ByTarget(routes)
 
+    def _before_close(self) -> None:
+        self._handler.stopping.begin()
+
     def _grpc_info(self, caller: Caller) -> RequestInfo:
         return RequestInfo(self._node, caller, self.is_known, str(self._proxies.fixed or self.url), Target())
 
     def _explain(self, path: str, status: int, text: str) -> Any:
         """Return a refusal in the format that the SDK's clients expect."""
-        error = ContentTypeNotSupportedError(text) if status == 415 else InvalidRequestError(text)
+        error = {415: ContentTypeNotSupportedError, 503: InternalError}.get(status, InvalidRequestError)(text)
         if Target.split(path)[1] == "/":
             return build_error_response(None, error)
         return build_rest_error_payload(error)

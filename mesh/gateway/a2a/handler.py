@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from contextlib import aclosing, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
 from a2a.server.request_handlers.request_handler import RequestHandler, validate_request_params
-from a2a.types import ListTaskPushNotificationConfigsResponse, Message, Role, Task
-from a2a.utils.errors import InvalidParamsError, UnsupportedOperationError
+from a2a.types import Message, Role, Task
+from a2a.utils.errors import InternalError, InvalidParamsError, UnsupportedOperationError
 from a2a.utils.task import apply_history_length, validate_history_length
 
 from mesh.agents.conversation import Conversation
@@ -23,12 +23,15 @@ from mesh.gateway.a2a.streams import PREFIX, StreamsExtension
 from mesh.gateway.a2a.task_view import CONTROL, View
 from mesh.gateway.a2a.tasks import Tasks, a2a_errors, snapshot
 from mesh.gateway.base.mesh_access import Offer
+from mesh.gateway.base.stopping import Stopped, Stopping
 from mesh.gateway.base.values import parts_in, to_reply, with_parts
 from mesh.gateway.http.outbound import NotAllowed, Outbound
 from mesh.messaging.content.part import Part
 
 if TYPE_CHECKING:
     from mesh.tasks.handle import TaskHandle
+
+TASK = "gossamer.task"  # in the state of a request: the id of its durable task, once that is known
 
 
 class Handler(RequestHandler):
@@ -45,27 +48,57 @@ class Handler(RequestHandler):
         self._node, self._card = node, card
         self._tasks, self._targets, self._outbound = tasks, targets, outbound
         self._conversations = Conversations(node)
+        self.stopping = Stopping()
 
     @property
     def _streams(self) -> StreamsExtension:
         return StreamsExtension.of(self._node)
+
+    # -- stopping ----------------------------------------------------------------------------------------------------
+
+    @asynccontextmanager
+    async def _until_stopped(self, context: Any) -> AsyncIterator[None]:
+        """If the gateway stops during the block, raise an error that says how the client can continue."""
+        try:
+            async with self.stopping.limit():
+                yield
+        except Stopped as stopped:
+            if (id := context.state.get(TASK)) is None:
+                raise InternalError(stopped.of_call, data={"cause": "GATEWAY_STOPPED"}) from None
+            text = f"{stopped}. The task {id} was not canceled: get it or subscribe to it, at any gateway"
+            raise InternalError(text, data={"cause": "GATEWAY_STOPPED", "taskId": id}) from None
+
+    async def _each_until_stopped(self, context: Any, events: AsyncGenerator[Any, None]) -> AsyncGenerator[Any, None]:
+        async with aclosing(events):
+            while True:
+                async with self._until_stopped(context):
+                    event = await anext(events, None)
+                if event is None:
+                    return
+                yield event
 
     # -- messages ----------------------------------------------------------------------------------------------------
 
     @validate_request_params
     async def on_message_send(self, params: Any, context: Any) -> Any:
         """Answer when the task has ended or asks a question, or with ``return_immediately`` when it exists."""
-        offer, config = await self._wanted(params, context), params.configuration
-        if offer is not None and not offer.is_task:
-            return await self._call(offer, params, context)
-        async with aclosing(self._send(offer, params, context)) as events:
-            async for task, view, _ in events:  # noqa: B007 - the last ones are needed
-                if config.return_immediately or (view.has_executor_event and view.is_asking):
-                    break
+        async with self._until_stopped(context):
+            offer, config = await self._wanted(params, context), params.configuration
+            if offer is not None and not offer.is_task:
+                return await self._call(offer, params, context)
+            async with aclosing(self._send(offer, params, context)) as events:
+                async for task, view, _ in events:  # noqa: B007 - the last ones are needed
+                    if config.return_immediately or (view.has_executor_event and view.is_asking):
+                        break
         return view.message or apply_history_length(snapshot(view, task), config)
 
     @validate_request_params
     async def on_message_send_stream(self, params: Any, context: Any) -> AsyncGenerator[Any, None]:
+        async with aclosing(self._each_until_stopped(context, self._stream(params, context))) as events:
+            async for event in events:
+                yield event
+
+    async def _stream(self, params: Any, context: Any) -> AsyncGenerator[Any, None]:
         offer = await self._wanted(params, context)
         if offer is None or offer.is_task:
             async with aclosing(self._send(offer, params, context)) as sent:
@@ -78,7 +111,7 @@ class Handler(RequestHandler):
         elif offer.streams:
             access, context_id = info_of(context).access, _context_id(params, context)
             arguments = arguments_for(offer, params, context, context_id)
-            async with self._conversation(context, context_id) as conversation:
+            async with self._turn(offer, context, context_id) as conversation:
                 items = access.stream(offer.name, arguments, conversation)
                 async with aclosing(self._streams.run(access.scope, context_id, items, offer.result)) as events:
                     async for event in events:
@@ -96,7 +129,7 @@ class Handler(RequestHandler):
         info, context_id = info_of(context), _context_id(params, context)
         arguments = arguments_for(offer, params, context, context_id)
         with a2a_errors():
-            async with self._conversation(context, context_id) as conversation:
+            async with self._turn(offer, context, context_id) as conversation:
                 if offer.streams:
                     async with aclosing(info.access.stream(offer.name, arguments, conversation)) as items:
                         parts = _joined([with_parts(*item, offer.result) async for item in items])
@@ -108,12 +141,9 @@ class Handler(RequestHandler):
             parts=[to_a2a(each) for each in parts],
         )  # fmt: skip
 
-    @asynccontextmanager
-    async def _conversation(self, context: Any, context_id: str) -> AsyncIterator[Conversation]:
-        conversation = self._conversations.get(info_of(context).name_for("talk", context_id))
-        before = conversation.saved
-        yield conversation
-        await self._conversations.keep(conversation, before)
+    def _turn(self, offer: Offer, context: Any, context_id: str) -> AbstractAsyncContextManager[Conversation]:
+        info = info_of(context)
+        return self._conversations.turn(info.name_for("talk", context_id), offer, info.access)
 
     async def _send(
         self, offer: Offer | None, params: Any, context: Any
@@ -132,6 +162,7 @@ class Handler(RequestHandler):
             arguments = arguments_for(offer, params, context, context_id)
             await self._check_target("", target)
             task = await self._tasks.submit(info, offer, arguments, params.message, context_id)
+            context.state[TASK] = task.id
             begins = _has_executor_begun if takes_messages(offer) else None
         if target is not None:
             self._targets.put(task.id, target, before, is_legacy=info.is_legacy)
@@ -153,7 +184,9 @@ class Handler(RequestHandler):
         if id.startswith(PREFIX):
             await self._streams.task(info_of(context).access.scope, id)
             raise UnsupportedOperationError(f"the task {id} is the stream of a capability: only get it, or cancel it")
-        return await self._tasks.named(info_of(context), id)
+        task = await self._tasks.named(info_of(context), id)
+        context.state[TASK] = task.id
+        return task
 
     @validate_request_params
     async def on_get_task(self, params: Any, context: Any) -> Any:
@@ -185,7 +218,8 @@ class Handler(RequestHandler):
         task, control = await self._named(context, params.id), CONTROL in context.requested_extensions
         last = context.state["headers"].get("last-event-id", "") if control else ""
         after, is_first = int(last) if last.isdecimal() else None, True
-        async with aclosing(self._tasks.events(task, control=control, after=after)) as events:
+        followed = self._tasks.events(task, control=control, after=after)
+        async with aclosing(self._each_until_stopped(context, followed)) as events:
             async for view, updates in events:
                 if is_first and view.is_over and after is None:
                     raise UnsupportedOperationError(f"the task {task.id} has ended: get it instead")
@@ -209,7 +243,7 @@ class Handler(RequestHandler):
     @validate_request_params
     async def on_list_task_push_notification_configs(self, params: Any, context: Any) -> Any:
         task = await self._named(context, params.task_id)
-        return ListTaskPushNotificationConfigsResponse(configs=[each for each, _ in self._targets.of(task.id).values()])
+        return self._targets.page(task.id, params.page_size, params.page_token)
 
     @validate_request_params
     async def on_delete_task_push_notification_config(self, params: Any, context: Any) -> None:

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 from a2a.server.tasks.push_notification_config_store import normalize_push_notification_config
-from a2a.types import TaskPushNotificationConfig
+from a2a.types import ListTaskPushNotificationConfigsResponse, TaskPushNotificationConfig
 from a2a.utils.errors import InvalidParamsError, TaskNotFoundError
 
 from mesh.core.node import CoreNode
@@ -16,6 +16,7 @@ TARGETS_MAX = 10  # of one task
 TOTAL_MAX = 10_000  # of all tasks
 BYTES_MAX = 8 << 10  # of one, its token included
 KEY = "push/"
+AFTER = "after-"  # a page token is this, and the id of the last target of the page before
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -69,6 +70,19 @@ class PushTargets:
             target = msgspec.convert(value, Target)
             found[id] = TaskPushNotificationConfig.FromString(target.config), target.sent
         return found
+
+    def page(self, task_id: str, size: int, token: str) -> Any:
+        """Return one page of a task's targets, in the order of their ids. A ``size`` of 0 means all."""
+        if size < 0:
+            raise InvalidParamsError("a page size cannot be negative")
+        if token and not token.startswith(AFTER):
+            raise InvalidParamsError("this page token is none that a gateway gave")
+        targets = self.of(task_id)
+        rest = sorted(id for id in targets if AFTER + id > token)
+        return ListTaskPushNotificationConfigsResponse(
+            configs=[targets[id][0] for id in rest[: size or None]],
+            next_page_token=AFTER + rest[size - 1] if 0 < size < len(rest) else "",
+        )
 
     def get(self, task_id: str, id: str) -> Any:
         """Return one target. Raises ``TaskNotFoundError``."""

@@ -13,7 +13,7 @@ from a2a.extensions.common import HTTP_EXTENSION_HEADER, get_requested_extension
 from a2a.server.context import ServerCallContext
 from a2a.server.routes.common import ServerCallContextBuilder
 from a2a.utils.constants import VERSION_HEADER
-from a2a.utils.errors import InvalidParamsError, VersionNotSupportedError
+from a2a.utils.errors import InternalError, InvalidParamsError, UnsupportedOperationError, VersionNotSupportedError
 
 from mesh.core.node import CoreNode
 from mesh.gateway.a2a.parts import from_a2a
@@ -21,7 +21,7 @@ from mesh.gateway.a2a.raw import ENVELOPE, MESSAGE, envelope_of
 from mesh.gateway.base.external_functions import as_word
 from mesh.gateway.base.mesh_access import NodeAccess, NoSkill, Offer, the_one
 from mesh.gateway.base.values import NoParameter, to_arguments
-from mesh.gateway.http.callers import Caller
+from mesh.gateway.http.callers import ANYONE, Caller
 from mesh.gateway.http.proxies import public_url
 from mesh.gateway.http.request_checks import CALLER
 
@@ -75,7 +75,8 @@ class RequestInfo:
     def name_for(self, *parts: str) -> str:
         """Return an id for ``parts`` that is the same at any gateway, and unique to this caller."""
         text = "\0".join((self.caller.namespace, self.caller.name, self.target.agent, *parts))
-        return blake2b(text.encode(), digest_size=16).hexdigest()
+        is_namesake = self.is_known == (self.caller.name == ANYONE)  # of a caller at the other kind of gateway
+        return blake2b(text.encode(), digest_size=16, person=b"namesake" if is_namesake else b"").hexdigest()
 
     def context(self, headers: dict[str, str], extensions: Iterable[str]) -> Any:
         """Return the SDK's context of this request."""
@@ -138,16 +139,34 @@ class CallerUser(User):
 
 
 async def wanted(info: RequestInfo, params: Any) -> Offer:
-    """Return the skill that a message names, or the only one. Raises ``InvalidParamsError``."""
+    """Return the skill that a message names, or the only one. Raises an ``A2AError``."""
     named = str(next((each[SKILL] for each in (params.message.metadata, params.metadata) if SKILL in each), ""))
     offers = await info.offers()
     name, agents = named and as_word(named), {each.agents for each in offers.values()}
+    if not offers or (name and name not in offers and info.target.skill in ("", name)):
+        _check_agents(info, name or info.target.skill, has_others=bool(offers))
     if name not in offers and len(agents) == 1 and all(map(takes_messages, offers.values())):
         return next(iter(offers.values()))  # one executor has all these skills, and chooses by itself
     try:
         return the_one(offers, name)
     except NoSkill as wrong:
         raise InvalidParamsError(f'{wrong}. Name one in the metadata of the message: {{"{SKILL}": …}}') from None
+
+
+def _check_agents(info: RequestInfo, skill: str, *, has_others: bool) -> None:
+    """Raise an error if a skill is missing because its agent is away, or refuses the caller."""
+    access = info.access
+    agents = access.agents(skill)
+    if agents and not any(map(access.admits, agents)):
+        raise UnsupportedOperationError(
+            f"the agent {agents[0].name!r} may be called only by {', '.join(agents[0].callers or ()) or 'no agent'}, "
+            "and not through this gateway. Use a gateway on the node of such an agent, or in a process of its own"
+        )
+    if agents or not has_others:
+        named = f" {info.target.agent!r:.200}" if info.target.agent else ""
+        having = f" with the skill {skill!r:.200}" if skill else ""
+        text = f"no agent{named}{having} is available now. Nothing was sent; try again later"
+        raise InternalError(text, data={"cause": "NO_AGENT"})
 
 
 def takes_messages(offer: Offer) -> bool:

@@ -99,7 +99,9 @@ class StreamsExtension(Extension):
         """Yield a new task, each item as a part of its artifact, and its end. ``schema`` is that of an item."""
         id = f"{PREFIX}{str(self.context.id)[:NODE_CHARS]}-{self._rng.getrandbits(80):020x}"
         task = Task(id=id, context_id=context_id, status=status(TaskState.TASK_STATE_WORKING))
-        origin = Origin(scope.caller or "", scope.namespace, context_id, agent=scope.agent)
+        origin = Origin(
+            scope.caller or "", scope.namespace, context_id, agent=scope.agent, is_anonymous=not scope.is_known
+        )
         stream = self._running[id] = _Stream(origin, task)
         try:
             async with aclosing(items):

@@ -18,17 +18,17 @@ from a2a.utils.errors import (
     UnsupportedOperationError,
 )
 
-from mesh.agents.errors import NoProvider
 from mesh.base.errors import BodyInvalid, MeshError, ValueRefused
 from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
 from mesh.gateway.a2a.parts import from_a2a, from_value
-from mesh.gateway.a2a.questions import next_question, was_shown
+from mesh.gateway.a2a.questions import next_question
 from mesh.gateway.a2a.raw import ENVELOPE, MESSAGE, envelope_of, packed, unpacked
 from mesh.gateway.a2a.request_info import RequestInfo, info_of
 from mesh.gateway.a2a.task_origins import USED, context_of, history_of, to_store
 from mesh.gateway.a2a.task_view import CONTROL, View
 from mesh.gateway.base.mesh_access import NodeAccess, Offer
+from mesh.gateway.base.shown_questions import was_shown
 from mesh.records.errors import NoQuorum
 from mesh.tasks.entries import Answered
 from mesh.tasks.errors import AlreadyAnswered, KeyTaken, NotAsked, TaskOver, UnknownTask
@@ -167,7 +167,7 @@ async def _answer(task: TaskHandle, params: Any, context: Any, by: str) -> Begin
     is_mixed = info_of(context).access.has_older_members(status.task.name)  # they neither note nor read the following
     if unpacked(asked.data) is not None:
         value = packed(params.message) | ({} if is_mixed else {ENVELOPE: envelope_of(params, context)})
-    elif asked is next_question(status) and not is_mixed and not was_shown(task, asked):
+    elif asked is next_question(status) and not is_mixed and not was_shown(task, asked.name):
         raise NotAsked(task.id, "the question that you have seen is closed. Get the task to see what it asks now")
     else:
         value = _value_of(params.message, asked.returns)
@@ -203,7 +203,7 @@ def a2a_errors(refused: type[A2AError] = InternalError) -> Iterator[None]:
         raise refused(str(failed), data=data) from None
     except (AlreadyAnswered, NotAsked, TaskOver) as failed:
         raise refused(str(failed)) from None
-    except (BodyInvalid, NoProvider, ValueRefused) as failed:
+    except (BodyInvalid, ValueRefused) as failed:
         raise InvalidParamsError(str(failed)) from None
     except UnknownTask as failed:
         raise TaskNotFoundError(f"there is no task {failed.task!r:.80}") from None

@@ -12,7 +12,7 @@ import msgspec
 from mesh.agents.conversation import Conversation
 from mesh.agents.directory import SPACE
 from mesh.agents.extension import AgentsExtension
-from mesh.agents.records import Capability
+from mesh.agents.records import AgentRecord, Capability
 from mesh.agents.results import Marked
 from mesh.core.node import CoreNode
 from mesh.gateway.base.schemas import Schema
@@ -34,7 +34,10 @@ ID_CHARS_MAX = 128  # no task has a longer id; of such a text only the beginning
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """A capability or task, over all of its providers. ``arguments`` and ``result`` are JSON schemas."""
+    """A capability or task, over all of its providers. ``arguments`` and ``result`` are JSON schemas.
+
+    ``hidden`` are the agents that have a task with the name of this capability. Only a caller that names them gets it.
+    """
 
     name: str
     version: str = "1"
@@ -47,6 +50,7 @@ class Offer:
     agents: tuple[str, ...] = ()
     idempotent: bool = False  # at all of its providers
     card: bytes = b""  # see ``Capability``
+    hidden: tuple[str, ...] = ()
 
 
 class Identity(Protocol):
@@ -140,15 +144,28 @@ class NodeAccess:
         return TasksExtension.of(self._node).engine
 
     async def offers(self) -> dict[str, Offer]:
-        agents = [
+        agents = self._available()
+        capabilities = ((agent.name, agent.tags, each) for agent in agents for each in agent.capabilities.values())
+        return all_offers(capabilities, _tasks_of(agents))
+
+    def agents(self, skill: str = "") -> list[AgentRecord]:
+        """Return the known agents that are meant, also those that take no calls. With ``skill``, those that have it."""
+        return [
             each
             for each in AgentsExtension.of(self._node).list(namespace=self.scope.namespace)
-            if not each.stale and each.state == "active" and self.scope.agent in ("", each.name)
+            if self.scope.agent in ("", each.name)
+            and (not skill or skill in each.capabilities or any(task.name == skill for task in each.tasks))
         ]
-        tasks = offers_of(((agent.name, agent.tags, each) for agent in agents for each in agent.tasks), is_task=True)
-        return tasks | offers_of(
-            (agent.name, agent.tags, each) for agent in agents for each in agent.capabilities.values()
-        )
+
+    def admits(self, agent: AgentRecord) -> bool:
+        """Whether its ``callers`` let this caller in. A gateway's clients have the rights of the gateway's node."""
+        if agent.callers is None or self.scope.caller is None:
+            return True
+        own = {each.name for each in AgentsExtension.of(self._node).list() if each.node.id == self._node.id}
+        return not own or not own.isdisjoint(agent.callers)
+
+    def _available(self) -> list[AgentRecord]:
+        return [each for each in self.agents() if not each.stale and each.state == "active" and self.admits(each)]
 
     async def call(self, name: str, arguments: Any, conversation: Conversation | None = None) -> Marked:
         return cast(Marked, await self._call(name, arguments, timeout=CALL_S, conversation=conversation))
@@ -174,7 +191,7 @@ class NodeAccess:
         """Submit a task, and record its owner. ``context`` and ``message`` are stored with it; see ``Origin``."""
         scope, about = self.scope, None
         if scope.caller is not None:
-            result = await self._offered_result(name)
+            result = self._offered_result(name)
             stored = result if len(msgspec.msgpack.encode(result)) <= SCHEMA_BYTES_MAX else None
             origin = Origin(scope.caller, scope.namespace, context, message, scope.agent, not scope.is_known, stored)
             about = msgspec.to_builtins(origin, builtin_types=(bytes,))
@@ -187,14 +204,16 @@ class NodeAccess:
         origin = origin_in(task.about)
         if origin is not None and origin.result is not None:
             return origin.result
-        return await self._offered_result(task.known.task.name)
+        return self._offered_result(task.known.task.name)
 
-    async def _offered_result(self, name: str) -> dict[str, Any]:
-        return offer.result if (offer := (await self.offers()).get(name)) else {}
+    def _offered_result(self, task: str) -> dict[str, Any]:
+        return offer.result if (offer := offers_of(_tasks_of(self._available())).get(task)) else {}
 
     def _agent_for(self, task: str) -> str | None:
         """An older member cannot run a task that names its agent, so it is named there only if that matters."""
         scope = self.scope
+        if not scope.agent and not all(map(self.admits, self.agents(task))):  # else any of them might run it
+            return min((name for name, _, each in _tasks_of(self._available()) if each.name == task), default=None)
         if not scope.agent or not self.has_older_members(task):
             return scope.agent or None
         agents = AgentsExtension.of(self._node).list(namespace=scope.namespace)
@@ -246,10 +265,27 @@ class NodeAccess:
 Described = tuple[str, tuple[str, ...], Capability]  # an agent's name, its tags, and one capability
 
 
+def _tasks_of(agents: Iterable[AgentRecord]) -> Iterable[Described]:
+    return ((agent.name, agent.tags, each) for agent in agents for each in agent.tasks)
+
+
+def all_offers(capabilities: Iterable[Described], tasks: Iterable[Described]) -> dict[str, Offer]:
+    """Return the offers by name. A name that is both stands for the capability."""
+    found = offers_of(tasks, is_task=True)
+    for name, offer in offers_of(capabilities).items():
+        found[name] = replace(offer, hidden=found[name].agents) if name in found else offer
+    return found
+
+
 def offers_of(described: Iterable[Described], *, is_task: bool = False) -> dict[str, Offer]:
-    """Return the offers by name. If several agents offer one, the description of the newest version is used."""
+    """Return the offers by name. If several agents offer one, the description of the newest version is used.
+
+    Any of them may answer, so the result has a schema only if they agree on it.
+    """
     found: dict[str, Offer] = {}
+    results: dict[str, dict[tuple[str, str], Schema]] = {}  # copies of one agent may spell a schema differently
     for agent, tags, each in described:
+        results.setdefault(each.name, {}).setdefault((agent, each.version), each.result)
         known = found.get(each.name)
         if known is None or _order(known.version) < _order(each.version):
             offer = Offer(
@@ -261,6 +297,9 @@ def offers_of(described: Iterable[Described], *, is_task: bool = False) -> dict[
         agents = known.agents if known else ()
         idempotent = each.idempotent and (known is None or known.idempotent)
         found[each.name] = replace(offer, agents=agents if agent in agents else (*agents, agent), idempotent=idempotent)
+    for name, schemas in results.items():
+        if any(each != found[name].result for each in schemas.values()):
+            found[name] = replace(found[name], result={})
     return dict(sorted(found.items()))
 
 
@@ -272,6 +311,8 @@ def the_one(offers: Mapping[str, Offer], name: str) -> Offer:
     """Return the offer ``name`` or, without a name, the only one. Raises ``NoSkill``."""
     if name in offers:
         return offers[name]
+    if not name and not offers:
+        raise NoSkill("no agent offers a skill here now")
     if name or len(offers) != 1:
         wrong = f"nobody offers {name!r} here now" if name else "say which skill is meant"
         raise NoSkill(f"{wrong}; there are: {', '.join(offers) or 'none'}")

@@ -14,8 +14,9 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a gateway stores as the ``about`` of a task. Gateways of all releases read and write this form.
 
     ``context`` is the id of its A2A conversation, and ``message`` the one that started it, as protobuf. ``agent`` is
-    the agent that the caller addressed, or "" for any. ``is_anonymous``: its gateway admits everyone. ``result`` is
-    the schema of the task's result, which is needed also when no agent offers the task any more.
+    the agent that the caller addressed, or "" for any. ``is_anonymous``: its gateway admits everyone; a gateway of
+    release 457a18f does not record that. ``result`` is the schema of the task's result, which is needed also when no
+    agent offers the task any more.
     """
 
     caller: str
@@ -23,7 +24,7 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
     context: str
     message: bytes = b""
     agent: str = ""
-    is_anonymous: bool = False
+    is_anonymous: bool | None = None
     result: dict[str, Any] | None = None
 
 
@@ -60,4 +61,6 @@ class Scope(msgspec.Struct, frozen=True):
         addressed = agent if origin is None else origin.agent
         if namespace != self.namespace or (self.agent and addressed and addressed != self.agent):
             return False
-        return self.sees_members if origin is None else self.caller in (None, origin.caller)
+        if origin is None or self.caller is None:
+            return self.sees_members
+        return origin.caller == self.caller and origin.is_anonymous in (None, not self.is_known)

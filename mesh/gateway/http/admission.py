@@ -64,7 +64,7 @@ class Admission:
                 raise Refused(503, "tokens cannot be checked now: their provider does not answer", {"retry-after": "5"})
             raise Refused(401, "send a known token: Authorization: Bearer TOKEN", {"www-authenticate": "Bearer"})
         if caller is not None and self.callers.scheme:
-            who = f"caller {caller.name}"
+            who = f"caller {caller.name!r} of {caller.namespace!r}"
         else:  # callers have no names: those from one address count together
             who = f"address {(scope.get('client') or ('',))[0]}"
         self._count(who)

@@ -12,6 +12,8 @@ from typing import Any, Protocol
 from mesh.gateway.http.refusal_log import RefusalLog
 from mesh.gateway.http.token_file import TOKEN_CHARS_LEAST, Holders, TokenFile
 
+ANYONE = "anyone"  # the name of all clients of a gateway without tokens
+
 
 @dataclass(frozen=True, slots=True)
 class Caller:
@@ -52,7 +54,7 @@ class Anyone:
     scheme = ""
 
     def __init__(self, namespace: str = "default") -> None:
-        self._caller = Caller("anyone", namespace)
+        self._caller = Caller(ANYONE, namespace)
 
     async def identify(self, headers: Mapping[str, str], scope: Mapping[str, Any]) -> Caller | None:
         return self._caller

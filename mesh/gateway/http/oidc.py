@@ -52,7 +52,7 @@ class Oidc(IssuedTokens):
         if not (token := bearer_token(headers)):
             return None
         try:
-            name = str((await self._claims(token))[self._claim])
+            name = self._name_in(await self._claims(token))
         except jwt.InvalidAudienceError:
             self._refusals.add(f"its token is not for the audience {self._audience!r}")
         except (jwt.ExpiredSignatureError, jwt.ImmatureSignatureError) as wrong:
@@ -62,6 +62,13 @@ class Oidc(IssuedTokens):
         else:
             return Caller(name, self._namespaces.get(name, "default"))
         return None
+
+    def _name_in(self, claims: Mapping[str, Any]) -> str:
+        """Raises ``jwt.PyJWTError`` for a value that all users without a name would share."""
+        value = claims[self._claim]
+        if isinstance(value, bool) or not str(value).strip("[]{}' \t\r\n"):
+            raise jwt.InvalidTokenError(f"its claim {self._claim!r} is {value!r:.20}, which names no caller")
+        return str(value)
 
     async def _claims(self, token: str) -> dict[str, Any]:
         """Return the claims of a valid token. Raises ``jwt.PyJWTError``."""

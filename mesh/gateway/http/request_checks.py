@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping
+from contextlib import suppress
 from typing import Any, TypeAlias
 from urllib.parse import quote, unquote
 
@@ -26,7 +27,8 @@ CALLER = "gossamer.caller"  # the key of the ``Caller`` in a request's scope
 LOOPBACK_HOSTS = ("127.0.0.1", "localhost", "[::1]")
 JSON = ("application/json", "application/a2a+json")
 BODY_S = 30.0  # time limit for a body to arrive
-CLOSE = {"connection": "close"}  # the rest of the body is not read
+DISCARD_BYTES_MAX, DISCARD_S = 64 << 20, 10.0  # of a refused body; then its client may see only a closed connection
+CLOSE = {"connection": "close"}  # the rest of the body may not be read
 
 log = escaping_logger("gossamer.gateway")
 
@@ -34,6 +36,37 @@ log = escaping_logger("gossamer.gateway")
 def plain(_path: str, _status: int, text: str) -> Any:
     """The JSON of a refusal."""
     return {"error": text}
+
+
+class _Exchange:
+    """One request and its response, and how far each has got."""
+
+    def __init__(self, receive: Receive, send: Send) -> None:
+        self._receive, self._send = receive, send
+        self.has_more, self.is_answered = True, False
+
+    async def read(self) -> bytes:
+        """Return the next piece of the body."""
+        message = await self._receive()
+        self.has_more = message["type"] == "http.request" and message.get("more_body", False)
+        return bytes(message.get("body", b""))
+
+    async def send(self, message: MutableMapping[str, Any]) -> None:
+        self.is_answered = True
+        await self._send(message)
+
+    async def answer(self, status: int, value: Any, headers: Mapping[str, str]) -> None:
+        """Send a response, and discard the rest of the body: closing with unread data would destroy the response."""
+        body, discarded = json.dumps(value).encode(), 0
+        fields = {"content-type": "application/json", "content-length": str(len(body)), **headers}
+        raw = [(key.encode(), text.encode()) for key, text in fields.items()]
+        await self.send({"type": "http.response.start", "status": status, "headers": raw})
+        await self.send({"type": "http.response.body", "body": body, "more_body": True})
+        with suppress(TimeoutError):
+            async with asyncio.timeout(DISCARD_S):
+                while self.has_more and discarded < DISCARD_BYTES_MAX:
+                    discarded += len(await self.read())
+        await self.send({"type": "http.response.body", "body": b""})
 
 
 class RequestChecks:
@@ -65,7 +98,7 @@ class RequestChecks:
             if scope["type"] == "lifespan":
                 await self._app(scope, receive, send)
             return
-        headers, path = _headers(scope), scope["path"]
+        headers, path, exchange = _headers(scope), scope["path"], _Exchange(receive, send)
         try:
             path = self._locate(scope, headers)
             self._check_origin(headers)
@@ -74,18 +107,23 @@ class RequestChecks:
             is_public = scope["method"] == "GET" and (metadata is not None or path.endswith(self._public))
             scope[CALLER], who = await self._admission.admit(headers, scope, is_public=is_public)
         except Refused as refused:
-            await self._refuse(scope, path, send, refused)
+            await self._refuse(scope, path, exchange, refused)
             return
         if metadata is not None:
-            await _answer(send, 200, await metadata.document(public_url(scope)), {})
+            await exchange.answer(200, await metadata.document(public_url(scope)), {})
             return
         with self._admission.opened(who):
             try:
-                body = await self._read(headers, receive)
+                body = await self._read(headers, exchange)
+                await self._app(scope, _replay(body, receive), exchange.send)
             except Refused as refused:
-                await self._refuse(scope, path, send, refused)
-            else:
-                await self._app(scope, _replay(body, receive), send)
+                await self._refuse(scope, path, exchange, refused)
+            except asyncio.CancelledError:  # by the server, which would answer with a bare 500
+                if not exchange.is_answered:
+                    exchange.has_more = False
+                    text = "the gateway was stopped; the request may have taken effect"
+                    await self._refuse(scope, path, exchange, Refused(503, text, CLOSE))
+                raise
 
     def _locate(self, scope: Scope, headers: dict[str, str]) -> str:
         """Put the client's address and the public one into ``scope``. Returns the path below the prefix."""
@@ -133,31 +171,31 @@ class RequestChecks:
         if (origin := headers.get("origin")) and without_port(origin.partition("://")[2]) not in hosts:
             raise Refused(403, "web pages of other sites may not call agents")
 
-    async def _read(self, headers: dict[str, str], receive: Receive) -> bytes:
+    async def _read(self, headers: dict[str, str], exchange: _Exchange) -> bytes:
         """The whole body."""
         limit, parts = self._admission.limits.body_bytes_max, bytearray()
         length = headers.get("content-length", "")
-        more = not (length.isdecimal() and int(length) > limit)
+        is_too_long = length.isdecimal() and int(length) > limit
         try:
             async with asyncio.timeout(BODY_S):
-                while more and len(parts) <= limit:
-                    message = await receive()
-                    parts += message.get("body", b"")
-                    more = message["type"] == "http.request" and message.get("more_body", False)
+                while exchange.has_more and not is_too_long:
+                    parts += await exchange.read()
+                    is_too_long = len(parts) > limit
         except TimeoutError:
+            exchange.has_more = False
             raise Refused(408, "the request did not arrive in time", CLOSE) from None
-        if len(parts) > limit or (length.isdecimal() and int(length) > limit):
+        if is_too_long:
             raise Refused(413, f"a request has at most {limit} bytes", CLOSE)
         return bytes(parts)
 
-    async def _refuse(self, scope: Scope, path: str, send: Send, refused: Refused) -> None:
+    async def _refuse(self, scope: Scope, path: str, exchange: _Exchange, refused: Refused) -> None:
         headers = dict(refused.headers)
         if refused.status != 401:  # the ``Callers`` log why they refuse a token
             self._refusals.add(f"{refused} (status {refused.status}, from {scope['client'][0]})")
         elif self._metadata is not None:
             has_token = "authorization" in _headers(scope)
             headers["www-authenticate"] = self._metadata.challenge(public_url(scope), has_token=has_token)
-        await _answer(send, refused.status, self._explain(path, refused.status, str(refused)), headers)
+        await exchange.answer(refused.status, self._explain(path, refused.status, str(refused)), headers)
 
 
 def _headers(scope: Scope) -> dict[str, str]:
@@ -175,14 +213,6 @@ def _rewrite(scope: Scope, address: PublicAddress, path: str) -> None:
     if (whole := scope["root_path"] + path) != scope["path"]:
         scope["path"], scope["raw_path"] = whole, quote(whole).encode()
     scope["headers"] = [(b"host", address.host.encode()), *(each for each in scope["headers"] if each[0] != b"host")]
-
-
-async def _answer(send: Send, status: int, value: Any, headers: Mapping[str, str]) -> None:
-    body = json.dumps(value).encode()
-    fields = {"content-type": "application/json", "content-length": str(len(body)), **headers}
-    raw = [(key.encode(), text.encode()) for key, text in fields.items()]
-    await send({"type": "http.response.start", "status": status, "headers": raw})
-    await send({"type": "http.response.body", "body": body})
 
 
 def _check_content_type(headers: dict[str, str]) -> None:

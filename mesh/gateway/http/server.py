@@ -12,11 +12,12 @@ import uvicorn
 from cryptography.x509 import load_der_x509_certificate
 from uvicorn.protocols.http.auto import AutoHTTPProtocol
 
+from mesh.gateway.base.stopping import OPEN_S
 from mesh.gateway.http.request_checks import App
 from mesh.gateway.http.tls import CLIENT, Tls, name_in
 from mesh.transport.address import split_address
 
-OPEN_S = 2  # how long open streams may continue when the server stops
+LAST_S = 1  # after ``OPEN_S``, for the responses that say that the server has stopped
 
 
 class _Protocol(AutoHTTPProtocol):
@@ -74,7 +75,7 @@ async def serving(app: App, listening: socket.socket, tls: Tls | None = None) ->
     """Answer requests with ``app`` while the block runs; ``listening`` is closed then."""
     config = uvicorn.Config(
         app, http=_Protocol, log_config=None, access_log=False, lifespan="on", ws="none", proxy_headers=False,
-        server_header=False, timeout_graceful_shutdown=OPEN_S,
+        server_header=False, timeout_graceful_shutdown=OPEN_S + LAST_S,
     )  # fmt: skip
     config.load()
     config.ssl = tls and tls.context()

@@ -39,6 +39,8 @@ def parse(raw: bytes) -> Content:
     text = raw.decode("utf-16" if is_wide else "utf-8", "replace")  # a comment may have any encoding
     lines, content = text.splitlines(), Content()
     has_end = text.endswith(("\n", "\r"))
+    first: dict[str, tuple[int, tuple[str, str]]] = {}  # the first line of each token, and its holder there
+    unclear = set()
     for number, line in enumerate(lines, 1):
         # Byte-order marks stay inside where files were joined, and copied text has invisible characters.
         visible = "".join(each for each in line.partition("#")[0] if unicodedata.category(each) != "Cf")
@@ -48,7 +50,16 @@ def parse(raw: bytes) -> Content:
             content.problems.append(f"line {number}: {problem}")
             continue
         token, name, namespace = (*words, *(name_of(words[0]), "default")[len(words) - 1 :])
+        earlier, holder = first.setdefault(token, (number, (name, namespace)))
+        if holder != (name, namespace):
+            content.problems.append(
+                f"line {number}: line {earlier} has this token for another caller: give each its own"
+            )
+            unclear.add(token)
         (content.holders if has_end or number < len(lines) else content.open_line)[token] = name, namespace
+    for token in unclear:
+        content.holders.pop(token, None)
+        content.open_line.pop(token, None)
     content.is_whole = has_end and not content.problems
     return content
 

@@ -37,12 +37,7 @@ class ToolNames:
 
     def __init__(self, offers: Mapping[str, Offer]) -> None:
         targets = [Target(name) for name in sorted(offers)]
-        targets += [
-            Target(name, agent)
-            for name, offer in sorted(offers.items())
-            if 1 < len(offer.agents) <= AGENTS_MAX
-            for agent in sorted(offer.agents)
-        ]
+        targets += [Target(name, agent) for name, offer in sorted(offers.items()) for agent in _with_own_tool(offer)]
         taken = {name for name in offers if _STRICT.fullmatch(name)}
         self._other_answer = _hashed(ANSWER, taken)
         self.answer = self._other_answer if ANSWER in taken else ANSWER
@@ -61,6 +56,12 @@ class ToolNames:
     def is_answer(self, name: str) -> bool:
         """The name with a hash always counts, since the function that displaced the plain one may have gone."""
         return name in (self.answer, self._other_answer)
+
+
+def _with_own_tool(offer: Offer) -> list[str]:
+    """The agents that get a tool of their own for a name. A hidden task has no other one."""
+    several = offer.agents if (len(offer.agents) > 1 or offer.hidden) and len(offer.agents) <= AGENTS_MAX else ()
+    return sorted({*several, *sorted(offer.hidden)[:AGENTS_MAX]})
 
 
 def _hashed(name: str, taken: Container[str]) -> str:

@@ -18,6 +18,7 @@ from mcp.server.transport_security import TransportSecuritySettings
 from mesh.agents import threads
 from mesh.agents.large_values import check_bytes, pack
 from mesh.gateway.base.mesh_access import Offer
+from mesh.gateway.base.stopping import Stopped, Stopping
 from mesh.gateway.base.values import check_size, with_parts
 from mesh.gateway.http.endpoint import Endpoint
 from mesh.gateway.http.request_checks import CALLER, App
@@ -32,7 +33,7 @@ from mesh.gateway.mcp.content import (
     to_result,
 )
 from mesh.gateway.mcp.names import Target, ToolNames
-from mesh.gateway.mcp.task_tools import Result, TaskCall, Waits, answer_tool
+from mesh.gateway.mcp.task_tools import Result, TaskCall, answer_tool
 from mesh.gateway.mcp.tool_access import NodeToolAccess, ToolAccess
 
 GUARDED = TransportSecuritySettings(enable_dns_rebinding_protection=False)  # ``RequestChecks`` has checked the host
@@ -49,14 +50,16 @@ class ToolServer:
 
     def __init__(self, access: Opened, *, name: str) -> None:
         self._access = access
-        self._waits = Waits()
+        self._stopping = Stopping()
         self._listeners: set[ListenHandler] = set()
         self.server = Server(
             name, version=_version(), instructions=INSTRUCTIONS, on_list_tools=self._list, on_call_tool=self._call,
             on_subscriptions_listen=self._listen, get_tool_input_schema=_no_headers,
         )  # fmt: skip
 
-    async def _list(self, ctx: Any, _: Any) -> types.ListToolsResult:
+    async def _list(self, ctx: Any, params: types.PaginatedRequestParams | None) -> types.ListToolsResult:
+        if params is not None and params.cursor:
+            raise MCPError(types.INVALID_PARAMS, "this cursor is not from this server; its list has only one page")
         access = self._access(ctx.request)
         try:
             offers = {"": await access.offers()}
@@ -73,6 +76,8 @@ class ToolServer:
     async def _call(self, ctx: Any, params: types.CallToolRequestParams) -> Result:
         try:
             return await self._run(ctx, params)
+        except Stopped as stopped:
+            return failure(stopped.of_call)
         except MCPError:
             raise
         except Exception as failed:  # noqa: BLE001 - whatever the node or an agent raises is for the model to read
@@ -81,11 +86,11 @@ class ToolServer:
     async def _run(self, ctx: Any, params: types.CallToolRequestParams) -> Result:
         access, given = self._access(ctx.request), params.arguments or {}
         if params.request_state is not None:
-            return await TaskCall(ctx, access, self._waits).resume(params.request_state, params.input_responses)
+            return await TaskCall(ctx, access, self._stopping).resume(params.request_state, params.input_responses)
         offers = await access.offers()
         names = ToolNames(offers)
         if names.is_answer(params.name):
-            return await TaskCall(ctx, access, self._waits, names.answer).answer(given)
+            return await TaskCall(ctx, access, self._stopping, names.answer).answer(given)
         target = names.find(params.name)
         if target is not None and target.agent:
             access = access.for_agent(target.agent)
@@ -95,11 +100,12 @@ class ToolServer:
         arguments = from_arguments(given, offer.arguments)
         check_size(arguments, "the arguments")
         if offer.is_task:
-            return await TaskCall(ctx, access, self._waits, names.answer).run(offer, arguments)
-        if offer.streams:
-            value = await _collect(ctx, access, offer, arguments)
-        else:
-            value = with_parts(*await access.call(offer.name, arguments), offer.result)
+            return await TaskCall(ctx, access, self._stopping, names.answer).run(offer, arguments)
+        async with self._stopping.limit():
+            if offer.streams:
+                value = await _collect(ctx, access, offer, arguments)
+            else:
+                value = with_parts(*await access.call(offer.name, arguments), offer.result)
         # Checking a large result against its schema takes seconds.
         return cast(Result, await threads.call(to_result, (value, offer.result, offer.streams), {}))
 
@@ -115,8 +121,8 @@ class ToolServer:
                 self._listeners.discard(listener)
 
     def close(self) -> None:
-        """End the subscriptions to the list, and the calls that wait for tasks. The tasks continue."""
-        self._waits.close()
+        """End the subscriptions to the list and the calls, each with the reason. Tasks continue."""
+        self._stopping.begin()
         for each in self._listeners:
             each.close()
 

@@ -18,6 +18,7 @@ from mesh.agents.large_values import VALUE_BYTES_MAX
 from mesh.base.loggers import escaping_logger
 from mesh.gateway.base.mesh_access import Event, Offer, is_answer, value_of
 from mesh.gateway.base.schemas import Schema, for_clients
+from mesh.gateway.base.stopping import Stopping
 from mesh.gateway.base.values import RAW, check_size, parts_in, result_refusal
 from mesh.gateway.mcp.content import (
     MESSAGE_CHARS_MAX,
@@ -67,7 +68,7 @@ def answer_tool(name: str) -> types.Tool:
     properties = {
         "task": {"type": "string"},
         "answer": {"description": "The user's answer, as any JSON value."},
-        "question": {"type": "string", "description": "Which question. The default is the oldest."},
+        "question": {"type": "string", "description": "Which question. The default is the one that was shown last."},
         "after": {"type": "integer", "description": "Progress up to this event is not reported again."},
         "wait": {"type": "boolean", "description": "If true, the answer is ignored, and the call only waits."},
     }
@@ -76,20 +77,6 @@ def answer_tool(name: str) -> types.Tool:
         input_schema={"type": "object", "properties": properties, "required": ["task", "answer"]},
         annotations=types.ToolAnnotations(idempotent_hint=False),
     )  # fmt: skip
-
-
-class Waits:
-    """The calls of one server that wait for tasks."""
-
-    def __init__(self) -> None:
-        self.open: set[asyncio.Timeout] = set()
-        self.is_closed = False
-
-    def close(self) -> None:
-        """The server stops. Calls return now, and their tasks continue: no client has asked to cancel them."""
-        self.is_closed = True
-        while self.open:
-            self.open.pop().reschedule(0)
 
 
 @dataclass(slots=True)
@@ -122,7 +109,7 @@ class TaskCall:
 
     ctx: Any
     access: ToolAccess
-    waits: Waits
+    stopping: Stopping
     tool: str = ANSWER
     _id: str = ""
     _after: int = 0
@@ -143,10 +130,34 @@ class TaskCall:
             return failure("the argument `answer` is missing; nothing was sent to the task")
         check_size(given.answer, "the answer")
         self._id, self._after = given.task, given.after or 0
-        result, _ = await self._look_up()
+        result, questions = await self._look_up()
         if not given.wait:
-            await self.access.answer(self._id, given.answer, given.question)
+            question = given.question
+            if question is None and questions and await self._is_late_for(question := questions[0].name):
+                await self._show(question)
+                late = "The answer was not used, since the question that it was for is no longer open"
+                return self._through_model(questions, late)
+            await self.access.answer(self._id, given.answer, question)
         return await self._wait(result)
+
+    async def _is_late_for(self, question: str) -> bool:
+        """Whether an answer that names no question was given before the client had this one."""
+        if not await self.access.was_shown(self._id, question):
+            return True
+        return self._after > 0 and self._after < await self._asked_at(question)
+
+    async def _show(self, question: str) -> None:
+        """The client receives this question now, with an ``after`` that is not late for it."""
+        await self.access.note_shown(self._id, question)
+        self._after = max(self._after, await self._asked_at(question))
+
+    async def _asked_at(self, question: str) -> int:
+        """The number of the first event with a question that the task has asked."""
+        async with aclosing(self.access.events(self._id)) as events:
+            async for event in events:
+                if event.text == question and (event.question is not None or event.state == "waiting_input"):
+                    return event.seq
+        return 0
 
     async def resume(self, state: str, responses: Any) -> Result:
         """Continue a call that the client has repeated with a filled form."""
@@ -171,27 +182,24 @@ class TaskCall:
         """The schema of the task's result, and its questions. Raises an error for the task of another caller."""
         info = await self.access.info(self._id)
         offer = (await self.access.for_agent(info.agent).offers()).get(info.name)
-        return offer.result if offer else {}, info.questions
+        return offer.result if offer and offer.is_task else {}, info.questions
 
     # -- waiting -----------------------------------------------------------------------------------------------------
 
     async def _wait(self, result: Schema) -> Result:
-        until_closed = asyncio.timeout(0 if self.waits.is_closed else None)
         try:
-            async with until_closed:
-                self.waits.open.add(until_closed)
+            async with self.stopping.limit(0):  # the task continues: no client has asked to cancel it
                 while isinstance(found := await self._follow(result), list):
+                    await self._show(found[0].name)
                     if (asked := await self._ask(found)) is not None:
                         return asked
                 return found
         except asyncio.CancelledError:
-            if not self.waits.is_closed:
+            if not self.stopping.has_begun:
                 await self._cancel()
             raise
         except Exception as failed:  # noqa: BLE001 - whatever happened to it is for the model to read
-            return self._interrupted("the gateway was stopped" if until_closed.expired() else reason(failed))
-        finally:
-            self.waits.open.discard(until_closed)
+            return self._interrupted(reason(failed))
 
     async def _follow(self, result: Schema) -> types.CallToolResult | list[Question]:
         """Report progress until the task has ended, or waits for answers."""

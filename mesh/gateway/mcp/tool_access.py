@@ -8,6 +8,7 @@ from typing import Any, NamedTuple, Protocol, Self
 import msgspec
 
 from mesh.gateway.base.mesh_access import MeshAccess, NodeAccess
+from mesh.gateway.base.shown_questions import note_question, was_shown
 from mesh.gateway.base.values import with_parts
 
 
@@ -37,6 +38,12 @@ class ToolAccess(MeshAccess, Protocol):
     async def info(self, id: str) -> TaskInfo:
         """Return a task as it is now. Raises an error if this client may not see it."""
 
+    async def note_shown(self, id: str, question: str) -> None:
+        """Record that the client receives this question of a task."""
+
+    async def was_shown(self, id: str, question: str) -> bool:
+        """Whether the client may have received this question, or cannot mean another one."""
+
 
 class NodeToolAccess(NodeAccess):
     """Implements ``ToolAccess`` with a node in this process."""
@@ -53,3 +60,10 @@ class NodeToolAccess(NodeAccess):
             for each in status.open_questions
         ]
         return TaskInfo(status.task.name, status.task.agent or "", asked)
+
+    async def note_shown(self, id: str, question: str) -> None:
+        await note_question(await self.task(id), question)
+
+    async def was_shown(self, id: str, question: str) -> bool:
+        task = await self.task(id)
+        return was_shown(task, question) or self.has_older_members(task.known.task.name)  # their gateways note nothing

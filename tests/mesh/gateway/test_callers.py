@@ -16,14 +16,15 @@ pytest.importorskip("mcp", reason="needs gossamer[mcp]")
 import httpx
 from a2a import types
 from a2a.client import A2ACardResolver, ClientCallContext, ClientConfig, create_client
-from a2a.utils.errors import TaskNotFoundError
+from a2a.utils.errors import InternalError, InvalidParamsError, TaskNotFoundError, UnsupportedOperationError
 from mcp import Client as McpClient
+from mcp import MCPError
 from mcp.client.streamable_http import streamable_http_client
 from mcp.shared._httpx_utils import create_mcp_http_client
 
-from mesh import Agent, Node, TaskContext
+from mesh import Agent, Call, Node, TaskContext
 from mesh.gateway.a2a.gateway import A2AGateway
-from mesh.gateway.base import mesh_access
+from mesh.gateway.base import mesh_access, stopping
 from mesh.gateway.http.admission import Limits
 from mesh.gateway.http.callers import Caller
 from mesh.gateway.http.outbound import Outbound
@@ -33,7 +34,8 @@ from tests.mesh.gateway.agents import ANY
 from tests.mesh.gateway.test_a2a import message
 
 OWNER, OTHER, NAMESAKE = "a" * 16, "b" * 16, "c" * 16
-TOKENS = {OWNER: Caller("ada"), OTHER: Caller("bob"), NAMESAKE: Caller("ada", "elsewhere")}
+ANYONE = "d" * 16
+TOKENS = {OWNER: Caller("ada"), OTHER: Caller("bob"), NAMESAKE: Caller("ada", "elsewhere"), ANYONE: Caller("anyone")}
 HAS_GRPC = find_spec("grpc") is not None  # the extra gossamer[a2a-grpc]
 BINDINGS = ("JSONRPC", "HTTP+JSON", *["GRPC"] * HAS_GRPC)
 HOOK = "http://localhost:9/hook"  # it is deleted before the task has another event
@@ -58,6 +60,13 @@ def department(name: str, namespace: str = "default") -> Agent:
     @agent.task("plan")
     async def plan(text: str, ctx: TaskContext) -> str:
         return str(await ctx.ask("When?"))
+
+    @agent.capability(f"{name}-note")
+    @agent.capability(f"{name}-note-too")
+    @agent.capability("note")
+    async def note(text: str, call: Call) -> str:
+        call.save([*(call.saved or []), text])
+        return f"{name}: {' '.join(call.saved)}"
 
     return agent
 
@@ -85,8 +94,10 @@ class Mesh:
     async def __aexit__(self, *_: object) -> None:
         await self.opened.aclose()
 
-    async def client(self, token: str, binding: str = "JSONRPC", path: str = "/agents/sales") -> Client:
-        card = await A2ACardResolver(self._http, self.gateway.url + path).get_agent_card()
+    async def client(
+        self, token: str, binding: str = "JSONRPC", path: str = "/agents/sales", *, at: Any = None
+    ) -> Client:
+        card = await A2ACardResolver(self._http, (at or self.gateway).url + path).get_agent_card()
         config = ClientConfig(
             httpx_client=self._http, supported_protocol_bindings=[binding], grpc_channel_factory=lambda _: self._channel
         )
@@ -215,3 +226,177 @@ async def test_the_tasks_of_others_do_not_crowd_out_a_list(monkeypatch: pytest.M
             await other.send(skill="plan")
             await mesh.node.submit("plan", {"text": "tea"})
         assert await owner.listed() == mine
+
+
+async def test_without_tokens_clients_have_the_tasks_of_members_and_not_those_of_token_holders() -> None:
+    async with Mesh() as mesh, A2AGateway(mesh.node, outbound=Outbound(["localhost"])) as unguarded:
+        holder, anonymous = await mesh.client(ANYONE), await mesh.client(ANYONE, at=unguarded)
+        for owner, other in ((holder, anonymous), (anonymous, holder)):
+            request = message("tea", id="the same", skill="plan")
+            first, *_ = [each async for each in owner.ask("send_message", request)]
+            id = first.task.id
+            for name, operation in other.operations(id).items():
+                assert await is_unknown(operation()), name
+            assert await is_unknown(other.send("noon", task_id=id)) and await is_unknown(other.cancel(id))
+            assert id in await owner.listed() - await other.listed()
+            assert await is_unknown(other.cancel((await owner.send(skill="spell"))[0].id))
+            assert (await owner.send("a", skill="note", context_id="c"))[0].parts[0].text == "sales: a"
+        as_457a18f = {"caller": "anyone", "namespace": "default", "context": "c1"}
+        for about in (None, as_457a18f):
+            task = await mesh.node.submit("plan", {"text": "tea"}, about=about)
+            await eventually(lambda: task.question)  # noqa: B023 - awaited here
+            assert task.id in await anonymous.listed()
+            assert (await anonymous.send("noon", task_id=task.id))[-1].status.state == DONE
+
+
+async def test_each_agent_has_its_own_value_in_a_conversation() -> None:
+    async with Mesh() as mesh:
+        client = await mesh.client(OWNER, path="")
+
+        async def say(text: str, skill: str, context: str = "c") -> str:
+            return str((await client.send(text, skill=skill, context_id=context))[0].parts[0].text)
+
+        for text, skill, reply in (
+            ("a", "sales-note", "sales: a"),
+            ("b", "legal-note", "legal: b"),
+            ("c", "sales-note-too", "sales: a c"),
+            ("d", "legal-note", "legal: b d"),
+        ):
+            assert await say(text, skill) == reply
+        async with Node("b", mesh="caller-tests", listen=ANY, discovery=False, bootstrap=mesh.node.addresses) as other:
+            other.add(department("temp"))
+            await eventually(lambda: sum(each.ready for each in mesh.node.agents()) == 4)
+            await say("a", "temp-note", "shared")
+            for count in range(1, 6):  # all have this skill, and the one with the value answers
+                assert await say("b", "note", "shared") == "temp: a" + " b" * count
+        assert (await say("c", "note", "shared")).endswith(": a b b b b b c")
+
+
+async def test_a_skill_that_cannot_be_reached_has_an_error_with_its_cause() -> None:
+    private = Agent("private", callers=["boss"])
+    for name in ("secret", "chat"):
+        private.capability(name)(lambda text: "private")
+
+    @private.task("job")
+    @private.task("work")
+    async def job(text: str) -> str:
+        return "private"
+
+    async with Mesh() as mesh:
+        mesh.node.add(private)
+        await eventually(lambda: sum(each.ready for each in mesh.node.agents()) == 4)
+        everyone, one = await mesh.client(OWNER, path=""), await mesh.client(OWNER, path="/agents/private")
+        for client, skill, error, words in (
+            (everyone, "secret", UnsupportedOperationError, "only by boss"),
+            (everyone, "job", UnsupportedOperationError, "only by boss"),
+            (one, "", UnsupportedOperationError, "only by boss"),
+            (everyone, "typo", InvalidParamsError, "there are: "),
+            (await mesh.client(OWNER, path="/agents/away"), "", InternalError, "no agent 'away' is available"),
+            (await mesh.client(OWNER, path="/agents/away/skills/x"), "", InternalError, "with the skill 'x'"),
+        ):
+            with pytest.raises(error, match=words):
+                await client.send(skill=skill)
+        for skill in ("chat", "work") * 4:
+            assert "private" not in str(await everyone.send(skill=skill))
+        mesh.node.add(Agent("boss"))
+        await eventually(lambda: len(mesh.node.agents()) == 5)
+        for skill in ("secret", "job"):
+            assert 'text: "private"' in str(await everyone.send(skill=skill))
+
+
+async def test_a_gateway_that_stops_tells_each_open_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stopping, "OPEN_S", 0)
+    slow, begun, may_end = Agent("slow"), list[str](), asyncio.Event()
+
+    @slow.task("task")
+    @slow.capability("call")
+    async def wait(text: str) -> None:
+        begun.append(text)
+        await may_end.wait()
+
+    @slow.capability("stream")
+    async def stream(text: str) -> AsyncGenerator[str, None]:
+        yield text
+        await wait(text)
+
+    async with Mesh() as mesh, httpx.AsyncClient(timeout=None, headers={"A2A-Version": "1.0"}) as http:
+        mesh.node.add(slow)
+        await eventually(lambda: sum(each.ready for each in mesh.node.agents()) == 4)
+        rows, skills = {}, ("task", "call", "stream")
+        async with A2AGateway(mesh.node) as a2a, MCPGateway(mesh.node) as mcp:
+            for skill in skills:
+                for method in ("SendMessage", "SendStreamingMessage", "tools/call"):
+                    sent = {"messageId": method + skill, "role": "ROLE_USER", "parts": [{"text": "x"}]}
+                    url, params = f"{a2a.url}/agents/slow/skills/{skill}", {"message": sent}
+                    if method == "tools/call":
+                        url, params = mcp.url, {"name": skill, "arguments": {"text": "x"}}
+                    body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+                    rows[skill, method] = asyncio.create_task(http.post(url, json=body))
+            await eventually(lambda: len(begun) == len(rows))
+        ids = {each.id for each in await mesh.node.tasks()}
+        for (skill, method), row in rows.items():
+            last = (await row).text.strip().splitlines()[-1]
+            assert "the gateway was stopped" in last, (skill, method)
+            assert any(id in last for id in ids) == (skill == "task"), (skill, method)
+        may_end.set()
+        assert [await mesh.node.task(id) for id in ids] == [None] * 3
+
+
+async def test_tools_of_one_name_are_all_reached_and_lists_have_pages() -> None:
+    counter, writer, slow = Agent("counter"), Agent("writer"), Agent("slow")
+
+    @counter.capability("review")
+    async def count() -> int:
+        return 1
+
+    @writer.capability("review")
+    async def write() -> str:
+        return "good"
+
+    @slow.task("review")
+    async def review() -> str:
+        return "later"
+
+    async with Mesh() as mesh, MCPGateway(mesh.node) as gateway, McpClient(gateway.url) as client:
+        for each in (counter, writer, slow):
+            mesh.node.add(each)
+        await eventually(lambda: sum(each.ready for each in mesh.node.agents()) == 6)
+        tools = {each.title or each.name: each for each in (await client.list_tools()).tools}
+        for name, text in (("counter/review", "1"), ("writer/review", "good"), ("slow/review", "later")):
+            assert (await client.call_tool(tools[name].name)).content[0].text == text
+        assert tools["review"].output_schema is None and tools["counter/review"].output_schema
+        assert not (await client.call_tool("review")).is_error
+        with pytest.raises(MCPError, match="cursor"):
+            await client.list_tools(cursor="made up")
+
+        for binding in BINDINGS:
+            owner, push = await mesh.client(OWNER, binding), "{}_task_push_notification_config".format
+            id, pages, token = (await owner.send(skill="work"))[0].id, [], ""
+            for name in "cab":
+                await owner.ask(push("create"), types.TaskPushNotificationConfig(task_id=id, id=name, url=HOOK))
+            wanted = types.ListTaskPushNotificationConfigsRequest
+            while token or not pages:
+                page = await owner.ask(push("list") + "s", wanted(task_id=id, page_size=2, page_token=token))
+                pages, token = [*pages, [each.id for each in page.configs]], page.next_page_token
+            assert pages == [["a", "b"], ["c"]], binding
+            with pytest.raises(InvalidParamsError):
+                await owner.ask(push("list") + "s", wanted(task_id=id, page_token="made up"))
+
+
+async def test_namesakes_have_their_own_rates_and_refusals_reach_clients_that_still_send() -> None:
+    limits = Limits(burst=2, requests_per_s=1e-6)
+    async with Mesh() as mesh, A2AGateway(mesh.node, tokens=TOKENS, limits=limits) as gateway:
+        large = b" " * (12 << 20)
+
+        async def pieces() -> AsyncGenerator[bytes, None]:
+            yield large
+
+        for token, body, status in (
+            (OWNER, large, 413),
+            (OWNER, pieces(), 413),
+            (OWNER, large, 429),
+            (NAMESAKE, b"{}", 200),
+            ("unknown", large, 401),
+        ):
+            headers = {"authorization": f"Bearer {token}", "content-type": "application/json", "connection": "close"}
+            assert (await mesh._http.post(gateway.url, content=body, headers=headers)).status_code == status

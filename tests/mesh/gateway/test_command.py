@@ -78,6 +78,8 @@ async def test_a_gateway_joins_as_the_node_beside_it_did(home: dict[str, str], t
                     card = await http.get(f"{ready['a2a']}/.well-known/agent-card.json")
                 assert card.json()["supportedInterfaces"][0]["url"].startswith(public)
         assert ids[0] == ids[1], "its cards are signed with the same key"
+    with running(home, "gateway", "--a2a", "127.0.0.1:0") as ready:  # while its node is down
+        assert ready["id"] == ids[0]
 
 
 def test_what_a_gateway_cannot_do_is_said_at_once(tmp_path: Path) -> None:

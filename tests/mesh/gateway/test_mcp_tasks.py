@@ -90,6 +90,20 @@ async def check_forms(client: Client, user: User) -> None:
         assert text(await client.call_tool("answer_task", {**next_call(result), "answer": 7})) == "7"
 
 
+async def check_late_answers(client: Client, user: User, node: Node) -> None:
+    for keys in (["task"], ["task", "after"]):
+        user.answers = ["cancel"] * 2
+        first = next_call(await client.call_tool("quiz", {"count": 2}))
+        late, task = {**{each: first[each] for each in keys}, "answer": 100}, node.task(first["task"])
+        await task.answer(1)
+        await eventually(lambda: task.question == "Number 1?")  # noqa: B023 - awaited here
+        for _ in keys:  # ``after`` shows that it is late even when the client has seen the next question
+            refused = await client.call_tool("answer_task", late)
+            assert refused.is_error and "no longer open" in text(refused) and "Number 1?" in text(refused)
+        fresh = {each: next_call(refused)[each] for each in keys}
+        assert text(await client.call_tool("answer_task", {**fresh, "answer": 2})) == "3"
+
+
 @pytest.fixture
 async def node() -> AsyncIterator[Node]:
     async with Node("host", mesh="gateway-tests", listen=ANY, discovery=False) as node:
@@ -102,6 +116,7 @@ async def test_questions_over_http(node: Node) -> None:
     async with MCPGateway(node) as gateway:
         async with Client(gateway.url, elicitation_callback=user.fill) as client:
             await check_forms(client, user)
+            await check_late_answers(client, user, node)
             user.answers = [{"answer": 1}] * 11
             result = await client.call_tool("quiz", {"count": 12})  # more rounds than the client allows
             assert next_call(result)["question"] == f"Number {ROUNDS_MAX}?"
@@ -179,6 +194,7 @@ async def test_stdio_has_forms_and_agents_and_outlasts_its_node(node: Node, tmp_
                 Client(transport, mode="legacy", elicitation_callback=user.fill, message_handler=on_message)
             )
             await check_forms(client, user)
+            await check_late_answers(client, user, node)
 
             node.add(shop("stall"))
             await eventually(lambda: any(isinstance(each, types.ToolListChangedNotification) for each in changes))

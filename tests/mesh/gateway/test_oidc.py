@@ -101,6 +101,7 @@ async def test_only_valid_tokens_count_and_the_log_says_why(provider: Provider, 
         ({"aud": "another"}, "audience 'mesh'"),
         ({"iss": f"{provider.url}/another"}, "its issuer is"),
     ]
+    wrong += [({"sub": each}, "names no caller") for each in ("", " ")]
     for options, cause in wrong:
         assert await provider.who(**options) is None
         assert cause in caplog.messages[-1]
@@ -112,6 +113,13 @@ async def test_only_valid_tokens_count_and_the_log_says_why(provider: Provider, 
         assert await provider.callers.identify({"authorization": f"Bearer {token}"}, {}) is None
     assert await provider.callers.identify({}, {}) is None
     assert provider.fetches == 1, "an unknown key is no reason to ask again at once"
+
+
+async def test_a_claim_without_a_value_names_no_caller(provider: Provider) -> None:
+    provider.callers = Oidc(provider.url, "mesh", claim="email")
+    for empty in ("", None, False, [], [""], {}):
+        assert await provider.who(email=empty) is None
+    assert await provider.who(email=0) == Caller("0")
 
 
 async def test_keys_are_added_and_withdrawn(provider: Provider) -> None:

@@ -63,6 +63,18 @@ def test_a_mistake_is_named_by_its_line_and_shows_no_token(line: bytes, path: Pa
     assert NEW not in str(raised.value)
 
 
+@pytest.mark.parametrize("holder", ["", "bob team-a", "eve"])
+async def test_a_token_of_two_callers_counts_for_neither(holder: str, path: Path, clock: Any) -> None:
+    path.write_text(f"{TEXT}{TWO} bob\n")
+    tokens = Tokens.read(path)
+    path.write_text(f"{TEXT}{TWO} {holder}\n")
+    with pytest.raises(ValueError, match="line 4: line 3 has this token"):
+        Tokens.read(path)
+    assert await callers(tokens) == [ADA, BOB, None]
+    clock.now = WRITE_S
+    assert await callers(tokens) == [ADA, None, None]
+
+
 async def test_a_caller_without_a_name_does_not_depend_on_its_line(path: Path) -> None:
     path.write_text(f"{ONE}\n{TWO}\n")
     one, two, _ = await callers(Tokens.read(path))
