@@ -77,7 +77,8 @@ async def _run(options: UpOptions, lines: EventLines, *, invitation: dict[str, A
     beside = invitation["name"]
     try:
         if invitation.get("is_down"):
-            complain(f"{beside} is not running: the gateway starts with its last settings, and looks for other members")
+            remedy = "" if invitation["discovery"] else "if it comes back at another port, restart the gateway"
+            complain(f"{beside} is not running: the gateway starts with its last settings", remedy)
         else:
             try:
                 await node.wait_for_members(2, JOIN_S)

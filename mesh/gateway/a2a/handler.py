@@ -58,7 +58,7 @@ class Handler(RequestHandler):
 
     @asynccontextmanager
     async def _until_stopped(self, context: Any) -> AsyncIterator[None]:
-        """If the gateway stops during the block, raise an error that says how the client can continue."""
+        """If the gateway stops during the block, raise an error with the client's next step."""
         try:
             async with self.stopping.limit():
                 yield

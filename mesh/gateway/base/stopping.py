@@ -1,4 +1,4 @@
-"""Ends the open requests of a gateway that stops, so that each can still tell its client what became of it."""
+"""Ends the open requests of a gateway that stops, so that each still gets a response with the reason."""
 
 from __future__ import annotations
 

@@ -84,7 +84,7 @@ class Mesh:
         self.gateway = await opened.enter_async_context(
             A2AGateway(self.node, grpc=ANY if HAS_GRPC else None, **options)
         )
-        self._http = await opened.enter_async_context(httpx.AsyncClient(timeout=None))
+        self.http = await opened.enter_async_context(httpx.AsyncClient(timeout=None))
         if HAS_GRPC:
             import grpc
 
@@ -97,9 +97,9 @@ class Mesh:
     async def client(
         self, token: str, binding: str = "JSONRPC", path: str = "/agents/sales", *, at: Any = None
     ) -> Client:
-        card = await A2ACardResolver(self._http, (at or self.gateway).url + path).get_agent_card()
+        card = await A2ACardResolver(self.http, (at or self.gateway).url + path).get_agent_card()
         config = ClientConfig(
-            httpx_client=self._http, supported_protocol_bindings=[binding], grpc_channel_factory=lambda _: self._channel
+            httpx_client=self.http, supported_protocol_bindings=[binding], grpc_channel_factory=lambda _: self._channel
         )
         return Client(await create_client(card, config), token)
 
@@ -399,4 +399,4 @@ async def test_namesakes_have_their_own_rates_and_refusals_reach_clients_that_st
             ("unknown", large, 401),
         ):
             headers = {"authorization": f"Bearer {token}", "content-type": "application/json", "connection": "close"}
-            assert (await mesh._http.post(gateway.url, content=body, headers=headers)).status_code == status
+            assert (await mesh.http.post(gateway.url, content=body, headers=headers)).status_code == status
