@@ -133,10 +133,12 @@ class TaskCall:
         result, questions = await self._look_up()
         if not given.wait:
             question = given.question
-            if question is None and questions and await self._is_late_for(question := questions[0].name):
-                await self._show(question)
-                late = "The answer was not used, since the question that it was for is no longer open"
-                return self._through_model(questions, late)
+            if question is None and questions:
+                question = questions[0].name
+                if await self._is_late_for(question):
+                    await self._show(question)
+                    late = "The answer was not used, since the question that it was for is no longer open"
+                    return self._through_model(questions, late)
             await self.access.answer(self._id, given.answer, question)
         return await self._wait(result)
 
