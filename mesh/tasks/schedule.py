@@ -1,7 +1,8 @@
 """Scheduled tasks (``cron=``). Each node that offers one submits it under the same key, so it runs once.
 
 A space that all members hold has two times for each schedule: the last one that was dealt with, so that a missed one
-can be made up for, and that of the last run, which is left to finish.
+can be made up for, and that of the last run, which is left to finish. It also has a digest of the
+schedule and since when that applies, so that no time from before a deploy is made up for.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING
+from zlib import crc32
 
 from mesh.agents.cron import when
 from mesh.agents.task_function import TaskFunction
@@ -45,6 +47,8 @@ class Schedule:
         self._late_ms = min(LATE_MS, function.offer.keep_ms // 2 or LATE_MS)  # later, the key may be forgotten
         self._version = None if function.arguments is None else function.version  # they may not fit another one
         self._last_key, self._run_key = f"{namespace}/{function.name}", f"{namespace}/{function.name}/run"
+        self._digest_key, self._since_key = f"{self._last_key}/digest", f"{self._last_key}/since"
+        self._digest = 1 + crc32(f"{self._cron.text.lower().split()} {self._cron.zone}".encode())
         self._own: dict[str, int] = {}  # what this node could not store, while writing to its disk fails
 
     async def run(self) -> None:
@@ -54,16 +58,16 @@ class Schedule:
         while True:
             try:
                 now = await self._clock.now_ms()
+                began_ms = now - round((asyncio.get_running_loop().time() - began) * 1000)
                 last = self._get(self._last_key)
                 if last is None or (last > now + AHEAD_MS and self._clock.is_confirmed):
-                    since_s = asyncio.get_running_loop().time() - began if last is None else LOOK_EVERY_S
-                    self._set(self._last_key, last := now - round(since_s * 1000))
-                if (due := self._cron.latest(last, now)) is not None:
+                    self._set(self._last_key, last := began_ms if last is None else now - round(LOOK_EVERY_S * 1000))
+                if (due := self._cron.latest(max(last, self._update_since(began_ms)), now)) is not None:
                     if now - due > self._late_ms and due != awaited:  # it may have stood still, while others ran it
                         awaited = due
                         await asyncio.sleep(SETTLE_S)
                     else:
-                        await self._deal_with(due)
+                        await self._deal_with(due, now)
                     continue
                 wait_s = (self._cron.next(now) - now) / 1000
             except MeshError as failed:
@@ -71,13 +75,21 @@ class Schedule:
                 wait_s = SETTLE_S
             await asyncio.sleep(min(wait_s + 0.001, LOOK_EVERY_S))
 
-    async def _deal_with(self, due: int) -> None:
+    def _update_since(self, began_ms: int) -> int:
+        """Since when the mesh has had this schedule, which this node has had since ``began_ms``. While nodes have
+        different ones, each stores its own in turn. 457a18f stored none, and is assumed to have had this one."""
+        if self._get(self._digest_key) not in (None, self._digest):
+            self._set(self._since_key, began_ms)
+        self._set(self._digest_key, self._digest)
+        return min(began_ms, self._get(self._since_key) or 0)
+
+    async def _deal_with(self, due: int, now: int) -> None:
         """Submit the run of ``due``, unless the one before has not ended. Its time is stored first, so no node can
         overlook it."""
         before = self._get(self._run_key) or self._get(self._last_key)
         if before is None or before == due or not await self._is_active(before):
             self._set(self._run_key, due)
-            await self._submit(due)
+            await self._submit(due, now if now - due > LATE_MS else due)
         else:
             self._set(self._run_key, before)
             log.info(
@@ -85,10 +97,10 @@ class Schedule:
             )
         self._set(self._last_key, max(due, self._get(self._last_key) or due))
 
-    async def _submit(self, at_ms: int) -> None:
+    async def _submit(self, due: int, at_ms: int) -> None:
         with suppress(KeyTaken):  # a person, or a node with other arguments, has submitted this run already
             await self._tasks.submit(
-                self._name, self._arguments, key=when(at_ms), namespace=self._namespace, version=self._version,
+                self._name, self._arguments, key=when(due), namespace=self._namespace, version=self._version,
                 at_ms=at_ms, by="schedule",
             )  # fmt: skip
 

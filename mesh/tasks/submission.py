@@ -36,7 +36,7 @@ class Submission(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """A task that is not stored yet. ``stored`` and ``stored_about`` are encoded values.
 
     Its id follows from ``key``, or else is ``id``, or else is new. It starts after ``delay_ms``, or at the wall-clock
-    time ``start_ms``. ``at_ms``: the time of a schedule that it stands for. ``parent``: the id of a task.
+    time ``start_ms``. ``at_ms``: when a schedule has submitted it. ``parent``: the id of a task.
     """
 
     name: str

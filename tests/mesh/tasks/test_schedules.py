@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from datetime import timedelta, timezone
 from pathlib import Path
 
 import pytest
@@ -22,10 +23,13 @@ class Clock:
         self.minutes: list[int] = []
 
     def __call__(self, agent: Agent) -> None:
+        self.define(agent, self._options)
+
+    def define(self, agent: Agent, options: dict) -> None:
         async def begin() -> None:
             self.minutes.append(int(self._world.now // 60))
 
-        @agent.task("tick", **self._options)
+        @agent.task("tick", **options)
         async def tick(ctx: TaskContext) -> None:
             await ctx.step("begin", begin)
             await asyncio.sleep(self._seconds)
@@ -168,3 +172,39 @@ def test_a_node_that_thaws_does_not_repeat_a_run_that_was_removed_already(world:
         world.run_for(26.0)
     world.run_for(40.0)
     assert len(runs) == 1
+
+
+@pytest.mark.parametrize(
+    ("deploys", "minutes"),
+    [
+        ([{"cron": "2,7 0 * * *"}], [1, 7]),
+        ([{"timezone": timezone(timedelta(minutes=-1))}], [1]),
+        ([{"cron": "9 9 * * *"}, {}], [1]),  # the first schedule returns after its time
+    ],
+)
+def test_a_deploy_makes_up_for_no_time_before_it(world: World, deploys: list[dict], minutes: list[int]) -> None:
+    first = {"cron": "1,6 0 * * *" if deploys[1:] else "1 0 * * *"}
+    clock, options = Clock(world), dict(first)
+    nodes = start(world, 2, lambda agent: clock.define(agent, options))
+    for at, changes in zip((300.0, 400.0), deploys, strict=False):
+        run_to(world, at)
+        options = first | changes
+        for each in nodes:
+            each.stop()
+            each.restart()
+            world.run_for(15.0)
+    run_to(world, 450.0)
+    assert clock.minutes == minutes
+
+
+def test_a_changed_schedule_makes_up_for_its_own_time_and_the_run_is_listed_as_new(world: World) -> None:
+    clock, options = Clock(world), {"cron": "1 0 * * *"}
+    (node,) = start(world, 1, lambda agent: clock.define(agent, options))
+    for stopped, started in ((70.0, 70.0), (100.0, 610.0)):
+        run_to(world, stopped)
+        node.stop()
+        run_to(world, max(started, world.now))
+        options = {"cron": "3 0 * * *"}
+        node.restart()
+    run_to(world, 640.0)
+    assert clock.minutes == [1, 10] and len(world.run(node.node.tasks(since=60))) == 1
