@@ -14,7 +14,7 @@ from msgspec import Raw
 from mesh.agents import threads
 from mesh.agents.waiting import HOLDER
 from mesh.tasks.call_order import CallOrder
-from mesh.tasks.entries import TIMER, AnyEntry, Busy, Cancelled, Cleared, StateChanged, large_of
+from mesh.tasks.entries import TIMER, AnyEntry, BackingOff, Busy, Cancelled, Cleared, StateChanged, large_of
 from mesh.tasks.errors import TookTooLong
 from mesh.tasks.forgotten import ForgottenCalls
 from mesh.tasks.name_reuse import NameReuse
@@ -59,6 +59,7 @@ class Attempt:
         self.unfit = ""  # why the code here cannot continue the task
         self.left_out: list[str] = []  # steps that were refused after a cancel
         self.unsure = {*self.status.begun} - self.status.outcomes.keys()  # each ``once`` without an outcome
+        self.backoffs = 0  # steps that pause before their next try
         self.is_closed = False
         self._loop = asyncio.get_running_loop()
         self._began = self._loop.time()
@@ -75,7 +76,7 @@ class Attempt:
         self._over: asyncio.Future[None] = self._loop.create_future()
         self._timer: asyncio.TimerHandle | None = None  # ends the time after an interruption, or a replay
         self._updating: asyncio.TimerHandle | None = None
-        self._is_busy = self._is_paused = False  # as last written
+        self._is_busy = self._is_backing_off = self._is_paused = False  # as last written
         self._cancelled: asyncio.Future[int] | None = None  # the write of the last ``Cancelled``
         self._canceled_at = self._began if self.status.request.do == "cancel" else None  # set: it only replays
 
@@ -154,6 +155,10 @@ class Attempt:
                 task.cancel()
         await self.own.wait(lambda: not self._branches, UNWIND_S)
 
+    def has_once_below(self, step: Operation) -> bool:
+        """Whether a ``once`` is running that ``step`` has called."""
+        return any(each.is_once and each.is_below(step) for each in self._branches)
+
     async def end_calls(self, step: Operation) -> None:
         """Before ``step`` is tried again: let a ``once`` of its last try finish, cancel its other calls, and forget the
         cancellations that ended the try."""
@@ -162,8 +167,8 @@ class Attempt:
             return [each for each in self._branches if each.is_below(step)]
 
         while step.children and inner():
-            await self.own.wait(lambda: not any(each.is_once for each in inner()))
-            if not any(each.is_once for each in inner()):
+            await self.own.wait(lambda: not self.has_once_below(step))
+            if not self.has_once_below(step):
                 for task in dict.fromkeys(self._branches[each] for each in inner()):
                     task.cancel()
                 await self.own.wait(lambda: not inner(), UNWIND_S)
@@ -232,7 +237,8 @@ class Attempt:
                 self._replay_on()
             else:
                 self.interrupt("canceled")
-        if self._updating is None and (self.activity.waiting or self._is_busy or self.own.must_stop):
+        may_change = self.activity.waiting or self._is_busy or self._is_backing_off or self.own.must_stop
+        if self._updating is None and may_change:
             self._updating = self._loop.call_later(SUSPEND_S, self._update)
 
     def _update(self) -> None:
@@ -247,6 +253,9 @@ class Attempt:
         if (is_busy := bool(status.waits) and not is_suspended) != self._is_busy:
             self._is_busy = is_busy
             self.add(Busy(is_busy))
+        if (is_backing_off := self.backoffs > 0 and is_suspended) != self._is_backing_off:
+            self._is_backing_off = is_backing_off
+            self.add(BackingOff(is_backing_off))
         if status.request.do == "pause" and is_suspended and not self._is_paused and self.why is None:
             self._is_paused = True
             self.add(StateChanged("paused", status.request.by))

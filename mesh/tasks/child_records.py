@@ -23,12 +23,14 @@ class ChildTask:
 
 @dataclass(slots=True)
 class Child:
-    """What a journal has of a child. ``joins``: the waits in which the function has seen its end."""
+    """What a journal has of a child. ``joins``: the waits in which the function has seen its end.
+    ``former_end``: the last known one that a retry of the parent has set aside."""
 
     started: ChildStarted
     is_created: bool = False
     is_given_up: bool = False
     end: ChildEnded | None = None
+    former_end: ChildEnded | None = None
     joins: set[str] = field(default_factory=set)
 
 
@@ -69,6 +71,7 @@ class ChildRecords(dict[str, Child]):
         """The parent is retried: forget each end without a result from which nothing that stays has followed."""
         for name, child in self.items():
             if child.end is not None and child.end.state != "completed" and not (child.joins or child.is_given_up):
+                child.former_end = child.former_end if child.end.state == "unknown" else child.end
                 child.end = None
                 if not child.started.is_detached:
                     self.attached[name] = child

@@ -27,7 +27,7 @@ from mesh.tasks import values
 from mesh.tasks.attempt import Attempt
 from mesh.tasks.child_records import Child
 from mesh.tasks.entries import Awaited, ChildCreated, ChildEnded, ChildGivenUp, ChildStarted, Joined
-from mesh.tasks.errors import TaskCanceled, TaskFailed, TaskOver, TasksFull, UnknownTask
+from mesh.tasks.errors import NO_RETRY, TaskCanceled, TaskFailed, TaskOver, TasksFull, UnknownTask
 from mesh.tasks.handle import TaskHandle
 from mesh.tasks.operations import outcome_of
 from mesh.tasks.ownership import Ownership
@@ -41,6 +41,11 @@ if TYPE_CHECKING:
 
 AGAIN_S, AGAIN_MAX_S = 0.5, 8.0  # pauses while keepers are away or too many tasks are pending, doubled
 CANCELS_AT_ONCE = 32
+ERROR_CHARS_MAX = 500  # of a child's error, where an explanation is added to it
+TOO_LATE = (
+    f"{NO_RETRY}: its `keep` is over, or its keepers are at the limit StateConfig.failed_tasks_max or "
+    "finished_tasks_bytes_max. Submit a new task"
+)
 
 T = TypeVar("T")
 
@@ -209,7 +214,9 @@ class Children:
             stored = await _patiently(lambda: handle.stored_result(is_firm=True))
             entry = ChildEnded(name, id, "completed", handle.known.ended_ms or 0, Raw(stored))
         except TaskFailed as failed:
-            entry = ChildEnded(name, id, failed.state, handle.known.ended_ms or 0, error=failed.error)
+            is_too_late = failed.state == "failed" and handle.known.is_final and self._status.retries > 0
+            error = f"{failed.error[:ERROR_CHARS_MAX]}. {TOO_LATE}" if is_too_late else failed.error
+            entry = ChildEnded(name, id, failed.state, handle.known.ended_ms or 0, error=error)
         except UnknownTask as unknown:
             entry = ChildEnded(name, id, "unknown", 0, error=str(unknown))
         except Closed:
@@ -243,6 +250,8 @@ class Children:
             if end_of() is None:
                 attempt.add(Awaited(operation.name))
                 await attempt.wait(operation, end_of)
+            if (end := end_of()) is not None and end.state != "completed":
+                attempt.errors.unseen[operation.name] = None
             await attempt.write(operation, Joined(operation.name, name))
             return await outcome_of(attempt, operation)
 
@@ -265,7 +274,7 @@ class Children:
             return value
         kind = TaskCanceled if end.state == "canceled" else TaskFailed
         failed = kind(end.id, self.started(name).task, end.state, end.error, can_retry=False)
-        error = UnknownTask(end.id) if end.state == "unknown" else failed
+        error = _removed(self._status.child_records[name]) if end.state == "unknown" else failed
         attempt.errors.add(operation.name, error, "step", name)
         raise error
 
@@ -312,6 +321,17 @@ async def cancel_children(engine: Engine, parent: Status) -> None:
             await _patiently(lambda child=child: cancel(child))  # type: ignore[misc]
 
     await asyncio.gather(*(cancel_next() for _ in range(min(CANCELS_AT_ONCE, len(parent.attached)))))
+
+
+def _removed(child: Child) -> UnknownTask:
+    """Not ``TaskFailed``: the child may have completed after the last end that its parent has seen."""
+    error, last = UnknownTask(child.started.id), child.former_end
+    seen = "" if last is None else f", and was last seen as {last.state}: {last.error[:ERROR_CHARS_MAX]}"
+    error.args = (
+        f"the child {child.started.name!r:.80} ({error.task}) was removed after its `keep` or at the limit of disk"
+        f"{seen}. {NO_RETRY}, since that could repeat its `once` steps. Submit a new task",
+    )
+    return error
 
 
 def _end_of(parent: Status) -> str:

@@ -125,6 +125,7 @@ class TaskContext(BaseTaskContext):
         - ``retries``: the number of tries after the first one. The default is the task's ``retries``.
         - ``timeout``: the time limit of one try, in seconds. A try that takes longer fails with ``TookTooLong``.
         - ``backoff``: the pause before the second try, in seconds. It is doubled for each further one, up to 5 minutes.
+          A longer one stays as it is.
         - ``fatal``: classes of errors after which the step is not tried again.
         """
         return StepOptions(self._step, policy_of(retries, timeout, backoff, fatal))

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Literal, TypeAlias
 
 from mesh.tasks.entries import Ended
-from mesh.tasks.status import ENDED, FAILED_KEEP_MS, WAITING, Head
+from mesh.tasks.status import ENDED, FAILED_KEEP_MS, Head, was_computing
 
 DEATHS_MAX = 3  # owners that may die while they run a task, without any progress in between
 SILENCES_MAX = 10  # the same for owners that fell silent and came back: the task may block their event loop
@@ -70,8 +70,7 @@ def decide(head: Head, known: Situation) -> Decision:
         owner = "left"
     if owner == "alive":
         return Wait()
-    was_computing = (head.state not in WAITING and not head.is_joining) or head.is_busy
-    has_died = owner in ("closed", "lost", "timeout") and was_computing
+    has_died = owner in ("closed", "lost", "timeout") and was_computing(head)
     is_deadly = has_died and (
         head.deaths + known.still_silent + 1 >= DEATHS_MAX or head.deaths + len(head.silent) + 1 >= SILENCES_MAX
     )

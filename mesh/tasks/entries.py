@@ -302,6 +302,12 @@ class Busy(Entry, frozen=True, tag="busy"):
     is_busy: bool
 
 
+class BackingOff(Entry, frozen=True, tag="backoff"):
+    """Whether a step pauses before its next try, and no other one runs."""
+
+    is_backing_off: bool
+
+
 class Progress(Entry, frozen=True, tag="news"):
     """Progress, or a part of the result, for watchers."""
 
@@ -398,6 +404,7 @@ AnyEntry: TypeAlias = (
     | Checkpoint
     | StateChanged
     | Busy
+    | BackingOff
     | Progress
     | AttemptFailed
     | Released

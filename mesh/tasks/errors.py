@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from mesh.base.errors import MeshError
 from mesh.transport.errors import ValueRefused
 
+NO_RETRY = "A retry of its parent does not run it again"  # in the error of a child
+
 
 class Fatal(Exception):
     """Raise this in a task or one of its steps if a retry is pointless. The task then fails."""
@@ -98,7 +100,7 @@ class TaskFailed(MeshError):
         again = "; `await task.retry()` sends it again"
         if once is not None:
             again = f"; a `once` runs again only after `await task.resolve({once!r:.200}, run_again=True)`"
-        if not can_retry or state != "failed" or "task resolve" in error or again in error:
+        if not can_retry or state != "failed" or any(each in error for each in ("task resolve", NO_RETRY, again)):
             again = ""
         super().__init__(f"the task {task} ({name}) was {state}: {error}{again}".replace("was failed", "has failed"))
         self.task, self.name, self.state, self.error = task, name, state, error

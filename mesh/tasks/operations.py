@@ -36,6 +36,7 @@ from mesh.tasks.status import Outcome
 from mesh.tasks.step_options import Policy
 from mesh.tasks.submission import encoded
 from mesh.tasks.tracebacks import traceback_of
+from mesh.transport.tasks import start_later
 
 QUESTION_CHARS_MAX = 16_000  # a longer question with a name is cut
 SLEEP_RECORDED_S = 1.0  # a shorter sleep that is cut short begins anew
@@ -136,7 +137,11 @@ class Step:
             await self._pause(pause_s)
 
     async def _pause(self, seconds: float) -> None:
-        await self._attempt.wait(self._operation, lambda: False, seconds)
+        self._attempt.backoffs += 1
+        try:
+            await self._attempt.wait(self._operation, lambda: False, seconds)
+        finally:
+            self._attempt.backoffs -= 1
         await self._attempt.safe_point(self._operation)
 
     def _log(self, error: Exception, sequel: str) -> None:
@@ -146,7 +151,7 @@ class Step:
 
     async def _run_once(self) -> Outcome:
         attempt, operation = self._attempt, self._operation
-        await attempt.wait(operation, lambda: not attempt.journal.lacks_majority())
+        await attempt.wait(operation, lambda: not attempt.journal.lacks_majority() and not operation.is_in_overdue)
         if self._name in attempt.status.begun:
             await attempt.write(operation, None, decision=True)  # a majority may hold its result
             if self._name not in attempt.status.outcomes:
@@ -204,8 +209,12 @@ class Step:
         """What the function returns or raises after its time is over is no outcome: it was cut short."""
         cause: BaseException | None = None
         try:
-            async with asyncio.timeout(seconds) as limit:
-                value = await self._call()
+            async with asyncio.timeout(None) as limit:
+                expiry = start_later(self._expire(limit, asyncio.get_running_loop().time() + seconds), "step timeout")
+                try:
+                    value = await self._call()
+                finally:
+                    expiry.cancel()
             if not limit.expired():
                 return value
         except Exception as error:
@@ -215,6 +224,19 @@ class Step:
         if self._operation.is_once:
             raise Uncertain(self._name, f"It ran longer than {seconds:g} s") from cause
         raise TookTooLong(f"the step {self._name!r} ran longer than {seconds:g} s") from cause
+
+    async def _expire(self, limit: asyncio.Timeout, at: float) -> None:
+        """End the try at the loop time ``at``. Each ``once`` that runs in it then finishes first, and none begins."""
+        attempt, operation, loop = self._attempt, self._operation, asyncio.get_running_loop()
+        await asyncio.sleep(at - loop.time())
+        operation.is_overdue = True
+        try:
+            while attempt.has_once_below(operation):
+                await attempt.own.wait(lambda: not attempt.has_once_below(operation))
+            limit.reschedule(loop.time())
+        finally:
+            operation.is_overdue = False
+            attempt.own.notify()
 
     async def _check_awaited(self) -> None:
         await asyncio.sleep(0)  # its thread may have handed them to the loop

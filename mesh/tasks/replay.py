@@ -34,6 +34,7 @@ class Operation:
     parent: Operation | None
     is_cleanup: bool = False
     is_once: bool = False  # its function is running, and must not be cut short
+    is_overdue: bool = False  # its timeout is over, and waits for a ``once`` below it
     is_open: bool = False
     was_paused: bool = False  # the engine has held it back, for a pause or a move
     is_out_of_order: bool = False  # its outcome waits for an earlier call
@@ -50,6 +51,12 @@ class Operation:
     def is_in_once(self) -> bool:
         """Whether it is a running ``once``, or was called by one."""
         return self.is_once or (self.parent is not None and self.parent.is_in_once)
+
+    @property
+    def is_in_overdue(self) -> bool:
+        """Whether an overdue step has called it, and no running ``once`` in between needs it."""
+        parent = self.parent
+        return parent is not None and (parent.is_overdue or (not parent.is_once and parent.is_in_overdue))
 
 
 class Activity:
@@ -225,7 +232,7 @@ class Errors:
 
     def __init__(self) -> None:
         self.began = 0
-        self.unseen: dict[str, None] = {}  # steps whose failure is recorded, and was not raised yet
+        self.unseen: dict[str, None] = {}  # steps and waits for children whose failure is recorded, and not raised yet
         self._raised: list[Raised] = []
 
     def add(
@@ -253,7 +260,7 @@ class Errors:
 
         A failure stays in the journal, so that each attempt takes the same path. It is cleared only if it caused this
         error: at a retry by a person, or for the next attempt if the function has begun nothing since. A retry also
-        clears other steps that failed after the last call.
+        clears other steps and children that failed after the last call.
         """
         chain, leaves = {*map(id, failures.chain(error))}, failures.leaves(error)
         first = next((at for at, each in enumerate(self._raised) if id(each.error) in chain), len(self._raised))

@@ -24,6 +24,7 @@ from mesh.tasks.entries import (
     Asked,
     AttemptFailed,
     Awaited,
+    BackingOff,
     Busy,
     Called,
     Cancelled,
@@ -153,9 +154,15 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     parent: str | None = None
     is_joining: bool = False
     has_attached: bool = False
+    is_backing_off: bool = False
 
 
 decode_head = msgspec.msgpack.Decoder(Head).decode
+
+
+def was_computing(task: Head | Status) -> bool:
+    """Whether the task may have caused the end of its owner. One that only waits has not."""
+    return task.is_busy or not (task.state in WAITING or task.is_joining or task.is_backing_off)
 
 
 @dataclass(slots=True)
@@ -168,7 +175,7 @@ class Status:
     ``is_retried``, ``was_resolved``, ``backoff``, ``released``, ``end``, ``waiting_state``, ``left``, ``wishes``,
     ``sealed_keep_ms``, ``head``, ``show``, ``refusal``, ``has_failed``, ``apply``, ``child_records``, ``attached``,
     ``retries``, ``failed_tries``, ``timed``, ``omitted``, ``omitted_owner``, ``is_joining``, ``is_stale``,
-    ``digests``.
+    ``digests``, ``is_backing_off``.
     """
 
     id: str
@@ -220,6 +227,7 @@ class Status:
     request: Requested = NO_REQUEST  # the last one; a cancel stays
     accepted: set[str] = field(default_factory=set)  # ids of the commands that had an effect
     is_busy: bool = False
+    is_backing_off: bool = False
     is_paused: bool = False
     is_orphaned: bool = False  # its owner no longer runs it
     is_migrated: bool = False  # from format 2
@@ -402,6 +410,7 @@ class Status:
             parent=task.parent,
             is_joining=self.is_joining,
             has_attached=bool(self.attached),
+            is_backing_off=self.is_backing_off,
         )
 
     def show(self, entry: AnyEntry, loaded: AnyEntry) -> None:
@@ -533,6 +542,8 @@ class Status:
                     self._question_event(self.question)
             case Busy():
                 self.is_busy = entry.is_busy
+            case BackingOff():
+                self.is_backing_off = entry.is_backing_off
             case AttemptFailed():
                 self._leave_attempt()
                 self.attempts.append(Attempt(entry.error, entry.at_ms, entry.step, entry.traceback))
@@ -593,7 +604,7 @@ class Status:
                 self.request = command
 
     def _start(self, entry: Started) -> None:
-        if (self.state not in WAITING and not self.is_joining) or self.is_busy:
+        if was_computing(self):
             if entry.cause in ("closed", "lost"):
                 self.deaths += 1
             elif entry.cause == "timeout" and self.epoch[1]:
@@ -607,7 +618,8 @@ class Status:
     def _leave_attempt(self) -> None:
         """Open operations stay in the journal, and are waited for again when the function reaches them."""
         self.waits.clear()
-        self.is_busy, self.is_paused, self.is_orphaned, self.backoff = False, False, False, None
+        self.is_busy = self.is_backing_off = self.is_paused = self.is_orphaned = False
+        self.backoff = None
 
     def _end(self, entry: Ended) -> None:
         self._leave_attempt()

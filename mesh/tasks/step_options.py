@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, ParamSpec, TypeVar, overload
 
-from mesh.base.durations import positive_seconds, seconds
+from mesh.base.durations import positive_seconds, seconds, to_seconds
 from mesh.tasks import failures
 from mesh.tasks.errors import Fatal
 from mesh.tasks.replay import RETRY_MAX_S, RETRY_S
@@ -50,7 +50,10 @@ def policy_of(
     if not all(isinstance(each, type) and issubclass(each, BaseException) for each in classes):
         raise TypeError(f"fatal has classes of exceptions, as in `fatal=(KeyError,)`; not {fatal!r:.80}")
     timeout_s = None if timeout is None else positive_seconds("timeout", timeout)
-    return Policy(retries, timeout_s, seconds("backoff", backoff), (Fatal, *classes))
+    backoff_s = seconds("backoff", backoff)
+    if to_seconds(backoff) < 0:
+        raise ValueError(f"backoff is a number of seconds from 0, not {backoff!r}")
+    return Policy(retries, timeout_s, backoff_s, (Fatal, *classes))
 
 
 class StepOptions:

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from gossamer import Agent, Fatal, TaskContext, TaskFailed, UnknownTask
+from gossamer import Agent, Fatal, NodeConfig, StateConfig, TaskContext, TaskFailed, UnknownTask
 from gossamer.sim import World
 from mesh.tasks import submission
 from tests.mesh.tasks.support import events_of, start
@@ -250,3 +250,65 @@ def test_a_handle_has_a_name_and_explains_bad_input(world: World) -> None:
     with pytest.raises(TypeError, match="`after` is the number"):
         world.run(events_of(task, "2"))
     assert len(str(UnknownTask("x" * 10_000))) < 200
+
+
+@pytest.mark.parametrize("how", ["gather", "group", "in a step"])
+def test_one_retry_runs_all_children_again_that_failed_side_by_side(world: World, how: str) -> None:
+    paid = []
+
+    async def pay(number: int) -> None:
+        paid.append(number)
+
+    async def kid(ctx: TaskContext, number: int) -> None:
+        await ctx.once("pay", pay, number)
+        if ctx.attempt == 1:
+            raise Fatal("down")
+
+    async def parent(ctx: TaskContext) -> None:
+        handled, *children = [await ctx.submit("kid", n, name=f"kid {n}") for n in range(5)]
+        with pytest.raises(TaskFailed):
+            await handled
+        await ctx.sleep(5)
+
+        async def join() -> None:
+            await asyncio.gather(*children)
+
+        if how == "group":
+            async with asyncio.TaskGroup() as group:
+                for each in children:
+                    group.create_task(each.result())
+        else:
+            await (join() if how == "gather" else ctx.step("join", join))
+
+    program = Program(world, parent, kid)
+    program.fails("down")
+    program.retried()
+    assert sorted(paid) == [0, 1, 2, 3, 4]
+    assert [each.state for each in world.run(program.task.refresh()).children] == ["failed", *["completed"] * 4]
+
+
+@pytest.mark.parametrize(("keep", "reason"), [(5, "UnknownTask.*removed after its `keep`"), (None, "failed_tasks_max")])
+def test_a_retry_that_is_too_late_for_a_child_has_its_error_and_the_reason(
+    world: World, keep: int | None, reason: str
+) -> None:
+    agent, ran = Agent("worker"), []
+
+    @agent.task("kid", keep=keep)
+    async def kid() -> None:
+        ran.append(world.now)
+        raise Fatal("outage")
+
+    @agent.task("parent")
+    async def parent(ctx: TaskContext) -> None:
+        await (await ctx.submit(kid))
+
+    (node,) = world.spawn(1, config=NodeConfig(state=StateConfig(failed_tasks_max=1 if keep is None else 9)))
+    node.node.add(agent)
+    task = world.run(node.node.submit(parent))
+    world.run_for(130.0)
+    for _ in range(2):
+        world.run(task.retry())
+        with pytest.raises(TaskFailed, match=reason) as raised:
+            world.run(task.result())
+        assert str(raised.value).count("Fatal: outage") == 1 and "retry()" not in str(raised.value)
+    assert len(ran) == 1

@@ -46,6 +46,8 @@ class Failing:
         (Failing({"retries": 1, "timeout": 3}, seconds=9), [4], "TookTooLong: the step 'read' ran longer than 3 s"),
         (Failing({"timeout": 3}, "once", seconds=9), [], "Uncertain"),
         (Failing({"retries": -1}, retries=0), None, "retries is a number"),
+        (Failing({"retries": 2, "backoff": 301}), [301, 301], "KeyError"),
+        (Failing({"backoff": -1}, retries=0), None, "backoff is a number"),
         (Failing({"fatal": "KeyError"}, retries=0), None, "fatal has classes"),
     ],
 )
@@ -55,7 +57,7 @@ def test_a_step_has_its_tries_and_then_ends_the_task(
     (node,) = start(world, 1, failing)
     task = submit(world, node, "job")
     with pytest.raises(TaskFailed, match=error):
-        world.run(task.result())
+        world.run(task.result(), 700.0)
     assert ([round(b - a) for a, b in pairwise(failing.tries)] if failing.tries else None) == gaps
     assert len(task.status.attempts) == 1
 
@@ -129,3 +131,68 @@ def test_a_try_that_begins_again_after_a_restart_has_its_whole_time(world: World
     with pytest.raises(TaskFailed, match="TookTooLong"):
         result_of(world, node, task)
     assert round(world.now - began) == 10
+
+
+@pytest.mark.parametrize(
+    ("backoff", "beside_s", "error"), [(40, 0, "KeyError"), (40, 99, "3 nodes died"), (0.5, 0, "3 nodes died")]
+)
+def test_deaths_during_a_backoff_count_only_while_a_step_runs(
+    world: World, backoff: float, beside_s: float, error: str
+) -> None:
+    tries = []
+
+    async def fetch() -> None:
+        tries.append(world.now)
+        await asyncio.sleep(20 if tries[1:] else 0)
+        raise KeyError
+
+    def define(agent: Agent) -> None:
+        @agent.task("job", retries=1)
+        async def job(ctx: TaskContext) -> None:
+            await asyncio.gather(
+                ctx.options(backoff=backoff).step("fetch", fetch), ctx.step("beside", asyncio.sleep, beside_s)
+            )
+
+    (node,) = start(world, 1, define)
+    task = submit(world, node, "job")
+    for _ in range(3):
+        world.run_for(8.0)
+        node.kill()
+        node.restart()
+    with pytest.raises(TaskFailed, match=error):
+        result_of(world, node, task)
+
+
+@pytest.mark.parametrize("retries", [0, 1])
+@pytest.mark.parametrize("branches", [1, 2])
+def test_the_timeout_of_a_step_lets_a_running_once_finish_and_begins_no_other(
+    world: World, branches: int, retries: int
+) -> None:
+    begun, paid = [], []
+
+    async def pay(name: str, seconds: float) -> None:
+        begun.append(name)
+        await asyncio.sleep(seconds)
+        paid.append(name)
+
+    def define(agent: Agent) -> None:
+        @agent.task("job", retries=retries)
+        async def job(ctx: TaskContext) -> None:
+            async def branch(number: int) -> None:
+                await ctx.once(f"first {number}", pay, f"first {number}", 3 + number)
+                await ctx.once(f"second {number}", pay, f"second {number}", 0)
+
+            async def order() -> None:
+                await asyncio.gather(*map(branch, range(branches)))
+
+            await ctx.options(timeout=2).step("order", order)
+
+    (node,) = start(world, 1, define)
+    task = submit(world, node, "job")
+    if not retries:
+        with pytest.raises(TaskFailed, match="TookTooLong"):
+            result_of(world, node, task)
+        assert sorted(begun) == paid and len(paid) == branches
+        world.run(task.retry())
+    result_of(world, node, task)
+    assert sorted(begun) == sorted(paid) == sorted({*paid}) and len(paid) == 2 * branches
