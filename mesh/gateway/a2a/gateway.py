@@ -52,14 +52,20 @@ class A2AGateway(Endpoint):
     """
 
     def __init__(
-        self, node: CoreNode, address: str = "127.0.0.1:0", *, grpc: str | None = None, **options: Any
-    ) -> None:
-        """``grpc``: also serve the gRPC binding, at this address."""
+        self, node: CoreNode, address: str = "127.0.0.1:0", *, grpc: str | None = None, legacy_cards: bool = True,
+        **options: Any,
+    ) -> None:  # fmt: skip
+        """``grpc``: also serve the gRPC binding, at this address.
+
+        ``legacy_cards``: add the fields of A2A 0.3 to a card, unless its request names version 1.0. Clients of 0.3
+        need them, and strict validators of 1.0 refuse them.
+        """
         super().__init__(node, address, **options)
         if grpc is not None:
             known = {each: options.get(each) for each in ("tokens", "tls")}
             callers_of(address=read_address(grpc), no_auth=options.get("no_auth", False), **known)
         self._grpc, self.grpc_address = grpc, ""
+        self._legacy_cards = legacy_cards
 
     public = CARDS
 
@@ -95,16 +101,13 @@ class A2AGateway(Endpoint):
         return build_rest_error_payload(error)
 
     async def _card(self, request: Any) -> Any:
-        """Serve an agent card. A client without a required token learns only where to send one.
-
-        A client that names version 1.0 gets only that. For the others the card also has the fields of 0.3.
-        """
+        """Serve an agent card. A client without a required token learns only where to send one."""
         caller, base, target = request.scope[CALLER], public_url(request.scope), request.scope[TARGET]
         offers = {} if caller is None else await RequestInfo(self._node, caller, self.is_known, base, target).offers()
         if caller is not None and target.agent and not offers:
             what = f"no agent {target.agent!r}" + (f" with a skill {target.skill!r}" if target.skill else "")
             return JSONResponse({"error": f"there is {what} now"}, status_code=404)
-        with_legacy = version_of(request) != VERSION
+        with_legacy = self._legacy_cards and version_of(request) != VERSION
         return _answer(self._signed(base, target, offers.values(), with_legacy=with_legacy), request)
 
     async def _extended_card(self, info: RequestInfo) -> Any:

@@ -122,6 +122,13 @@ async def test_versions_and_addresses(shop: Shop) -> None:
     assert "url" not in (await shop.http.get(url + CARD, headers=CURRENT)).json()
 
 
+async def test_without_legacy_cards_every_client_gets_the_card_of_the_current_version() -> None:
+    async with two_nodes() as (node, _), A2AGateway(node, legacy_cards=False) as gateway, httpx.AsyncClient() as http:
+        unnamed, current = [await http.get(gateway.url + CARD, headers=each, timeout=None) for each in ({}, CURRENT)]
+    assert unnamed.json() == current.json()
+    assert {each["protocolVersion"] for each in unnamed.json()["supportedInterfaces"]} == {"1.0"}
+
+
 async def test_push_targets_in_messages_of_both_versions(shop: Shop) -> None:
     pushed: dict[str, list[Any]] = {"new": [], "old": []}
 
