@@ -13,6 +13,7 @@ _KEYWORDS = {
     "string": ("minLength", "maxLength"), "integer": ("minimum", "maximum"), "number": ("minimum", "maximum"),
     "boolean": (),
 }  # fmt: skip
+_LABELS = ("title", "description")
 _FORMATS = ("date", "date-time", "email", "uri")
 
 
@@ -48,7 +49,9 @@ def _field(schema: Schema, root: Schema) -> dict[str, Any] | None:
     if len(options) != 1:
         return None
     (only,) = options
-    labels = {key: text for key in ("title", "description") if isinstance(text := schema.get(key), str)}
+    labels: dict[str, Any] = {key: text for key in _LABELS if isinstance(text := schema.get(key), str)}
+    if isinstance(default := schema.get("default"), str | int | float):  # None is an empty field
+        labels["default"] = default
     if "enum" in only or "const" in only:
         choices = only["enum"] if "enum" in only else [only["const"]]
         return {"type": "string", "enum": [*choices], **labels} if all(type(each) is str for each in choices) else None

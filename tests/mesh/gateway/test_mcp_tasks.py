@@ -7,7 +7,7 @@ import json
 import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from typing import Any, Literal
 
 import pytest
@@ -215,6 +215,17 @@ def test_a_filled_form_is_an_answer_of_its_type(returns: Any, filled: Any, answe
     assert form is not None and form.schema["required"] == [*(filled or ())]
     assert form.answer(filled) == answer
     check_answer(answer_schema(returns), answer)
+
+
+@pytest.mark.parametrize(
+    ("kind", "default"),
+    [(str, ""), (int, 30), (float, 95.5), (bool, False), (Literal["S", "M"], "M"), (int | None, 0), (str | None, None)],
+)
+def test_a_form_shows_the_default_of_a_field(kind: Any, default: Any) -> None:
+    form = form_for(answer_schema(make_dataclass("Settings", [("field", kind, default)])))
+    assert form is not None
+    shown = form.schema["properties"]["field"]
+    assert (shown.get("default"), "default" in shown) == (default, default is not None)
 
 
 @pytest.mark.parametrize("returns", [list[int], dict[str, str], bytes, int | str, Literal[1, 2], Part, list[Order]])
