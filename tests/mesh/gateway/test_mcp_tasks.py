@@ -7,7 +7,7 @@ import json
 import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, make_dataclass
+from dataclasses import dataclass
 from typing import Any, Literal
 
 import pytest
@@ -19,6 +19,7 @@ from mcp import Client, MCPError, StdioServerParameters
 from mcp.client.stdio import stdio_client
 from mcp.client.streamable_http import streamable_http_client
 from mcp.shared._httpx_utils import create_mcp_http_client
+from pydantic import create_model
 
 from mesh import Agent, MeshError, Node, Part, TaskContext
 from mesh.control.server import ControlServer
@@ -221,8 +222,8 @@ def test_a_filled_form_is_an_answer_of_its_type(returns: Any, filled: Any, answe
     ("kind", "default"),
     [(str, ""), (int, 30), (float, 95.5), (bool, False), (Literal["S", "M"], "M"), (int | None, 0), (str | None, None)],
 )
-def test_a_form_shows_the_default_of_a_field(kind: Any, default: Any) -> None:
-    form = form_for(answer_schema(make_dataclass("Settings", [("field", kind, default)])))
+def test_a_form_shows_the_default_of_a_field_of_a_model(kind: Any, default: Any) -> None:
+    form = form_for(answer_schema(create_model("Settings", field=(kind, default))))
     assert form is not None
     shown = form.schema["properties"]["field"]
     assert (shown.get("default"), "default" in shown) == (default, default is not None)
