@@ -40,7 +40,18 @@ pytestmark = [
 INSTALLED = Path(os.environ.get("GOSSAMER_CLIENTS", "")).absolute()
 PROGRAMS = Path(__file__).with_name("clients")
 MANUAL = Path(__file__).parents[3] / "docs/gateways.md"
-TOKEN = "a-token-for-the-official-clients"
+TOKEN = "the-token-of-the-client-"  # each is a caller of its own, with its own rate limit
+
+# The program, and its environment (Python) or first argument (Node).
+A2A_CLIENTS = {
+    "python-0.3": ("a2a_older.py", "older"), "python-1": ("a2a_newer.py", "newer"),
+    "js-0.3": ("a2a.mjs", "a2a-0.3"), "js-1": ("a2a.mjs", "a2a-1"),
+}  # fmt: skip
+MCP_CLIENTS = {
+    "mcp-python-1": ("mcp_either.py", "older"), "mcp-python-2": ("mcp_either.py", "newer"),
+    "mcp-js-1": ("mcp.mjs", "1"), "mcp-js-2-legacy": ("mcp.mjs", "2-legacy"), "mcp-js-2": ("mcp.mjs", "2"),
+}  # fmt: skip
+WITH_FORMS = ("mcp-python-2", "mcp-js-2")  # the others use a protocol in which the model gets the question
 RECEIVED = {"call": "TEA", "stream": ["t", "e", "a"], "question": "When?", "result": "tea at noon"}
 
 # What a distribution's nginx.conf has around a site, with all files in one folder. The header is for the tests.
@@ -119,7 +130,7 @@ async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Site]:
     ((port, prefix),) = re.findall(r"--public-url https://example.com:(\d+)(\S+)", manual)
     authority, tokens = Authority(folder), folder / "tokens"
     (folder / "server.key").symlink_to(authority.sign("server"))
-    tokens.write_text(f"{TOKEN}\n")
+    tokens.write_text("".join(f"{TOKEN}{client}\n" for client in A2A_CLIENTS | MCP_CLIENTS))
 
     async with two_nodes(host()) as nodes, AsyncExitStack() as opened:
         listening = opened.enter_context(socket.create_server(("127.0.0.1", 0)))
@@ -138,49 +149,58 @@ async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Site]:
             yield made
 
 
-async def run(site: Site, program: str, first: str, urls: list[str]) -> list[Any]:
-    """Return what a program prints. ``first`` is the environment of one in Python, or the argument of one for Node."""
+def urls_for(site: Site, client: str) -> list[str]:
+    if client in A2A_CLIENTS:
+        return [base + path for base in (site.direct["a2a"], site.public) for path in ("/", "/agents/host/")]
+    return [site.direct["mcp"], f"{site.public}/mcp", f"{site.public}/mcp/"]
+
+
+async def run(site: Site, client: str, turn: asyncio.Semaphore) -> list[Any]:
+    """Return what the program of a client prints."""
+    program, variant = (A2A_CLIENTS | MCP_CLIENTS)[client]
     if program.endswith(".py"):
-        command = [str(INSTALLED / first / "bin/python"), "-"]
+        command = [str(INSTALLED / variant / "bin/python"), "-"]
     else:  # on standard input, it finds its packages in the current folder
-        command = ["node", "--input-type=module", "-", first]
+        command = ["node", "--input-type=module", "-", variant]
     trust = dict.fromkeys(("SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS"), str(site.authority))
-    process = await asyncio.create_subprocess_exec(
-        *command, *urls, cwd=INSTALLED, env={"PATH": os.environ["PATH"], "TOKEN": TOKEN, **trust},
-        stdin=subprocess.PIPE, stdout=subprocess.PIPE,
-    )  # fmt: skip
-    try:
-        printed, _ = await asyncio.wait_for(process.communicate((PROGRAMS / program).read_bytes()), NEVER_S)
-    finally:
-        if process.returncode is None:
-            process.kill()
-            await process.wait()
-    assert process.returncode == 0, f"{program} failed at one of {urls}, after it printed {printed.decode()}"
+    async with turn:
+        process = await asyncio.create_subprocess_exec(
+            *command, *urls_for(site, client), env={"PATH": os.environ["PATH"], "TOKEN": TOKEN + client, **trust},
+            cwd=INSTALLED, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
+        )  # fmt: skip
+        try:
+            printed, errors = await asyncio.wait_for(process.communicate((PROGRAMS / program).read_bytes()), NEVER_S)
+        finally:
+            if process.returncode is None:
+                process.kill()
+                await process.wait()
+    assert process.returncode == 0, f"{urls_for(site, client)}\n{printed.decode()}\n{errors.decode()}"
     return [json.loads(line) for line in printed.splitlines()]
 
 
-@pytest.mark.parametrize(
-    ("program", "first"),
-    [("a2a.mjs", "a2a-0.3"), ("a2a.mjs", "a2a-1"), ("a2a_older.py", "older"), ("a2a_newer.py", "newer")],
-)
-async def test_a2a_clients_call_stream_and_answer(site: Site, program: str, first: str) -> None:
-    urls = [base + path for base in (site.direct["a2a"], site.public) for path in ("/", "/agents/host/")]
-    assert await run(site, program, first, urls) == [RECEIVED] * len(urls) * 2  # by JSON-RPC and by HTTP+JSON
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def runs(site: Site) -> AsyncIterator[dict[str, asyncio.Task[list[Any]]]]:
+    """Several clients run at once, since most of their time is spent on imports."""
+    turn = asyncio.Semaphore(3)
+    started = {client: asyncio.create_task(run(site, client, turn)) for client in A2A_CLIENTS | MCP_CLIENTS}
+    yield started
+    for each in started.values():
+        each.cancel()
+    await asyncio.gather(*started.values(), return_exceptions=True)
 
 
-@pytest.mark.parametrize(
-    ("program", "first", "has_form"),
-    [
-        ("mcp.mjs", "1", False), ("mcp.mjs", "2-legacy", False), ("mcp.mjs", "2", True),
-        ("mcp_either.py", "older", False), ("mcp_either.py", "newer", True),
-    ],
-)  # fmt: skip
-async def test_mcp_clients_call_see_progress_and_answer(site: Site, program: str, first: str, has_form: bool) -> None:
-    urls = [site.direct["mcp"], f"{site.public}/mcp", f"{site.public}/mcp/"]
-    assert await run(site, program, first, urls) == [RECEIVED | {"has_form": has_form}] * len(urls)
+@pytest.mark.parametrize("client", A2A_CLIENTS)
+async def test_a2a_clients_call_stream_and_answer(site: Site, runs: dict[str, Any], client: str) -> None:
+    assert await runs[client] == [RECEIVED] * len(urls_for(site, client)) * 2  # by JSON-RPC and by HTTP+JSON
 
 
-async def test_nginx_sends_each_path_to_the_gateways_of_its_kind_in_turns(site: Site) -> None:
+@pytest.mark.parametrize("client", MCP_CLIENTS)
+async def test_mcp_clients_call_see_progress_and_answer(site: Site, runs: dict[str, Any], client: str) -> None:
+    assert await runs[client] == [RECEIVED | {"has_form": client in WITH_FORMS}] * len(urls_for(site, client))
+
+
+async def test_nginx_sends_each_path_to_the_gateways_of_its_kind_in_turns(site: Site, runs: dict[str, Any]) -> None:
+    await asyncio.wait(runs.values())  # their requests would take turns too
     metadata = "/.well-known/oauth-protected-resource"
     paths = {"a2a": ["", "/agents/mcp", metadata], "mcp": ["/mcp", f"{metadata}/mcp"]}
     trust = ssl.create_default_context(cafile=site.authority)
