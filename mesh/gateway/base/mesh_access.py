@@ -145,7 +145,8 @@ class NodeAccess:
 
     async def offers(self) -> dict[str, Offer]:
         agents = self._available()
-        capabilities = ((agent.name, agent.tags, each) for agent in agents for each in agent.capabilities.values())
+        admitting = filter(self.admits, agents)
+        capabilities = ((agent.name, agent.tags, each) for agent in admitting for each in agent.capabilities.values())
         return all_offers(capabilities, _tasks_of(agents))
 
     def agents(self, skill: str = "") -> list[AgentRecord]:
@@ -158,14 +159,14 @@ class NodeAccess:
         ]
 
     def admits(self, agent: AgentRecord) -> bool:
-        """Whether its ``callers`` let this caller in. A gateway's clients have the rights of the gateway's node."""
+        """Whether its ``callers`` let this caller call it. A gateway's clients have the rights of the gateway's node."""
         if agent.callers is None or self.scope.caller is None:
             return True
         own = {each.name for each in AgentsExtension.of(self._node).list() if each.node.id == self._node.id}
         return not own or not own.isdisjoint(agent.callers)
 
     def _available(self) -> list[AgentRecord]:
-        return [each for each in self.agents() if not each.stale and each.state == "active" and self.admits(each)]
+        return [each for each in self.agents() if not each.stale and each.state == "active"]
 
     async def call(self, name: str, arguments: Any, conversation: Conversation | None = None) -> Marked:
         return cast(Marked, await self._call(name, arguments, timeout=CALL_S, conversation=conversation))
@@ -212,8 +213,6 @@ class NodeAccess:
     def _agent_for(self, task: str) -> str | None:
         """An older member cannot run a task that names its agent, so it is named there only if that matters."""
         scope = self.scope
-        if not scope.agent and not all(map(self.admits, self.agents(task))):  # else any of them might run it
-            return min((name for name, _, each in _tasks_of(self._available()) if each.name == task), default=None)
         if not scope.agent or not self.has_older_members(task):
             return scope.agent or None
         agents = AgentsExtension.of(self._node).list(namespace=scope.namespace)

@@ -278,7 +278,6 @@ async def test_a_skill_that_cannot_be_reached_has_an_error_with_its_cause() -> N
         private.capability(name)(lambda text: "private")
 
     @private.task("job")
-    @private.task("work")
     async def job(text: str) -> str:
         return "private"
 
@@ -288,20 +287,19 @@ async def test_a_skill_that_cannot_be_reached_has_an_error_with_its_cause() -> N
         everyone, one = await mesh.client(OWNER, path=""), await mesh.client(OWNER, path="/agents/private")
         for client, skill, error, words in (
             (everyone, "secret", UnsupportedOperationError, "only by boss"),
-            (everyone, "job", UnsupportedOperationError, "only by boss"),
-            (one, "", UnsupportedOperationError, "only by boss"),
+            (one, "chat", UnsupportedOperationError, "only by boss"),
             (everyone, "typo", InvalidParamsError, "there are: "),
             (await mesh.client(OWNER, path="/agents/away"), "", InternalError, "no agent 'away' is available"),
             (await mesh.client(OWNER, path="/agents/away/skills/x"), "", InternalError, "with the skill 'x'"),
         ):
             with pytest.raises(error, match=words):
                 await client.send(skill=skill)
-        for skill in ("chat", "work") * 4:
-            assert "private" not in str(await everyone.send(skill=skill))
+        for _ in range(4):
+            assert "private" not in str(await everyone.send(skill="chat"))
+        assert 'text: "private"' in str(await everyone.send(skill="job")), "the list does not limit tasks"
         mesh.node.add(Agent("boss"))
         await eventually(lambda: len(mesh.node.agents()) == 5)
-        for skill in ("secret", "job"):
-            assert 'text: "private"' in str(await everyone.send(skill=skill))
+        assert 'text: "private"' in str(await everyone.send(skill="secret"))
 
 
 async def test_a_gateway_that_stops_tells_each_open_request(monkeypatch: pytest.MonkeyPatch) -> None:
