@@ -124,4 +124,5 @@ def _offer_fields(offer: Capability) -> dict[str, Any]:
     return {
         "version": offer.version, "tags": list(offer.tags), "idempotent": offer.idempotent, "streams": offer.streams,
         "description": offer.description, "arguments": offer.arguments, "result": offer.result,
+        **({"title": offer.title, "hints": offer.hints} if offer.title or offer.hints else {}),
     }  # fmt: skip

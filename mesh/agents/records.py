@@ -17,6 +17,7 @@ WORD_CHARS_MAX = 64
 AGENTS_MAX = 1024  # of one node
 CAPABILITIES_MAX = 256  # of one agent
 DESCRIPTION_CHARS_MAX = 1000
+TITLE_CHARS_MAX = 200
 PROBLEM_CHARS_MAX = 400
 
 Word: TypeAlias = Annotated[str, Meta(min_length=1, max_length=WORD_CHARS_MAX)]
@@ -36,7 +37,8 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     """The description of a function or task that an agent offers.
 
     ``arguments`` and ``result`` are JSON schemas, generated from its annotations. ``keep_ms`` is how long an ended task
-    is kept; 0 means the default. ``card`` is the A2A card that it brought along, as protobuf.
+    is kept; 0 means the default. ``card`` is the A2A card that it brought along, as protobuf. ``title`` and
+    ``hints`` are what an imported tool says of itself, such as ``{"destructive": True}``.
     """
 
     name: Word
@@ -49,6 +51,8 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     result: dict[str, Any] = msgspec.field(default_factory=dict)
     keep_ms: Annotated[int, Meta(ge=0, le=1 << 53)] = 0
     card: bytes = b""
+    title: Annotated[str, Meta(max_length=TITLE_CHARS_MAX)] = ""
+    hints: dict[str, bool] = msgspec.field(default_factory=dict)
 
     def described(self, function: Callable[..., Any], parameters: Any) -> Capability:
         """Return a copy with the description and schemas of ``function``."""

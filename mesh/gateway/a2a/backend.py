@@ -5,15 +5,24 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from ssl import SSLContext
 from typing import Any
+from urllib.parse import urlsplit
 
 import httpx
 from a2a.client import A2ACardResolver, Client, ClientConfig, create_client
 from a2a.client.errors import A2AClientError
 from a2a.helpers import new_message
-from a2a.types import CancelTaskRequest, GetExtendedAgentCardRequest, GetTaskRequest, Role, SendMessageRequest
+from a2a.types import (
+    CancelTaskRequest,
+    GetExtendedAgentCardRequest,
+    GetTaskRequest,
+    Role,
+    SendMessageRequest,
+    TaskState,
+)
+from a2a.utils.constants import AGENT_CARD_WELL_KNOWN_PATH
 from a2a.utils.errors import A2AError
 from a2a.utils.signing import SignatureVerificationError, create_signature_verifier
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
@@ -23,6 +32,7 @@ from mesh.gateway.a2a.cards import BINDINGS
 from mesh.gateway.a2a.parts import to_a2a
 from mesh.gateway.a2a.replies import ReplyBuilder
 from mesh.gateway.a2a.request_info import SKILL
+from mesh.gateway.a2a.task_view import CONTROL
 from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, remember
 from mesh.gateway.http.outbound import (
     NotAllowed,
@@ -49,7 +59,7 @@ Keys = Iterable[str] | Mapping[str, Any]
 
 
 class A2ABackend:
-    """A ``Backend`` for A2A agents outside of the mesh. An address is the URL of an agent.
+    """A ``Backend`` for A2A agents outside of the mesh. An address is the URL of an agent, or of its card.
 
     - ``keys``: an agent card must be signed by one of these keys. Give node ids, or a mapping from key id to key. Keys
       that the card itself names are ignored.
@@ -80,7 +90,7 @@ class A2ABackend:
             outbound = Outbound((*self._allow, *own_machine(url)))
             http = outbound.client(httpx, tls=self._tls, auth=_Token(url, self._token), timeout=ANSWER_S)
             try:
-                card = await A2ACardResolver(http, url).get_agent_card(signature_verifier=self._check)
+                card = await self._fetch_card(http, url)
                 config = ClientConfig(httpx_client=http, supported_protocol_bindings=[*BINDINGS])
                 self._clients[name] = await create_client(card, config), http, card
             except BaseException as failed:
@@ -90,6 +100,13 @@ class A2ABackend:
                 raise NoEndpoint(name, self.explain(failed) or str(failed)) from failed
         return name
 
+    async def _fetch_card(self, http: httpx.AsyncClient, url: str) -> Any:
+        *others, last = (A2ACardResolver(http, each, "") for each in card_urls(url))
+        for resolver in others:
+            with suppress(A2AClientError):
+                return await resolver.get_agent_card(signature_verifier=self._check)
+        return await last.get_agent_card(signature_verifier=self._check)
+
     def card(self, name: str) -> Any:
         """Return the agent card of a connected agent."""
         return self._clients[name][2]
@@ -97,7 +114,7 @@ class A2ABackend:
     async def read_card(self, name: str) -> Any:
         """Fetch the card of a connected agent again: the extended one, if it has one and there is a token."""
         client, http, _ = self._clients[name]
-        card = await A2ACardResolver(http, self._addresses[name]).get_agent_card(signature_verifier=self._check)
+        card = await self._fetch_card(http, self._addresses[name])
         if self._token and card.capabilities.extended_agent_card:
             try:
                 return await client.get_extended_agent_card(
@@ -147,7 +164,8 @@ class A2ABackend:
         message.context_id, message.task_id = turn.context, waiting.pop(key, "")
         if skill:
             message.metadata[SKILL] = skill
-        builder = ReplyBuilder(turn.on_part, message.task_id)
+        is_mesh = any(each.uri == CONTROL for each in card.capabilities.extensions)
+        builder = ReplyBuilder(turn.on_part, message.task_id, is_mesh=is_mesh)
         request = SendMessageRequest(message=message)
         if not card.capabilities.streaming and not message.task_id:
             request.configuration.return_immediately = True  # else the task's id comes only at its end
@@ -197,11 +215,28 @@ async def _exchange(client: Client, request: Any, builder: ReplyBuilder) -> None
     async with aclosing(client.send_message(request)) as events:
         async for event in events:
             builder.take(getattr(event, event.WhichOneof("payload")))
-    pause = POLL_S
+    pause, is_polled = POLL_S, builder.is_working
     while builder.is_working:
         await asyncio.sleep(pause)
         pause = min(2 * pause, POLL_MAX_S)
         builder.take(await client.get_task(GetTaskRequest(id=builder.task_id, history_length=0)))
+    if builder.is_bare and (is_polled or not builder.reply().parts):
+        try:
+            task = await client.get_task(GetTaskRequest(id=builder.task_id))
+        except A2AError as failed:  # an agent need not keep a task that has ended
+            log.info("the task %.100r has no result, and its history cannot be read: %.300r", builder.task_id, failed)
+        else:
+            if task.status.state == TaskState.TASK_STATE_COMPLETED:
+                builder.take(task)
+
+
+def card_urls(url: str) -> list[str]:
+    """Where to look for the card, in this order, if ``url`` is that of an agent or of its card."""
+    given = urlsplit(url)
+    below = given._replace(path=given.path.rstrip("/") + AGENT_CARD_WELL_KNOWN_PATH).geturl()
+    if not given.path.endswith(".json"):
+        return [below]
+    return [url] if "/.well-known/" in given.path else [below, url]
 
 
 def _is_out_of_use(failed: BaseException) -> bool:

@@ -12,7 +12,8 @@ from mesh.agents.agent import Agent
 from mesh.agents.call import Call
 from mesh.core.node import CoreNode
 from mesh.gateway.a2a.backend import A2ABackend, Keys
-from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, parts_of
+from mesh.gateway.a2a.replies import is_plain
+from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, describe, parts_of
 from mesh.gateway.backends.imported import Connection, Failure, Imported
 from mesh.gateway.backends.tool_list import Tool
 from mesh.gateway.base.values import as_parts
@@ -74,11 +75,10 @@ class Outside(Connection):
         turn, key = Turn(_parts(arguments), call.conversation), (f"{caller} {tool.name}", call.conversation)
         with self._explained():
             reply = await self._backend.ask(self._url, turn, tool.name, self._waiting, key)
-        if reply.error:
-            raise RuntimeError(reply.error)
         if reply.asks and call.conversation and call.saved is None:
             call.save({CALLER: caller})
-        return _value(reply)
+        self.remark(tool.name, reply.remark)
+        return value_of(reply)
 
     @contextmanager
     def _explained(self) -> Iterator[None]:
@@ -102,10 +102,15 @@ def _parts(arguments: dict[str, Any]) -> Any:
             return parts_of(arguments)
 
 
-def _value(reply: Reply) -> Any:
-    """Convert a reply to a return value: text or data if it has only that, else its parts."""
-    if all(each.text is not None for each in reply.parts):
-        return reply.text
-    if len(reply.parts) == 1 and reply.parts[0].data is not None:
-        return reply.parts[0].data
-    return list(reply.parts)
+def value_of(reply: Reply) -> Any:
+    """Convert a reply to a return value: text or data if it has only that, else its parts. Raises ``RuntimeError``."""
+    if reply.error:
+        raise RuntimeError(reply.error)
+    said = describe(reply.parts) if reply.asks else ""
+    if reply.needs_auth:
+        raise RuntimeError(f"the agent needs an authorization (TASK_STATE_AUTH_REQUIRED): {said or 'it names none'}")
+    if reply.asks and not said:
+        raise RuntimeError("the agent waits for input (TASK_STATE_INPUT_REQUIRED), but asks no question")
+    if not is_plain(reply.parts):
+        return list(reply.parts)
+    return reply.parts[0].data if reply.parts and reply.parts[0].text is None else reply.text

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from itertools import takewhile
 from typing import Any
 
-from a2a.types import TaskState
+from a2a.types import Role, TaskState
 
 from mesh.gateway.a2a.parts import from_a2a
-from mesh.gateway.backends.base import Reply
+from mesh.gateway.backends.base import Reply, describe
 from mesh.messaging.content.part import Part
 
 WORKING = frozenset({TaskState.TASK_STATE_SUBMITTED, TaskState.TASK_STATE_WORKING})
@@ -18,12 +20,13 @@ ASKING = frozenset({TaskState.TASK_STATE_INPUT_REQUIRED, TaskState.TASK_STATE_AU
 class ReplyBuilder:
     """The reply to one turn. ``on_part`` receives each new part, also one that is replaced later.
 
-    ``task_id`` is the task that the turn continues, if any.
+    ``task_id`` is the task that the turn continues, if any. ``is_mesh``: the agent is a gateway of a mesh.
     """
 
-    def __init__(self, on_part: Callable[[Part], None] | None, task_id: str = "") -> None:
-        self._on_part, self.task_id = on_part, task_id
+    def __init__(self, on_part: Callable[[Part], None] | None, task_id: str = "", *, is_mesh: bool = False) -> None:
+        self._on_part, self.task_id, self._is_mesh = on_part, task_id, is_mesh
         self._parts: dict[object, list[Part]] = {}  # of each artifact or message, in the order of their beginning
+        self._said: list[Any] = []  # the agent's messages while it worked, which some agents use for their answer
         self._status: Any = None
         self._raw: Any = None
 
@@ -32,16 +35,24 @@ class ReplyBuilder:
         self._raw = event
         match type(event).__name__:
             case "Message":
-                self._put(object(), event.parts)
+                for part in event.parts:  # they are no chunks
+                    self._put(object(), [part])
             case "Task":
                 self.task_id, self._status = event.id, event.status
                 for place, artifact in enumerate(event.artifacts):
                     self._put(artifact.artifact_id or place, artifact.parts)
+                if event.status.state not in WORKING:
+                    history = _last_turn(event.history)
+                    self._said = [*history, *(each for each in self._said if each not in history)]
+                elif event.status.message.parts and event.status.message not in self._said[-1:]:
+                    self._said.append(event.status.message)
             case "TaskArtifactUpdateEvent":
                 self.task_id = event.task_id or self.task_id
                 self._put(event.artifact.artifact_id or object(), event.artifact.parts, appends=event.append)
             case "TaskStatusUpdateEvent":
                 self.task_id, self._status = event.task_id, event.status
+                if event.status.state in WORKING and event.status.message.parts:
+                    self._said.append(event.status.message)
 
     def _put(self, key: object, given: Iterable[Any], *, appends: bool = False) -> None:
         known, new = self._parts.setdefault(key, []), [*map(from_a2a, given)]
@@ -75,16 +86,48 @@ class ReplyBuilder:
         """Whether there is a task that is not known to have ended."""
         return bool(self.task_id) and (self._status is None or self._status.state in WORKING | ASKING)
 
+    @property
+    def is_bare(self) -> bool:
+        """Whether the task has completed without an artifact or a last message. Its history may have the answer."""
+        is_completed = self._status is not None and self._status.state == TaskState.TASK_STATE_COMPLETED
+        return is_completed and not self._status.message.parts and not any(self._parts.values())
+
     def reply(self) -> Reply:
         """Return the reply, once the task has ended or asks something."""
         if self.is_empty:
             return Reply(error="the agent said nothing")
-        parts = [part for each in self._parts.values() for part in each]
-        if self._status is not None:
-            status_parts = [*map(from_a2a, self._status.message.parts)]
-            if self._status.state not in {TaskState.TASK_STATE_COMPLETED, *ASKING, *WORKING}:
-                text = "".join(each.text or "" for each in status_parts)
-                return Reply(self._raw, error=text or f"the task is {TaskState.Name(self._status.state)}")
-            if self.asks or not parts:
-                parts += status_parts
-        return Reply.of(parts, self._raw, asks=self.asks)
+        pieces = [each for each in self._parts.values() if each]
+        if self._status is None:
+            return Reply.of_pieces(pieces, self._raw)
+        state, last = self._status.state, [*map(from_a2a, self._status.message.parts)]
+        if state not in {TaskState.TASK_STATE_COMPLETED, *ASKING, *WORKING}:
+            earlier = self._earlier()
+            bare = f"the task is {TaskState.Name(state)}" + (f", after: {describe(earlier[-1:])}" if earlier else "")
+            return Reply(self._raw, error=describe(last) or bare)
+        result = [part for each in pieces for part in each]
+        if self.asks or not result:
+            reply = Reply.of_pieces([*pieces, *([each] for each in last or self._earlier())], self._raw, asks=self.asks)
+            return replace(reply, needs_auth=state == TaskState.TASK_STATE_AUTH_REQUIRED)
+        reply = Reply.of_pieces(pieces, self._raw)
+        new = [each for each in last if each not in result and each.text not in ("", reply.text)]
+        # Callers rely on a result of text or data, which a closing "Done" must not change.
+        if is_plain(result) and all(each.text is not None for each in new):
+            return replace(reply, remark=describe(new))
+        return Reply.of_pieces([*pieces, *([each] for each in new)], self._raw)
+
+    def _earlier(self) -> list[Part]:
+        """What the agent has said during this turn. The progress of a task in a mesh is never its answer."""
+        said = (each for each in self._said if not (self._is_mesh and each.message_id.startswith(f"{self.task_id}-")))
+        return [from_a2a(part) for each in said for part in each.parts]
+
+
+def is_plain(parts: Sequence[Part]) -> bool:
+    """Whether one text or one value says all that ``parts`` do. Several files of text would lose their names."""
+    if all(each.text is not None for each in parts):
+        return len({each.filename for each in parts}) <= 1
+    return len(parts) == 1 and parts[0].data is not None
+
+
+def _last_turn(history: Sequence[Any]) -> list[Any]:
+    """The messages after the user's last one."""
+    return [*takewhile(lambda each: each.role != Role.ROLE_USER, reversed(history))][::-1]

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import json
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeAlias, TypeVar
 
 from mesh.base.errors import MeshError
+from mesh.gateway.base.values import to_json
 from mesh.messaging.content.part import Part
 
 Message: TypeAlias = str | Part | dict[str, Any] | Sequence[str | Part | dict[str, Any]]
@@ -54,10 +56,12 @@ class Turn:
 class Reply:
     """The reply of an agent, in the same form for every backend.
 
-    - ``text``: the text of all ``parts``, joined.
+    - ``text``: the text of all ``parts``. Chunks of one text are joined, and separate texts are kept apart.
     - ``raw``: the original response of the protocol.
     - ``error``: why there is no answer. ``text`` is then empty.
     - ``asks``: the agent waits for input. The next turn in this context answers it.
+    - ``needs_auth``: what it waits for is an authorization.
+    - ``remark``: what the agent said at the end of its task, beside the result. It is not in ``parts``.
     """
 
     raw: Any = None
@@ -65,11 +69,25 @@ class Reply:
     parts: tuple[Part, ...] = ()
     error: str = ""
     asks: bool = False
+    needs_auth: bool = False
+    remark: str = ""
 
     @classmethod
     def of(cls, parts: Sequence[Part], raw: Any = None, *, asks: bool = False) -> Reply:
         """Create a reply from ``parts``."""
         return cls(raw, "".join(each.text or "" for each in parts), tuple(parts), asks=asks)
+
+    @classmethod
+    def of_pieces(cls, pieces: Sequence[Sequence[Part]], raw: Any = None, *, asks: bool = False) -> Reply:
+        """Create a reply from several pieces, such as artifacts. The parts of one piece are its chunks.
+
+        A line break stands between two texts, unless they have white space there.
+        """
+        texts: list[str] = []
+        for text in filter(None, (cls.of(each).text for each in pieces)):
+            is_glued = texts and not (texts[-1][-1].isspace() or text[0].isspace())
+            texts.append(f"\n{text}" if is_glued else text)
+        return cls(raw, "".join(texts), tuple(part for each in pieces for part in each), asks=asks)
 
 
 class Backend(Protocol):
@@ -106,6 +124,19 @@ def parts_of(message: Message) -> tuple[Part, ...]:
     if isinstance(message, list | tuple):
         return tuple(part for each in message for part in parts_of(each))
     raise NotAMessage(message)
+
+
+def describe(parts: Iterable[Part]) -> str:
+    """Convert parts to the text of an error: each on its own line, data as JSON, and a file by its name."""
+    return "\n".join(filter(None, map(_describe, parts)))
+
+
+def _describe(part: Part) -> str:
+    if part.data is not None:
+        return json.dumps(to_json(part.data), ensure_ascii=False)
+    if part.raw is not None:
+        return f"(a file: {part.filename or part.media_type or 'no name'})"
+    return part.text or part.url or ""
 
 
 def remember(known: dict[tuple[str, str], T], key: tuple[str, str], what: T) -> None:

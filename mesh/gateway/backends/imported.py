@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
@@ -13,7 +14,7 @@ from typing import Any
 from mesh.agents.agent import Agent, Function
 from mesh.agents.call import Call
 from mesh.agents.extension import AgentsExtension
-from mesh.agents.records import PROBLEM_CHARS_MAX
+from mesh.agents.records import CAPABILITIES_MAX, PROBLEM_CHARS_MAX
 from mesh.core.node import CoreNode
 from mesh.gateway.backends.base import NoEndpoint
 from mesh.gateway.backends.tool_list import Tool, TooManyTools, fitting
@@ -42,11 +43,22 @@ class Connection(ABC):
     """One connection to a server. ``name`` is the server's own name.
 
     It sets ``doubt`` when its tools may have changed, or it may be broken. ``has_ended``: it certainly is.
+    ``refusals`` says which tools were left out of the last list, and why.
     """
 
     def __init__(self) -> None:
         self.name, self.has_ended = "", False
         self.doubt = asyncio.Event()
+        self.refusals: list[str] = []
+        self._has_remarked: set[str] = set()
+
+    def remark(self, tool: str, text: str) -> None:
+        """Log what the server has said that is in no result. The first time for each tool, it is a warning."""
+        if text:
+            level = logging.INFO if tool in self._has_remarked else logging.WARNING
+            log.log(level, "%.100r has said this, which is in no result: %.1000r", tool or self.name, text)
+            if len(self._has_remarked) < CAPABILITIES_MAX:
+                self._has_remarked.add(tool)
 
     @abstractmethod
     async def tools(self) -> list[Tool]:
@@ -78,6 +90,7 @@ class Imported:
         self._connection: Connection | None = None
         self._is_decided = asyncio.Event()  # there is a connection or a problem; until then, calls wait
         self._calls = 0
+        self._refusals: list[str] = []  # those that were logged last
 
     async def add(self, name: str | None, namespace: str, type: str, chosen: Iterable[str] | None) -> Agent:
         """Add the agent to the node, with all tools or the ``chosen`` ones.
@@ -90,9 +103,11 @@ class Imported:
                 self._tools = await connection.tools()
         except Exception as failed:
             raise NoEndpoint(self._where, cause_of(failed)) from failed
+        self._report(connection, self._tools)
         names = [each.name for each in self._tools]
         if missing := sorted(set(self._chosen or ()) - set(names)):
-            raise ValueError(f"{self._where} has no tool {missing[0]!r}; it has {names!r:.1000}")
+            why = "".join(f"; {each}" for each in self._refusals if repr(missing[0]) in each)
+            raise ValueError(f"{self._where} has no tool {missing[0]!r}; it has {names!r:.1000}{why}")
         self.agent = Agent(as_word(name or connection.name or type), namespace=namespace, type=type)
         self.agent.functions = self._functions()
         self.agent.on_start(self.stay_connected)
@@ -147,7 +162,19 @@ class Imported:
             self._connection = None
             self._is_decided.clear()
 
+    def _report(self, connection: Connection, tools: list[Tool]) -> None:
+        """Log the tools that cannot be offered, if they are others than before."""
+        names = Counter(as_word(self._prefix + each.name) for each in tools)
+        twice = [
+            f"of its {count} tools named {name!r}, only the last counts" for name, count in names.items() if count > 1
+        ]
+        if (refusals := [*connection.refusals, *twice][:CAPABILITIES_MAX]) != self._refusals:
+            self._refusals = refusals
+            for each in refusals:
+                log.warning("%s: %s", self._where, cause_of(Failure(each)))
+
     def _gain(self, connection: Connection, tools: list[Tool]) -> None:
+        self._report(connection, tools)
         functions = self.agent.functions
         if tools != self._tools:
             self._tools = tools
@@ -180,6 +207,7 @@ class Imported:
             add_function(
                 made, self._prefix + each.name, partial(self._call, each), description=each.description,
                 schema=each.arguments, result=each.result, tags=each.tags, idempotent=each.idempotent,
+                title=each.title, hints=each.hints,
             )  # fmt: skip
         return made.functions
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from mesh.agents.records import CAPABILITIES_MAX, DESCRIPTION_CHARS_MAX, WORD_CHARS_MAX
+from mesh.agents.records import CAPABILITIES_MAX, DESCRIPTION_CHARS_MAX, TITLE_CHARS_MAX, WORD_CHARS_MAX
 
 SHORT_CHARS_MAX = 200  # of a description in a list that would not fit otherwise
 DEPTH_MAX = 28  # of a schema: a shared value has 32 levels, of which the directory takes 4
@@ -39,6 +39,8 @@ class Tool:
     result: dict[str, Any] = field(default_factory=dict)
     tags: tuple[str, ...] = ()
     idempotent: bool = False
+    title: str = ""
+    hints: dict[str, bool] = field(default_factory=dict)
     source: Any = None
 
 
@@ -60,7 +62,8 @@ def fitting(where: str, tools: Sequence[Tool], bytes_free: int) -> list[Tool]:
 
 def _fit(tool: Tool, chars_max: int, *, has_texts: bool) -> Tool:
     arguments, result = (_storable(each, DEPTH_MAX, has_texts) for each in (tool.arguments, tool.result))
-    return replace(tool, description=tool.description[:chars_max], arguments=arguments, result=result)
+    description, title = tool.description[:chars_max], tool.title[:TITLE_CHARS_MAX]
+    return replace(tool, description=description, title=title, arguments=arguments, result=result)
 
 
 def _storable(schema: Any, depth: int, has_texts: bool) -> Any:
@@ -79,5 +82,7 @@ def _storable(schema: Any, depth: int, has_texts: bool) -> Any:
 
 
 def _size(tools: Sequence[Tool]) -> int:
-    listed = [(each.name, each.description, each.arguments, each.result, each.tags) for each in tools]
+    listed = [
+        (each.name, each.description, each.arguments, each.result, each.tags, each.title, each.hints) for each in tools
+    ]
     return len(msgspec.msgpack.encode(listed)) + FIELDS_BYTES * len(tools)

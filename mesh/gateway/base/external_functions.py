@@ -33,7 +33,7 @@ class Described(Parameters):
 def add_function(
     agent: Agent, name: str, run: Callable[[dict[str, Any], Call], Awaitable[Any]], *, description: str = "",
     schema: dict[str, Any] | None = None, result: dict[str, Any] | None = None, tags: tuple[str, ...] = (),
-    idempotent: bool = False,
+    idempotent: bool = False, title: str = "", hints: Mapping[str, bool] | None = None,
 ) -> str:  # fmt: skip
     """Add ``run`` to ``agent`` as the capability ``name``. Returns the name under which it is offered."""
     word = as_word(name)
@@ -45,6 +45,7 @@ def add_function(
     offer = Capability(
         word, tags=tuple(each[:WORD_CHARS_MAX] for each in tags if each)[:64], idempotent=idempotent,
         description=description[:DESCRIPTION_CHARS_MAX], arguments=parameters.schema, result=parameters.result,
+        title=title, hints=dict(hints or {}),
     )  # fmt: skip
     agent.functions[word] = Function(word, call, parameters, TIMEOUT_S, None, offer)
     return word

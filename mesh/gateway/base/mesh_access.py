@@ -44,6 +44,8 @@ class Offer:
     agents: tuple[str, ...] = ()
     idempotent: bool = False  # at all of its providers
     card: bytes = b""  # see ``Capability``
+    title: str = ""
+    hints: dict[str, bool] = field(default_factory=dict)  # those on which all of its providers agree
 
 
 class Identity(Protocol):
@@ -244,13 +246,15 @@ def offers_of(described: Iterable[Described], *, is_task: bool = False) -> dict[
         if known is None or _order(known.version) < _order(each.version):
             offer = Offer(
                 each.name, each.version, each.description, (*tags, *each.tags), each.streams, is_task, each.arguments,
-                each.result, card=each.card,
+                each.result, card=each.card, title=each.title,
             )  # fmt: skip
         else:
             offer = known
         agents = known.agents if known else ()
         idempotent = each.idempotent and (known is None or known.idempotent)
-        found[each.name] = replace(offer, agents=agents if agent in agents else (*agents, agent), idempotent=idempotent)
+        hints = dict(each.hints.items() & known.hints.items()) if known else each.hints
+        agents = agents if agent in agents else (*agents, agent)
+        found[each.name] = replace(offer, agents=agents, idempotent=idempotent, hints=hints)
     return dict(sorted(found.items()))
 
 

@@ -110,6 +110,24 @@ def as_field(name: str, schema: Schema, *, is_list: bool = False) -> dict[str, A
     return {"type": "object", "properties": {name: field}, "required": [name], **top}
 
 
+def of_field(name: str, schema: Schema, *, otherwise: Schema | None = None) -> dict[str, Any]:
+    """The schema of one field of an object, as a schema of its own. It also allows the values of ``otherwise``."""
+    old, new = f"#/properties/{name}", "#" if otherwise is None else "#/anyOf/0"
+
+    def moved(each: dict[str, Any]) -> dict[str, Any]:
+        reference = str(each.get("$ref"))
+        if reference == "#":  # the object itself is no longer described
+            del each["$ref"]
+        elif f"{reference}/".startswith(f"{old}/"):
+            each["$ref"] = new + reference.removeprefix(old)
+        return each
+
+    whole = _rewritten(schema, moved)
+    field = whole["properties"][name] if isinstance(whole["properties"][name], dict) else {}
+    top = {key: whole[key] for key in ("$defs", "definitions") if key in whole}
+    return {**(field if otherwise is None else {"anyOf": [field, otherwise]}), **top}
+
+
 def _is_text(schema: Schema) -> bool:
     choices = schema.get("enum", [schema.get("const", "")])
     return schema.get("type", "string") == "string" and all(isinstance(each, str) for each in choices)

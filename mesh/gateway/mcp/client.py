@@ -14,18 +14,20 @@ import httpx2
 import mcp_types as types
 from mcp import Client, MCPError
 from mcp.client.subscriptions import ListenNotSupportedError, SubscriptionLost
+from mcp.shared.message import SessionMessage
 
 from mesh.agents.agent import Agent
 from mesh.agents.call import Call
 from mesh.core.node import CoreNode
 from mesh.gateway.backends.imported import Connection, Failure, Imported, cause_of
 from mesh.gateway.backends.tool_list import Tool
+from mesh.gateway.base.schemas import of_field
 from mesh.gateway.http.outbound import Token, explain_network, without_secrets
 from mesh.gateway.http.server import beside
-from mesh.gateway.mcp.content import WRAPPED, from_result
+from mesh.gateway.mcp.content import HINTS, WRAPPED, as_text, from_error, from_result, is_wrapper, remarks
+from mesh.gateway.mcp.replies import all_tools, reply_in, valid_tools
 from mesh.gateway.mcp.transports import Process, Refusal, Web
 
-PAGES_MAX = 1000  # of one list of tools; a server with more is refused
 OLDER_TRANSPORT = (400, 404, 405)  # by the specification, a server with that transport answers the handshake so
 LISTEN_AGAIN_S = 5.0  # after a server has ended the stream of its notifications
 
@@ -74,20 +76,35 @@ class Session(Connection):
 
     def __init__(self, way: Process | Web) -> None:
         super().__init__()
-        self._way = way
+        self._way, self._version = way, ""
 
     @asynccontextmanager
     async def opened(self, transport: Any, mode: str) -> AsyncIterator[None]:
         """Be connected over ``transport`` during the block."""
-        client = Client(_watched(transport, self.end), mode=mode, cache=None, message_handler=self._on_message)
+        client = Client(
+            _watched(transport, self._read, self.end), mode=mode, cache=None, message_handler=self._on_message
+        )
         async with client as self._client, beside(self._listen()):
             self.name = client.server_info.name if client.server_info else ""
+            self._version = client.protocol_version
             yield
 
     def end(self) -> None:
         """Note that the server can send nothing more."""
         self.has_ended = True
         self.doubt.set()
+
+    def _read(self, item: Any) -> Any:
+        """Return what the SDK receives for an item of the transport. It would ignore a reply that it cannot read."""
+        if isinstance(item, Exception) and (reply := reply_in(item)) is not None:
+            item = SessionMessage(reply)
+        match getattr(item, "message", None):
+            case types.JSONRPCResponse(result={"tools": list()} as page) if self._version:
+                page["tools"], refusals = valid_tools(page, self._version)
+                self.refusals += refusals
+            case types.JSONRPCError(id=None, error=error):
+                self.remark("", error.message)
+        return item
 
     async def _on_message(self, message: Any) -> None:
         if isinstance(message, types.ToolListChangedNotification):
@@ -109,19 +126,13 @@ class Session(Connection):
                 await asyncio.sleep(LISTEN_AGAIN_S)
 
     async def tools(self) -> list[Tool]:
-        found: list[Tool] = []
-        cursor = None
-        for _ in range(PAGES_MAX):
-            try:
-                if self.has_ended:
-                    raise Failure(await self._way.ended())
-                page = await self._client.list_tools(cursor=cursor)
-            except MCPError as failed:
-                raise await self.explain(failed) from failed
-            found += map(_tool, page.tools)
-            if not (cursor := page.next_cursor):
-                return found
-        raise Failure(f"its list of tools has more than {PAGES_MAX} pages")
+        if self.has_ended:
+            raise Failure(await self._way.ended())
+        self.refusals = []
+        try:
+            return [*map(_tool, await all_tools(lambda cursor: self._client.list_tools(cursor=cursor)))]
+        except MCPError as failed:
+            raise await self.explain(failed) from failed
 
     async def call(self, tool: Tool, arguments: dict[str, Any], call: Call) -> Any:
         try:
@@ -129,14 +140,18 @@ class Session(Connection):
         except MCPError as failed:
             if failed.code != types.CONNECTION_CLOSED:
                 self.doubt.set()  # the tool may have been removed
+                if (details := failed.error.data) is not None:
+                    raise MCPError(failed.code, f"{failed}: {as_text(details)}") from failed
                 raise
             failure = await self.explain(failed)
             if getattr(_origin(failed), "is_call", True):
                 raise failure from failed
             raise Failure(f"the tool has run, but its result cannot be checked: {failure}") from failed  # no repeat
         if result.is_error:
-            raise RuntimeError("\n".join(getattr(each, "text", "") for each in result.content))
-        return from_result(result, tool.source.output_schema)
+            raise RuntimeError(from_error(result))
+        value = from_result(result, tool.source.output_schema)
+        self.remark(tool.name, remarks(result, value))
+        return value
 
     async def explain(self, failed: Exception) -> Failure:
         """Return the failure for an error of the SDK."""
@@ -161,22 +176,25 @@ def _origin(failed: BaseException) -> BaseException:
 
 
 @asynccontextmanager
-async def _watched(transport: Any, on_end: Callable[[], None]) -> AsyncIterator[Any]:
-    async with transport as (read, write):
-        yield _Watched(read, on_end), write
+async def _watched(transport: Any, read: Callable[[Any], Any], on_end: Callable[[], None]) -> AsyncIterator[Any]:
+    async with transport as (incoming, outgoing):
+        yield _Watched(incoming, read, on_end), outgoing
 
 
 class _Watched:
-    """A stream of messages that reports its end. The SDK's client stays open after its server has crashed."""
+    """A stream that passes each item through ``read``, and reports its end: the SDK's client outlives its server."""
 
-    def __init__(self, stream: Any, on_end: Callable[[], None]) -> None:
-        self._stream, self._on_end = stream, on_end
+    def __init__(self, stream: Any, read: Callable[[Any], Any], on_end: Callable[[], None]) -> None:
+        self._stream, self._read, self._on_end = stream, read, on_end
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._stream, name)
 
     def __aiter__(self) -> Any:
-        return aiter(self._stream)
+        return self
+
+    async def __anext__(self) -> Any:
+        return self._read(await anext(self._stream))
 
     async def __aenter__(self) -> Any:
         return self
@@ -187,17 +205,19 @@ class _Watched:
 
 
 def _tool(tool: types.Tool) -> Tool:
-    hints = tool.annotations
+    said = tool.annotations or types.ToolAnnotations()
     return Tool(
-        tool.name, tool.description or tool.title or "", tool.input_schema, _result(tool.output_schema),
-        idempotent=bool(hints and (hints.read_only_hint or hints.idempotent_hint)), source=tool,
+        tool.name, tool.description or tool.title or "", tool.input_schema, _result(tool.output_schema or {}),
+        idempotent=bool(said.read_only_hint or said.idempotent_hint), title=tool.title or said.title or "",
+        hints={name: hint for name in HINTS if (hint := getattr(said, f"{name}_hint")) is not None}, source=tool,
     )  # fmt: skip
 
 
-def _result(schema: dict[str, Any] | None) -> dict[str, Any]:
+def _result(schema: dict[str, Any]) -> dict[str, Any]:
     """Convert the schema of a tool's result to that of the function's return value."""
-    properties = (schema or {}).get("properties", {})
-    if {*properties} != {WRAPPED}:
-        return schema or {}
-    parts = {"$defs": schema["$defs"]} if schema and "$defs" in schema else {}
-    return {**properties[WRAPPED], **parts}
+    if not is_wrapper(schema):
+        return schema
+    field = of_field(WRAPPED, schema)
+    if WRAPPED in schema.get("required", ()) or field.get("type") == "object":
+        return field
+    return of_field(WRAPPED, schema, otherwise={"type": "object", "not": {"required": [WRAPPED]}})

@@ -12,12 +12,15 @@ from jsonschema import Draft202012Validator
 from jsonschema.validators import validator_for
 from referencing import Registry
 
+from mesh.gateway.backends.base import describe
 from mesh.gateway.base.schemas import Schema, as_field, for_clients, is_part, items_of, options_of
 from mesh.gateway.base.values import DECLARED, parts_in, to_json, to_parts
 from mesh.messaging.content.part import Part
 
 # A tool takes and returns an object, so any other value is wrapped in such a field.
 WRAPPED, ARGUMENT = "result", "value"
+URI = "mcp.uri"  # in the metadata of a part: the address of an embedded resource
+HINTS = ("read_only", "destructive", "open_world")  # of a tool, as in ``Capability.hints``
 MESSAGE_CHARS_MAX = 1000  # of the text in a progress notification
 
 
@@ -86,7 +89,12 @@ def to_result(value: Any, result: Schema, streams: bool = False) -> types.CallTo
     parts = None if streams else parts_in(value, result)
     data = to_json(parts[-1].data if parts and DECLARED in parts[-1].metadata else value)
     structured = {WRAPPED: data} if _is_wrapped(result, streams) else data
-    if (misfit := _misfit(structured, schema)) is not None:
+    misfit = _misfit(structured, schema)
+    if misfit is not None and not streams and isinstance(data, dict) and WRAPPED in data:
+        # An imported tool has returned further fields beside the one that it declares, so it was not unwrapped.
+        structured = data if _is_wrapped(result, streams) else data[WRAPPED]
+        misfit = _misfit(structured, schema) and misfit
+    if misfit is not None:
         why = f"The function has run, but its result does not have the type that it declares: {misfit}. It returned:"
         return types.CallToolResult(content=[types.TextContent(text=why), *content], is_error=True)
     return types.CallToolResult(content=content, structured_content=structured)
@@ -125,6 +133,10 @@ def reason(failed: Exception) -> str:
 def to_content(part: Part) -> Any:
     """A part as content of a message."""
     kind, _, _ = part.media_type.partition("/")
+    uri = str(part.metadata.get(URI, ""))
+    if part.text is not None and uri:
+        text = types.TextResourceContents(uri=uri, text=part.text, mime_type=part.media_type or None)
+        return types.EmbeddedResource(resource=text)
     if part.text is not None:
         return types.TextContent(text=part.text)
     if part.raw is not None:
@@ -133,12 +145,13 @@ def to_content(part: Part) -> Any:
             return types.ImageContent(data=data, mime_type=part.media_type)
         if kind == "audio":
             return types.AudioContent(data=data, mime_type=part.media_type)
-        where = f"attachment:{part.filename or 'file'}"
+        where = uri or f"attachment:{part.filename or 'file'}"
         held = types.BlobResourceContents(uri=where, blob=data, mime_type=part.media_type or None)
         return types.EmbeddedResource(resource=held)
     if part.url is not None:
         name = part.filename or part.url
-        return types.ResourceLink(uri=part.url, name=name, mime_type=part.media_type or None)
+        about = {key: str(each) for key in ("title", "description") if (each := part.metadata.get(f"mcp.{key}"))}
+        return types.ResourceLink(uri=part.url, name=name, mime_type=part.media_type or None).model_copy(update=about)
     return types.TextContent(text=as_text(part.data))
 
 
@@ -150,32 +163,78 @@ def from_content(content: Any) -> Part:
         case types.ImageContent(data=data, mime_type=kind) | types.AudioContent(data=data, mime_type=kind):
             return Part(raw=base64.b64decode(data), media_type=kind)
         case types.ResourceLink(uri=uri, name=name, mime_type=kind):
-            return Part(url=str(uri), media_type=kind or "", filename="" if name == str(uri) else name)
+            about = {f"mcp.{key}": each for key in ("title", "description") if (each := getattr(content, key))}
+            return Part(url=str(uri), media_type=kind or "", filename="" if name == str(uri) else name, metadata=about)
         case types.EmbeddedResource(resource=types.TextResourceContents(text=text, uri=uri, mime_type=kind)):
-            return Part(text=text, media_type=kind or "", filename=_file(uri))
+            return Part(text=text, media_type=kind or "", **_address(str(uri)))
         case types.EmbeddedResource(resource=types.BlobResourceContents(blob=data, uri=uri, mime_type=kind)):
-            return Part(raw=base64.b64decode(data), media_type=kind or "", filename=_file(uri))
+            return Part(raw=base64.b64decode(data), media_type=kind or "", **_address(str(uri)))
         case other:
             return Part(data=other.model_dump(mode="json", by_alias=True, exclude_none=True))
 
 
-def _file(uri: Any) -> str:
-    return str(uri).removeprefix("attachment:") if str(uri).startswith("attachment:") else ""
+def _address(uri: str) -> dict[str, Any]:
+    return {"filename": uri.removeprefix("attachment:")} if uri.startswith("attachment:") else {"metadata": {URI: uri}}
+
+
+def is_wrapper(schema: Schema) -> bool:
+    """Whether this schema of a tool's result has only the field in which other values than objects are wrapped."""
+    return isinstance(fields := schema.get("properties"), dict) and {*fields} == {WRAPPED}
 
 
 def from_result(result: types.CallToolResult, schema: dict[str, Any] | None) -> Any:
-    """Convert a tool's result to a value: its data if it has a schema, else its text, else its parts.
+    """Convert a tool's result to a value: its data or its text if that is all, else its parts, with the data last.
 
-    Data that comes with files becomes the last of the parts.
+    Callers rely on a declared schema, so text alone does not turn such data into parts; see ``remarks``.
     """
     parts = [from_content(each) for each in result.content]
-    has_files = any(each.text is None or each.media_type for each in parts)
-    if (data := result.structured_content) is not None:
-        is_wrapped = schema is not None and {*schema.get("properties", ())} == {WRAPPED} == {*data}
-        data = data[WRAPPED] if is_wrapped else data
-        if not has_files:
-            return data
-        return parts if data is None else [*parts, Part(data=data, metadata={DECLARED: True})]
-    if all(each.text is not None for each in parts):
-        return "\n".join(each.text or "" for each in parts)
-    return parts
+    has_files = not all(isinstance(each, types.TextContent) for each in result.content)
+    data = result.structured_content
+    has_more = has_files or (schema is None and data is not None and bool(_own_texts(result)))
+    if data is None or (data == {} and schema is None and has_more):
+        is_text = not has_files or (len(parts) == 1 and parts[0].text is not None)
+        return "\n".join(each.text or "" for each in parts) if is_text else parts
+    if is_wrapper(schema or {}) and isinstance(data, dict) and {*data} == {WRAPPED}:
+        data = data[WRAPPED]
+    if not has_more:
+        return data
+    return parts if data is None else [*parts, Part(data=data, metadata={DECLARED: True})]
+
+
+def remarks(result: types.CallToolResult, value: Any) -> str:
+    """The text of a result that is not in ``value``, which ``from_result`` has returned for it."""
+    has_parts = isinstance(value, list) and any(isinstance(each, Part) for each in value)
+    if result.structured_content is None or has_parts:
+        return ""
+    return "" if result.structured_content == {} and isinstance(value, str) else "\n".join(_own_texts(result))
+
+
+def from_error(result: types.CallToolResult) -> str:
+    """All that a result which is marked as an error says, as text."""
+    parts, data = [from_content(each) for each in result.content], result.structured_content
+    if data not in (None, {}) and _canonical(json.dumps(data)) not in {_canonical(each.text or "") for each in parts}:
+        parts.append(Part(data=data))
+    return describe(parts) or "the tool has failed, and gives no reason"
+
+
+def _own_texts(result: types.CallToolResult) -> list[str]:
+    """The texts that are no copy of the data, of one of its fields, or of an item of those. Servers send all three."""
+    data = result.structured_content
+    values = [data, *(data.values() if isinstance(data, dict) else ())]
+    values += [item for each in values if isinstance(each, list) for item in each]
+    texts = [each.text for each in result.content if isinstance(each, types.TextContent) and each.text.strip()]
+    left = {text: _canonical(text) for text in texts}
+    copies: set[str] = set()
+    for value in values:
+        if copies.issuperset(left.values()):
+            break
+        copies |= {_canonical(json.dumps(value)), _canonical(value) if isinstance(value, str) else ""}
+    return [text for text in texts if left[text] not in copies]
+
+
+def _canonical(text: str) -> str:
+    """One spelling for all JSON texts of the same value. Any other text stays."""
+    try:
+        return json.dumps(json.loads(text, parse_int=float), sort_keys=True)
+    except (ValueError, RecursionError):
+        return text.strip()

@@ -23,6 +23,7 @@ from mesh.gateway.http.endpoint import Endpoint
 from mesh.gateway.http.request_checks import CALLER, App
 from mesh.gateway.http.server import beside
 from mesh.gateway.mcp.content import (
+    HINTS,
     MESSAGE_CHARS_MAX,
     as_text,
     failure,
@@ -214,9 +215,11 @@ def _version() -> str:
 
 def _tool(name: str, target: Target, offer: Offer) -> types.Tool:
     description = f"Only the agent {target.agent!r} answers. {offer.description}" if target.agent else offer.description
+    hints: dict[str, Any] = {f"{each}_hint": offer.hints.get(each) for each in HINTS}
+    title = offer.title if offer.title and not target.agent else str(target) if name != str(target) else None
     return types.Tool(
-        name=name, title=str(target) if name != str(target) else None, description=description.strip() or None,
+        name=name, title=title, description=description.strip() or None,
         input_schema=input_schema(offer.arguments),
         output_schema=None if offer.is_task else output_schema(offer.result, offer.streams),  # a task may ask instead
-        annotations=types.ToolAnnotations(idempotent_hint=offer.idempotent and not offer.is_task),
+        annotations=types.ToolAnnotations(idempotent_hint=offer.idempotent and not offer.is_task, **hints),
     )  # fmt: skip
