@@ -9,6 +9,10 @@ from typing import Any
 from mesh.transport.identity import NodeId
 
 
+class NotRun(Exception):
+    """A function refuses a call before it has had any effect, so the caller tries another provider."""
+
+
 @dataclass(slots=True)
 class Call:
     """Information about the current call. A function of an agent receives it in a parameter annotated ``Call``.

@@ -13,7 +13,7 @@ import msgspec
 
 from mesh.agents import threads
 from mesh.agents.agent import HERE, Agent, Function, Loop, Work
-from mesh.agents.call import Call
+from mesh.agents.call import Call, NotRun
 from mesh.agents.large_values import fetch_arguments, fits_message, send_result
 from mesh.agents.parameters import ArgumentsRefused
 from mesh.agents.provider_choice import LIMIT_USUAL
@@ -145,6 +145,10 @@ class Runner:
                 return answer
             await send_result(self._node, request.sender, ask.transfer, value)
             return as_body(Answer(SENT, None, self.running, saved))
+        except NotRun as refused:
+            if request.key:  # a refusal would be stored as the answer
+                raise
+            return as_body(Answer(FULL, str(refused), self.running))
         finally:
             if thread_ends and not thread_ends[0].done():  # the caller gave up, and the thread still uses the slot
                 thread_ends[0].add_done_callback(lambda _: self._end(function))

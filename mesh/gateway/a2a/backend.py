@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import aclosing, suppress
+from dataclasses import dataclass
 from ssl import SSLContext
 from typing import Any
 from urllib.parse import urlsplit
@@ -32,7 +33,7 @@ from mesh.gateway.a2a.cards import BINDINGS
 from mesh.gateway.a2a.parts import to_a2a
 from mesh.gateway.a2a.replies import ReplyBuilder
 from mesh.gateway.a2a.request_info import SKILL
-from mesh.gateway.a2a.task_view import CONTROL
+from mesh.gateway.a2a.task_view import CONTROL, ENDED
 from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, remember
 from mesh.gateway.http.outbound import (
     NotAllowed,
@@ -58,37 +59,60 @@ log = logging.getLogger("gossamer.gateway")
 Keys = Iterable[str] | Mapping[str, Any]
 
 
+@dataclass(slots=True)
+class Position:
+    """Where a conversation stands: the id that the agent uses for it, and the task that waits for an answer."""
+
+    context: str = ""
+    task_id: str = ""
+
+
+class Unsent(A2AClientError):
+    """No connection could be made, so the agent has not received the message."""
+
+
 class A2ABackend:
     """A ``Backend`` for A2A agents outside of the mesh. An address is the URL of an agent, or of its card.
+    A URL needs no ``register_endpoint``: it is its own name.
 
     - ``keys``: an agent card must be signed by one of these keys. Give node ids, or a mapping from key id to key. Keys
       that the card itself names are ignored.
     - ``allow``: private host names and networks that a card may point to.
     - ``token``: a bearer token, or a function that returns the current one. It is sent only to the host of the address.
     - ``tls``: an SSL context with your own certificate authority or client certificate.
+    - ``timeout``: how many seconds an agent may be silent during a request.
 
     Internal: ``ask``, ``explain``, ``probe``, ``read_card``.
     """
 
     def __init__(
-        self, *, keys: Keys | None = None, allow: Iterable[str] = (), token: Token = "", tls: SSLContext | None = None
+        self,
+        *,
+        keys: Keys | None = None,
+        allow: Iterable[str] = (),
+        token: Token = "",
+        tls: SSLContext | None = None,
+        timeout: float = ANSWER_S,
     ) -> None:
         self._check = None if keys is None else create_signature_verifier(_provider(keys), ALGORITHMS)
-        self._allow, self._token, self._tls = tuple(allow), token, tls
+        self._allow, self._token, self._tls, self._timeout = tuple(allow), token, tls, timeout
         self._addresses: dict[str, str] = {}
         self._clients: dict[str, tuple[Client, httpx.AsyncClient, Any]] = {}
         self._tasks: dict[tuple[str, str], str] = {}  # tasks that wait for input, by agent and skill, and by context
+        self._contexts: dict[tuple[str, str], str] = {}  # the agent's own id for each context
 
     async def register_endpoint(self, name: str, address: str) -> None:
         self._addresses[name] = address
 
     async def connect(self, name: str) -> str:
+        if name.startswith(("http://", "https://")):
+            self._addresses.setdefault(name, name)
         if name not in self._addresses:
             raise NoEndpoint(name)
         if name not in self._clients:
             url = self._addresses[name]
             outbound = Outbound((*self._allow, *own_machine(url)))
-            http = outbound.client(httpx, tls=self._tls, auth=_Token(url, self._token), timeout=ANSWER_S)
+            http = outbound.client(httpx, tls=self._tls, auth=_Token(url, self._token), timeout=self._timeout)
             try:
                 card = await self._fetch_card(http, url)
                 config = ClientConfig(httpx_client=http, supported_protocol_bindings=[*BINDINGS])
@@ -153,15 +177,20 @@ class A2ABackend:
 
         A question is answered by the next turn with the same context and skill. A turn without a context answers none.
         """
-        return await self.ask(connection, turn, skill, self._tasks, (f"{connection} {skill}", turn.context))
+        whole, one = (connection, turn.context), (f"{connection} {skill}", turn.context)
+        position = Position(self._contexts.get(whole, turn.context), self._tasks.pop(one, ""))
+        try:
+            return await self.ask(connection, turn, skill, position)
+        finally:
+            remember(self._contexts, whole, position.context)
+            if position.task_id:
+                remember(self._tasks, one, position.task_id)
 
-    async def ask(
-        self, connection: str, turn: Turn, skill: str, waiting: dict[tuple[str, str], str], key: tuple[str, str]
-    ) -> Reply:
-        """Like ``send``. ``waiting`` has the id of the task that waits for this turn, if any, under ``key``."""
+    async def ask(self, connection: str, turn: Turn, skill: str, position: Position) -> Reply:
+        """Like ``send``, in a conversation that stands at ``position``. It is updated, also if this raises."""
         client, _, card = self._clients[connection]
         message = new_message([to_a2a(each) for each in turn.parts], role=Role.ROLE_USER)
-        message.context_id, message.task_id = turn.context, waiting.pop(key, "")
+        message.context_id, message.task_id, position.task_id = position.context, position.task_id, ""
         if skill:
             message.metadata[SKILL] = skill
         is_mesh = any(each.uri == CONTROL for each in card.capabilities.extensions)
@@ -172,13 +201,20 @@ class A2ABackend:
         try:
             await _exchange(client, request, builder)
         except BaseException as failed:
-            if message.task_id and builder.is_empty and self.explain(failed):
-                remember(waiting, key, message.task_id)  # the answer may be sent again
-            elif builder.is_open and (not builder.is_empty or isinstance(failed, asyncio.CancelledError)):
+            is_cancelled = isinstance(failed, asyncio.CancelledError)
+            if message.task_id and not is_cancelled and (builder.is_empty or builder.asks):
+                if self.explain(failed) or await self._is_open(connection, message.task_id):
+                    position.task_id = message.task_id  # the answer may be corrected, or sent again
+            elif builder.is_open:
                 await self._cancel(connection, builder.task_id)
+            elif builder.is_empty and isinstance(failed.__cause__, httpx.ConnectError | httpx.ConnectTimeout):
+                raise Unsent(str(failed)) from failed.__cause__
             raise
+        finally:
+            if turn.context and builder.context:
+                position.context = builder.context
         if builder.asks and turn.context:
-            remember(waiting, key, builder.task_id)
+            position.task_id = builder.task_id
         elif builder.asks:
             url = without_secrets(self._addresses[connection])
             log.warning(
@@ -186,6 +222,14 @@ class A2ABackend:
             )
             await self._cancel(connection, builder.task_id)
         return builder.reply()
+
+    async def _is_open(self, connection: str, task_id: str) -> bool:
+        """Whether a task that has refused an answer may take another one."""
+        try:
+            task = await self._clients[connection][0].get_task(GetTaskRequest(id=task_id, history_length=0))
+        except A2AError as failed:
+            return _is_out_of_use(failed)
+        return task.status.state not in ENDED
 
     async def _cancel(self, connection: str, task_id: str) -> None:
         """Cancel a task whose id no caller has."""

@@ -11,15 +11,16 @@ from typing import Any
 from mesh.agents.agent import Agent
 from mesh.agents.call import Call
 from mesh.core.node import CoreNode
-from mesh.gateway.a2a.backend import A2ABackend, Keys
+from mesh.gateway.a2a.backend import A2ABackend, Keys, Position, Unsent
 from mesh.gateway.a2a.replies import is_plain
-from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, describe, parts_of
-from mesh.gateway.backends.imported import Connection, Failure, Imported
+from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, describe, parts_of, remember
+from mesh.gateway.backends.conversation_state import ConversationState
+from mesh.gateway.backends.imported import Connection, Failure, Imported, NotSent
 from mesh.gateway.backends.tool_list import Tool
+from mesh.gateway.base.external_functions import TIMEOUT_S
 from mesh.gateway.base.values import as_parts
 from mesh.gateway.http.outbound import Token, without_secrets
 
-CALLER = "a2a caller"  # in what a conversation has saved: the node on which it began
 TEXT = {
     "type": "object",
     "properties": {"text": {"type": "string"}, "parts": {"type": "array"}},
@@ -32,7 +33,7 @@ async def import_a2a(
     allow: Iterable[str] = (), token: Token = "", tls: SSLContext | None = None, tools: Iterable[str] | None = None,
 ) -> Agent:  # fmt: skip
     """Offer the skills of the A2A agent at ``url`` as capabilities. ``Node.import_a2a`` describes the options."""
-    outside = Outside(url, A2ABackend(keys=keys, allow=allow, token=token, tls=tls))
+    outside = Outside(url, A2ABackend(keys=keys, allow=allow, token=token, tls=tls, timeout=TIMEOUT_S))
     return await Imported(node, without_secrets(url), outside.connected).add(name, namespace, "a2a", tools)
 
 
@@ -42,7 +43,7 @@ class Outside(Connection):
     def __init__(self, url: str, backend: A2ABackend) -> None:
         super().__init__()
         self._url, self._backend = url, backend
-        self._waiting: dict[tuple[str, str], str] = {}
+        self._states: dict[tuple[str, str], ConversationState] = {}  # a call that raises cannot save its own
         self._has_failed = False  # the next check then asks for more than the card, which is often public
 
     @asynccontextmanager
@@ -69,14 +70,23 @@ class Outside(Connection):
         return [Tool(each.id, each.description or each.name, TEXT, tags=tuple(each.tags)) for each in card.skills]
 
     async def call(self, tool: Tool, arguments: dict[str, Any], call: Call) -> Any:
-        # Two callers may choose one id for their conversations. A conversation that moves to another node, as between
-        # gateways, takes along what it has saved.
-        caller = str(call.saved.get(CALLER, call.sender) if isinstance(call.saved, dict) else call.sender)
-        turn, key = Turn(_parts(arguments), call.conversation), (f"{caller} {tool.name}", call.conversation)
-        with self._explained():
-            reply = await self._backend.ask(self._url, turn, tool.name, self._waiting, key)
-        if reply.asks and call.conversation and call.saved is None:
-            call.save({CALLER: caller})
+        key = str(call.sender), call.conversation  # two callers may choose one id
+        saved = ConversationState.of(call.saved)
+        state = max(saved, self._states.get(key, saved), key=lambda each: each.turns)
+        agent = without_secrets(self._url)
+        skill = f"{agent} {tool.name}"
+        position = Position(state.contexts.get(agent, call.conversation), state.tasks.get(skill, ""))
+        try:
+            with self._explained():
+                turn = Turn(_parts(arguments), call.conversation)
+                reply = await self._backend.ask(self._url, turn, tool.name, position)
+        finally:
+            if call.conversation and (state.turns or position != Position(call.conversation)):
+                contexts, tasks = state.contexts | {agent: position.context}, state.tasks | {skill: position.task_id}
+                state = ConversationState(state.turns + 1, bool(position.task_id), contexts, tasks)
+                remember(self._states, key, state)
+                if call.saved is None or saved.turns:  # else another agent uses this conversation too
+                    call.save(state.as_saved())
         self.remark(tool.name, reply.remark)
         return value_of(reply)
 
@@ -88,7 +98,7 @@ class Outside(Connection):
             if not (cause := self._backend.explain(failed)):
                 raise
             self._has_failed = True
-            raise Failure(cause) from failed
+            raise (NotSent if isinstance(failed, Unsent) else Failure)(cause) from failed
 
 
 def _parts(arguments: dict[str, Any]) -> Any:

@@ -10,6 +10,7 @@ from typing import Any
 from a2a.types import Role, TaskState
 
 from mesh.gateway.a2a.parts import from_a2a
+from mesh.gateway.a2a.task_view import OUTPUT, RESULT
 from mesh.gateway.backends.base import Reply, describe
 from mesh.messaging.content.part import Part
 
@@ -29,10 +30,11 @@ class ReplyBuilder:
         self._said: list[Any] = []  # the agent's messages while it worked, which some agents use for their answer
         self._status: Any = None
         self._raw: Any = None
+        self.context = ""  # the id that the agent uses
 
     def take(self, event: Any) -> None:
         """Add a message, a task, or an update of a task."""
-        self._raw = event
+        self._raw, self.context = event, event.context_id or self.context
         match type(event).__name__:
             case "Message":
                 for part in event.parts:  # they are no chunks
@@ -108,6 +110,10 @@ class ReplyBuilder:
         if self.asks or not result:
             reply = Reply.of_pieces([*pieces, *([each] for each in last or self._earlier())], self._raw, asks=self.asks)
             return replace(reply, needs_auth=state == TaskState.TASK_STATE_AUTH_REQUIRED)
+        if self._is_mesh and not last and RESULT in self._parts:
+            emitted = [each for id, each in self._parts.items() if id != RESULT]
+            if all(str(id).partition("-")[0] in (OUTPUT, RESULT) for id in self._parts):  # else an executor named them
+                return Reply.of_task([part for each in emitted for part in each], self._parts[RESULT], self._raw)
         reply = Reply.of_pieces(pieces, self._raw)
         new = [each for each in last if each not in result and each.text not in ("", reply.text)]
         # Callers rely on a result of text or data, which a closing "Done" must not change.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Protocol, TypeAlias, TypeVar
 
 from mesh.base.errors import MeshError
@@ -61,7 +61,7 @@ class Reply:
     - ``error``: why there is no answer. ``text`` is then empty.
     - ``asks``: the agent waits for input. The next turn in this context answers it.
     - ``needs_auth``: what it waits for is an authorization.
-    - ``remark``: what the agent said at the end of its task, beside the result. It is not in ``parts``.
+    - ``remark``: what the agent said beside its result, such as emitted text. It is not in ``parts``.
     """
 
     raw: Any = None
@@ -88,6 +88,18 @@ class Reply:
             is_glued = texts and not (texts[-1][-1].isspace() or text[0].isspace())
             texts.append(f"\n{text}" if is_glued else text)
         return cls(raw, "".join(texts), tuple(part for each in pieces for part in each), asks=asks)
+
+    @classmethod
+    def of_task(cls, emitted: Sequence[Part], result: Sequence[Part], raw: Any = None) -> Reply:
+        """Create the reply of a task in a mesh: its result and emitted files, or else all that it emitted."""
+        if all(each.text == "" for each in result):
+            return cls.of([*emitted, *result], raw)
+        files, others = list[Part](), list[Part]()
+        for each in emitted:
+            (files if each.raw is not None or each.url is not None or each.filename else others).append(each)
+        reply = cls.of_pieces([files, result], raw)
+        said = [Part(text=cls.of(others).text), *(each for each in others if each.text is None)]
+        return replace(reply, remark=describe(each for each in said if each.text != reply.text))
 
 
 class Backend(Protocol):

@@ -12,13 +12,13 @@ from functools import partial
 from typing import Any
 
 from mesh.agents.agent import Agent, Function
-from mesh.agents.call import Call
+from mesh.agents.call import Call, NotRun
 from mesh.agents.extension import AgentsExtension
 from mesh.agents.records import CAPABILITIES_MAX, PROBLEM_CHARS_MAX
 from mesh.core.node import CoreNode
 from mesh.gateway.backends.base import NoEndpoint
 from mesh.gateway.backends.tool_list import Tool, TooManyTools, fitting
-from mesh.gateway.base.external_functions import add_function, as_word
+from mesh.gateway.base.external_functions import add_function, as_word, as_words
 
 ANSWER_S = 60.0  # for a connection or a list of tools: a command may have to install its server first
 CLOSE_S = 10.0  # for closing a connection, which may have to kill a process; it is then cancelled
@@ -33,6 +33,10 @@ log = logging.getLogger("gossamer.gateway")
 
 class Failure(Exception):
     """A server cannot be used. The text has the cause."""
+
+
+class NotSent(Failure):
+    """The server could not be reached, so it has not received the call."""
 
 
 class SessionLost(Failure):
@@ -111,7 +115,12 @@ class Imported:
         self.agent = Agent(as_word(name or connection.name or type), namespace=namespace, type=type)
         self.agent.functions = self._functions()
         self.agent.on_start(self.stay_connected)
-        return AgentsExtension.of(self._node).add(self.agent)
+        agents = AgentsExtension.of(self._node)
+        if any((each.namespace, each.name) == (namespace, self.agent.name) for each in agents.host.runners):
+            raise ValueError(
+                f"this node has an agent {self.agent.name!r} already: give {self._where} another with name="
+            )
+        return agents.add(self.agent)
 
     async def stay_connected(self) -> None:
         """Connect, and reconnect after each failure, until the node stops."""
@@ -164,9 +173,11 @@ class Imported:
 
     def _report(self, connection: Connection, tools: list[Tool]) -> None:
         """Log the tools that cannot be offered, if they are others than before."""
-        names = Counter(as_word(self._prefix + each.name) for each in tools)
+        names = Counter(each.name for each in tools)
         twice = [
-            f"of its {count} tools named {name!r}, only the last counts" for name, count in names.items() if count > 1
+            f"of its {count} tools named {name!r:.100}, only the last counts"
+            for name, count in names.items()
+            if count > 1
         ]
         if (refusals := [*connection.refusals, *twice][:CAPABILITIES_MAX]) != self._refusals:
             self._refusals = refusals
@@ -203,9 +214,10 @@ class Imported:
             Agent("tools"),
             [each for each in self._tools if self._chosen is None or each.name in self._chosen],
         )
+        words = as_words([self._prefix + each.name for each in tools])
         for each in fitting(self._where, tools, AgentsExtension.of(self._node).host.bytes_free(self.agent)):
             add_function(
-                made, self._prefix + each.name, partial(self._call, each), description=each.description,
+                made, words[self._prefix + each.name], partial(self._call, each), description=each.description,
                 schema=each.arguments, result=each.result, tags=each.tags, idempotent=each.idempotent,
                 title=each.title, hints=each.hints,
             )  # fmt: skip
@@ -217,10 +229,13 @@ class Imported:
         except SessionLost:
             return await self._call_once(tool, arguments, call)
 
+    def _not_run(self, cause: str) -> NotRun:
+        return NotRun(f"the agent {self.agent.name!r} is disconnected: {cause}")
+
     async def _call_once(self, tool: Tool, arguments: dict[str, Any], call: Call) -> Any:
         while (connection := self._connection) is None:
             if self._is_decided.is_set():
-                raise NoEndpoint(self._where, self.agent.problem)
+                raise self._not_run(self.agent.problem)
             await self._is_decided.wait()
         self._calls += 1
         try:
@@ -229,6 +244,8 @@ class Imported:
             if isinstance(failed, SessionLost):
                 self._hold_calls(connection)
             connection.doubt.set()
+            if isinstance(failed, NotSent):
+                raise self._not_run(cause_of(failed)) from failed
             raise
         finally:
             self._calls -= 1

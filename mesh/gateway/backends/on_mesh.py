@@ -10,11 +10,13 @@ from mesh.agents.agent import Agent
 from mesh.agents.conversation import Conversation
 from mesh.agents.extension import AgentsExtension
 from mesh.core.node import CoreNode
-from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, remember
+from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, describe, remember
+from mesh.gateway.backends.conversation_state import ConversationState
 from mesh.gateway.base.mesh_access import NodeAccess, Offer, is_answer, the_one
 from mesh.gateway.base.schemas import Schema
 from mesh.gateway.base.values import to_arguments, to_parts
 from mesh.messaging.content.part import Part
+from mesh.tasks.errors import UnknownTask
 
 if TYPE_CHECKING:
     from mesh.tasks.handle import TaskHandle
@@ -60,9 +62,7 @@ class MeshBackend:
     async def send(self, connection: str, turn: Turn) -> Reply:
         key, access = (connection, turn.context), self._access_to(connection)
         if (asking := self._asking.pop(key, None)) is not None:
-            task, asked = asking
-            await task.answer(_plain_answer(turn.parts), question=asked.text)  # a late one answers no later question
-            return await self._follow(task, turn, key, after=asked.seq)
+            return await self._answer(*asking, turn, key)
         offer = await self._offer(connection)
         arguments = to_arguments(turn.parts, offer.arguments, {"context_id": turn.context})
         if offer.is_task:
@@ -77,7 +77,26 @@ class MeshBackend:
             ) as items:
                 return Reply.of(await _forward(items, turn.on_part, offer.result))
         value = await AgentsExtension.of(self._node).call(offer.name, arguments, **options)
-        return Reply.of(to_parts(value, offer.result), value)
+        asks = bool(turn.context) and ConversationState.of(options["conversation"].saved).asks
+        return Reply.of_pieces([[each] for each in to_parts(value, offer.result)], value, asks=asks)
+
+    async def _answer(self, task: TaskHandle, asked: TaskEvent, turn: Turn, key: tuple[str, str]) -> Reply:
+        """Answer a question. If the answer is refused, the next turn still belongs to this task."""
+        try:
+            await task.answer(_plain_answer(turn.parts), question=asked.text)  # a late one answers no later question
+        except UnknownTask:
+            raise
+        except Exception as refused:
+            remember(self._asking, key, (task, asked))
+            status = await task.refresh()
+            if status.end is None and asked.text not in status.outcomes:
+                raise
+            self._asking.pop(key, None)
+            now = await self._follow(task, turn, key, after=asked.seq)
+            return Reply(
+                task, error=f"{refused}. The task {'now asks' if now.asks else 'returned'}: {describe(now.parts)}"
+            )
+        return await self._follow(task, turn, key, after=asked.seq)
 
     async def _follow(self, task: TaskHandle, turn: Turn, key: tuple[str, str], *, after: int) -> Reply:
         """Forward what a task emits, until it has ended or asks a question."""
@@ -89,13 +108,13 @@ class MeshBackend:
                     was_asking = True
                     if event.text not in task.known.outcomes:
                         remember(self._asking, key, (task, event))
-                        return Reply.of([Part(text=event.question), *to_parts(event.value)], task, asks=True)
+                        return Reply.of_pieces([[Part(text=event.question)], to_parts(event.value)], task, asks=True)
                 elif was_asking and is_answer(event):
                     was_asking = False
                 elif event.value is not None and event.state != "completed":
                     parts += await _forward(_each(to_parts(event.value)), turn.on_part)
         value = await task
-        return Reply.of([*parts, *to_parts(value, await self._access_to(key[0]).result_schema(task))], task)
+        return Reply.of_task(parts, to_parts(value, await self._access_to(key[0]).result_schema(task)), task)
 
     async def health_check(self, name: str) -> bool:
         agent = self._addresses.get(name, name).partition("/")[0]

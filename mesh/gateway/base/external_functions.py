@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Awaitable, Callable, Mapping
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any
 
 from mesh.agents.agent import Agent, Function
@@ -11,7 +12,7 @@ from mesh.agents.call import Call
 from mesh.agents.parameters import Parameters
 from mesh.agents.records import DESCRIPTION_CHARS_MAX, WORD_CHARS_MAX, Capability
 
-TIMEOUT_S = 300.0
+TIMEOUT_S = 86400.0  # only a last bound: the caller's timeout ends a call
 
 
 class Described(Parameters):
@@ -54,6 +55,15 @@ def add_function(
 def as_word(name: str) -> str:
     """Convert ``name`` to a valid name of an agent or capability. A long one is cut, and ends in part of its hash."""
     word = "".join(each if each.isprintable() and each != "/" else "." for each in name) or "agent"
-    if len(word) <= WORD_CHARS_MAX:
-        return word
+    return word if len(word) <= WORD_CHARS_MAX else _with_hash(word, name)
+
+
+def as_words(names: Iterable[str]) -> dict[str, str]:
+    """Like ``as_word`` for each name. One that would become the same as another ends in part of its hash."""
+    words = {name: as_word(name) for name in names}
+    uses = Counter(words.values())
+    return {name: word if word == name or uses[word] == 1 else _with_hash(word, name) for name, word in words.items()}
+
+
+def _with_hash(word: str, name: str) -> str:
     return f"{word[: WORD_CHARS_MAX - 7]}-{hashlib.sha256(name.encode()).hexdigest()[:6]}"

@@ -19,14 +19,14 @@ from mcp.shared.message import SessionMessage
 from mesh.agents.agent import Agent
 from mesh.agents.call import Call
 from mesh.core.node import CoreNode
-from mesh.gateway.backends.imported import Connection, Failure, Imported, cause_of
+from mesh.gateway.backends.imported import Connection, Failure, Imported, NotSent, cause_of
 from mesh.gateway.backends.tool_list import Tool
 from mesh.gateway.base.schemas import of_field
 from mesh.gateway.http.outbound import Token, explain_network, without_secrets
 from mesh.gateway.http.server import beside
 from mesh.gateway.mcp.content import HINTS, WRAPPED, as_text, from_error, from_result, is_wrapper, remarks
 from mesh.gateway.mcp.replies import all_tools, reply_in, valid_tools
-from mesh.gateway.mcp.transports import Process, Refusal, Web
+from mesh.gateway.mcp.transports import Process, Refusal, Web, is_call
 
 OLDER_TRANSPORT = (400, 404, 405)  # by the specification, a server with that transport answers the handshake so
 LISTEN_AGAIN_S = 5.0  # after a server has ended the stream of its notifications
@@ -42,8 +42,12 @@ async def import_mcp(
     if not isinstance(server, str):
         way = Process(server, env, cwd)
         where = way.where
-    elif env is not None or cwd is not None or "://" not in server:
-        raise ValueError('a text is the URL of a server, without env and cwd. Give a command as ["npx", "some-server"]')
+    elif "://" not in server:
+        raise ValueError(
+            'the URL of a server begins with http:// or https://. Give a command as ["npx", "some-server"]'
+        )
+    elif env is not None or cwd is not None:
+        raise ValueError("env and cwd are only for a command, and this is the URL of a server: leave them out")
     else:
         way, where = Web(server, token, allow, tls), without_secrets(server)
     return await Imported(node, where, partial(_connected, way), prefix).add(name, namespace, "mcp", tools)
@@ -135,6 +139,8 @@ class Session(Connection):
             raise await self.explain(failed) from failed
 
     async def call(self, tool: Tool, arguments: dict[str, Any], call: Call) -> Any:
+        if self.has_ended:
+            raise NotSent(await self._way.ended())
         try:
             result = await self._client.call_tool(tool.name, arguments)
         except MCPError as failed:
@@ -144,7 +150,10 @@ class Session(Connection):
                     raise MCPError(failed.code, f"{failed}: {as_text(details)}") from failed
                 raise
             failure = await self.explain(failed)
-            if getattr(_origin(failed), "is_call", True):
+            origin = _origin(failed)
+            if isinstance(origin, httpx2.ConnectError | httpx2.ConnectTimeout) and is_call(origin.request):
+                raise NotSent(str(failure)) from failed
+            if getattr(origin, "is_call", True):
                 raise failure from failed
             raise Failure(f"the tool has run, but its result cannot be checked: {failure}") from failed  # no repeat
         if result.is_error:

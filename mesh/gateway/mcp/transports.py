@@ -79,7 +79,12 @@ class Refusal(httpx2.RequestError):
     def __init__(self, failure: Failure, response: Any) -> None:
         super().__init__(str(failure))
         self.failure, self.status = failure, response.status_code
-        self.is_call = b'"tools/call"' in response.request.content
+        self.is_call = is_call(response.request)
+
+
+def is_call(request: Any) -> bool:
+    """Whether an HTTP request calls a tool."""
+    return b'"tools/call"' in request.content
 
 
 class Web:

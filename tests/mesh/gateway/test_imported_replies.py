@@ -22,6 +22,7 @@ from mesh.gateway.a2a.backend import _exchange, card_urls
 from mesh.gateway.a2a.client import value_of
 from mesh.gateway.a2a.replies import ReplyBuilder
 from mesh.gateway.backends.imported import Failure
+from mesh.gateway.base.external_functions import as_words
 from mesh.gateway.base.mesh_access import offers_of
 from mesh.gateway.base.values import DECLARED
 from mesh.gateway.mcp.client import _result
@@ -54,8 +55,8 @@ def task(state: str, *given: Any, has: Any = (), history: Any = ()) -> dict[str,
     return {"task": {"id": "t", "status": reached, "artifacts": artifacts, "history": list(history)}}
 
 
-def chunk(text: str) -> dict[str, Any]:
-    return {"artifactUpdate": {"taskId": "t", "artifact": {"artifactId": "a", "parts": parts(text)}, "append": True}}
+def chunk(text: Any, id: str = "a") -> dict[str, Any]:
+    return {"artifactUpdate": {"taskId": "t", "artifact": {"artifactId": id, "parts": parts(text)}, "append": True}}
 
 
 class Scripted:
@@ -91,6 +92,10 @@ NAMED = [{"text": "A", "filename": "a.md"}, {"text": "B", "filename": "b.md"}]
         ([chunk("12"), chunk("34"), DONE], "1234", ""),
         ([task("COMPLETED", has=["12", "34"])], "12\n34", ""),
         ([task("COMPLETED", has=["Hello, ", "you"])], "Hello, you", ""),
+        ([chunk("4", "output"), chunk("2", "output"), chunk("42", "result"), DONE], "42", ""),
+        ([chunk("step 1", "output"), chunk(ROWS, "result"), DONE], {"rows": 2}, "step 1"),
+        ([chunk("42", "output"), chunk("", "result"), DONE], "42", ""),
+        ([chunk(CHART, "output-3"), chunk("42", "result"), DONE], [Part(**CHART), Part(text="42")], ""),
         ([{"message": message("12", "34")}], "12\n34", ""),
         ([task("INPUT_REQUIRED", "Approve?", has=["draft"])], "draft\nApprove?", ""),
         ([status("WORKING", "Which?"), status("INPUT_REQUIRED")], "Which?", ""),
@@ -286,6 +291,11 @@ def test_an_unreadable_line_ends_the_call_that_it_answers(line: str, outcome: st
         types.jsonrpc_message_adapter.validate_json(line, by_name=False)
     reply = reply_in(raised.value)
     assert reply is None if outcome is None else reply is not None and reply.id == 7 and hasattr(reply, outcome)
+
+
+def test_tools_with_similar_names_stay_apart() -> None:
+    words = as_words(["a/b", "a.b", "a\nb", "c/d"])
+    assert (words["a.b"], words["c/d"], len({*words.values()})) == ("a.b", "c.d", 4)
 
 
 def test_a_hint_counts_only_if_all_providers_give_it() -> None:
