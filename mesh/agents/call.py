@@ -10,7 +10,7 @@ from mesh.transport.identity import NodeId
 
 
 class NotRun(Exception):
-    """A function refuses a call before it has had any effect, so the caller tries another provider."""
+    """A call is refused before it has had any effect, so the caller tries another provider."""
 
 
 @dataclass(slots=True)

@@ -15,6 +15,7 @@ from mesh.agents.agent import Agent, Function
 from mesh.agents.call import Call, NotRun
 from mesh.agents.extension import AgentsExtension
 from mesh.agents.records import CAPABILITIES_MAX, PROBLEM_CHARS_MAX
+from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
 from mesh.gateway.backends.base import NoEndpoint
 from mesh.gateway.backends.tool_list import Tool, TooManyTools, fitting
@@ -28,7 +29,7 @@ REFUSALS_S = 1.0  # how long a lost session stays open, so that running calls ar
 PAUSE_S = 0.25  # before reconnecting; it doubles each time, and is reset by a connection that lasts ``PAUSE_MAX_S``
 PAUSE_MAX_S = 30.0
 
-log = logging.getLogger("gossamer.gateway")
+log = escaping_logger("gossamer.gateway")
 
 
 class Failure(Exception):
