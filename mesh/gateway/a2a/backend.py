@@ -33,7 +33,7 @@ from mesh.gateway.a2a.cards import BINDINGS
 from mesh.gateway.a2a.parts import to_a2a
 from mesh.gateway.a2a.replies import ReplyBuilder
 from mesh.gateway.a2a.request_info import SKILL
-from mesh.gateway.a2a.task_view import CONTROL, ENDED
+from mesh.gateway.a2a.task_view import CONTROL
 from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, remember
 from mesh.gateway.http.outbound import (
     NotAllowed,
@@ -203,8 +203,9 @@ class A2ABackend:
         except BaseException as failed:
             is_cancelled = isinstance(failed, asyncio.CancelledError)
             if message.task_id and not is_cancelled and (builder.is_empty or builder.asks):
-                if self.explain(failed) or await self._is_open(connection, message.task_id):
-                    position.task_id = message.task_id  # the answer may be corrected, or sent again
+                position.task_id = message.task_id  # the answer may be corrected, or sent again
+                if isinstance(failed, A2AError) and not self.explain(failed):
+                    return Reply.of_refusal(failed, await self._look_at(client, position, is_mesh=is_mesh))
             elif builder.is_open:
                 await self._cancel(connection, builder.task_id)
             elif builder.is_empty and isinstance(failed.__cause__, httpx.ConnectError | httpx.ConnectTimeout):
@@ -223,13 +224,17 @@ class A2ABackend:
             await self._cancel(connection, builder.task_id)
         return builder.reply()
 
-    async def _is_open(self, connection: str, task_id: str) -> bool:
-        """Whether a task that has refused an answer may take another one."""
+    async def _look_at(self, client: Client, position: Position, *, is_mesh: bool) -> Reply:
+        """Return what the task says that has refused an answer, and forget it if it has ended."""
+        builder = ReplyBuilder(None, is_mesh=is_mesh)
         try:
-            task = await self._clients[connection][0].get_task(GetTaskRequest(id=task_id, history_length=0))
+            builder.take(await client.get_task(GetTaskRequest(id=position.task_id, history_length=0)))
         except A2AError as failed:
-            return _is_out_of_use(failed)
-        return task.status.state not in ENDED
+            if _is_out_of_use(failed):
+                return Reply()
+        if not builder.is_open:
+            position.task_id = ""
+        return Reply() if builder.is_empty else builder.reply()
 
     async def _cancel(self, connection: str, task_id: str) -> None:
         """Cancel a task whose id no caller has."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from hashlib import blake2b
@@ -29,6 +28,7 @@ from mesh.gateway.a2a.request_info import RequestInfo, info_of
 from mesh.gateway.a2a.task_origins import USED, context_of, history_of, to_store
 from mesh.gateway.a2a.task_view import CONTROL, View
 from mesh.gateway.base.mesh_access import NodeAccess, Offer
+from mesh.gateway.base.values import to_answer
 from mesh.records.errors import NoQuorum
 from mesh.tasks.entries import Answered
 from mesh.tasks.errors import AlreadyAnswered, KeyTaken, NotAsked, TaskOver, UnknownTask
@@ -170,7 +170,7 @@ async def _answer(task: TaskHandle, params: Any, context: Any, by: str) -> Begin
     elif asked is next_question(status) and not is_mixed and not was_shown(task, asked):
         raise NotAsked(task.id, "the question that you have seen is closed. Get the task to see what it asks now")
     else:
-        value = _value_of(params.message, asked.returns)
+        value = to_answer([*map(from_a2a, params.message.parts)], asked.returns)
     await task.answer(value, by=by, question=asked.name)
     return lambda view: view.seq > before and not (view.takes_answer and view.question == asked.name)
 
@@ -215,18 +215,3 @@ def snapshot(view: View, task: TaskHandle) -> Any:
     """Return the task of ``view``, with the time of the last change that its journal has."""
     known = task.known
     return view.task(known.ended_ms or max((each.at_ms or 0) + (each.duration_ms or 0) for each in known.timeline))
-
-
-def _value_of(message: Any, returns: Any) -> Any:
-    """Convert a message to an answer: data unchanged, and text as text or as the type that the question expects."""
-    parts = [from_a2a(each) for each in message.parts]
-    if len(parts) == 1 and parts[0].data is not None:
-        return parts[0].data
-    if any(each.text is None for each in parts):
-        return parts
-    text = "\n".join(each.text or "" for each in parts)
-    wanted = returns.get("type") if isinstance(returns, dict) else None
-    if wanted not in (None, "string"):
-        with suppress(ValueError):
-            return json.loads(text)
-    return text

@@ -90,6 +90,13 @@ class Reply:
         return cls(raw, "".join(texts), tuple(part for each in pieces for part in each), asks=asks)
 
     @classmethod
+    def of_refusal(cls, refused: Exception, now: Reply) -> Reply:
+        """Create the reply to a refused answer. ``now`` is what the task says, which may be another question."""
+        said = now.error or describe(now.parts)
+        verb = "has failed" if now.error else "asks" if now.asks else "says"
+        return cls(refused, error=f"{str(refused).rstrip('.')}. The task {verb}: {said}" if said else str(refused))
+
+    @classmethod
     def of_task(cls, emitted: Sequence[Part], result: Sequence[Part], raw: Any = None) -> Reply:
         """Create the reply of a task in a mesh: its result and emitted files, or else all that it emitted."""
         if all(each.text == "" for each in result):

@@ -11,10 +11,10 @@ from mesh.agents.conversation import Conversation
 from mesh.agents.extension import AgentsExtension
 from mesh.agents.results import Marked
 from mesh.core.node import CoreNode
-from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, describe, remember
+from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, remember
 from mesh.gateway.backends.conversation_state import ConversationState
 from mesh.gateway.base.mesh_access import NodeAccess, Offer, is_answer, the_one, value_of
-from mesh.gateway.base.values import to_arguments, to_parts, with_parts
+from mesh.gateway.base.values import to_answer, to_arguments, to_parts, with_parts
 from mesh.messaging.content.part import Part
 from mesh.tasks.errors import UnknownTask
 
@@ -87,8 +87,9 @@ class MeshBackend:
 
     async def _answer(self, task: TaskHandle, asked: TaskEvent, turn: Turn, key: tuple[str, str]) -> Reply:
         """Answer a question. If the answer is refused, the next turn still belongs to this task."""
+        value = _plain_answer(turn.parts, task.known.questions[asked.text].returns)
         try:
-            await task.answer(_plain_answer(turn.parts), question=asked.text)  # a late one answers no later question
+            await task.answer(value, question=asked.text)  # a late one answers no later question
         except UnknownTask:
             raise
         except Exception as refused:
@@ -97,10 +98,7 @@ class MeshBackend:
             if status.end is None and asked.text not in status.outcomes:
                 raise
             self._asking.pop(key, None)
-            now = await self._follow(task, turn, key, after=asked.seq)
-            return Reply(
-                task, error=f"{refused}. The task {'now asks' if now.asks else 'returned'}: {describe(now.parts)}"
-            )
+            return Reply.of_refusal(refused, await self._follow(task, turn, key, after=asked.seq))
         return await self._follow(task, turn, key, after=asked.seq)
 
     async def _follow(self, task: TaskHandle, turn: Turn, key: tuple[str, str], *, after: int) -> Reply:
@@ -146,10 +144,6 @@ def _forward(value: Any, on_part: Callable[[Part], None] | None) -> list[Part]:
     return parts
 
 
-def _plain_answer(parts: tuple[Part, ...]) -> Any:
-    if len(parts) == 1:
-        part = parts[0]
-        return part.data if part.data is not None else part.text if part.text is not None else part
-    if all(each.text is not None for each in parts):
-        return "\n".join(each.text or "" for each in parts)
-    return list(parts)
+def _plain_answer(parts: tuple[Part, ...], returns: Any) -> Any:
+    is_file = len(parts) == 1 and parts[0].text is None and parts[0].data is None
+    return parts[0] if is_file else to_answer(parts, returns)

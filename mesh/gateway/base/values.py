@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -140,6 +141,20 @@ def to_arguments(parts: Sequence[Part], schema: Schema, also: Mapping[str, str])
     given = _only_part(parts) if is_part(schema) else _by_name(parts, schema, also)
     check_size(given, "the arguments")
     return given
+
+
+def to_answer(parts: Sequence[Part], returns: Any) -> Any:
+    """Convert parts to an answer: data unchanged, and text as text or as the type that the question expects."""
+    if len(parts) == 1 and parts[0].data is not None:
+        return parts[0].data
+    if any(each.text is None for each in parts):
+        return list(parts)
+    text = "\n".join(each.text or "" for each in parts)
+    wanted = returns.get("type") if isinstance(returns, dict) else None
+    if wanted not in (None, "string"):
+        with suppress(ValueError):
+            return json.loads(text)
+    return text
 
 
 def _only_part(parts: Sequence[Part]) -> dict[str, Any]:

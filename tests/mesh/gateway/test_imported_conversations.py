@@ -25,10 +25,13 @@ def node(name: str) -> Node:
 
 
 async def test_an_answer_reaches_its_task_after_a_refusal_and_through_another_node() -> None:
-    agent = Agent("shop")
+    agent, started = Agent("shop"), list[str]()
 
     @agent.task("order")
     async def order(text: str, ctx: TaskContext) -> str:
+        if text == "late":
+            started.append(ctx.id)
+            await ctx.ask("Sure?")
         count = await ctx.ask("How many?", returns=int)
         if not count:
             raise ValueError("none is too few")
@@ -44,11 +47,18 @@ async def test_an_answer_reaches_its_task_after_a_refusal_and_through_another_no
                 await near.import_a2a(gateway.url, name="shop")
             backend = A2ABackend()
             for remote in (far.remote("shop"), near.remote("shop"), near.remote(gateway.url, backend=backend)):
-                replies = [await remote.reply(each) for each in ("tea", "three", {"value": 3}, "3", "jam", "0", "pie")]
+                replies = [await remote.reply(each) for each in ("tea", "three", {"value": 3}, "3", "jam", "0")]
                 assert [(each.text, each.asks, bool(each.error)) for each in replies] == [
                     ("How many?", True, False), ("", False, True), ("", False, True), ("3 x tea", False, False),
-                    ("How many?", True, False), ("", False, True), ("How many?", True, False),
+                    ("How many?", True, False), ("", False, True),
                 ]  # fmt: skip
+                assert (await remote.reply("late")).text == "Sure?"
+                await far.task(started[-1]).answer("yes")  # so the next answer is late
+                async for event in far.task(started[-1]).events():
+                    if event.question == "How many?":
+                        break
+                assert "asks: How many?" in (await remote.reply("1")).error
+                assert (await remote.reply("2")).text == "2 x late"
             await backend.close()
 
             talk = Conversation()
