@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -80,17 +81,22 @@ async def test_a_call_that_finds_no_mcp_server_is_refused() -> None:
             await near.call("boil")
 
 
-async def test_the_context_that_an_agent_names_is_used_from_then_on() -> None:
+async def test_the_context_that_an_agent_names_is_used_from_then_on(monkeypatch: pytest.MonkeyPatch) -> None:
     sent = []
 
     class Naming(Scripted):
+        close = AsyncMock()
+
         def send_message(self, request: Any) -> Any:
             sent.append((request.message.context_id, request.message.task_id))
             return super().send_message(request)
 
-    backend: Any = A2ABackend()
     asking = {"task": task("INPUT_REQUIRED", "When?")["task"] | {"contextId": "theirs"}}
-    backend._clients["agent"] = Naming([asking]), None, AgentCard()
+    monkeypatch.setattr("mesh.gateway.a2a.backend.create_client", AsyncMock(return_value=Naming([asking])))
+    monkeypatch.setattr("a2a.client.A2ACardResolver.get_agent_card", AsyncMock(return_value=AgentCard()))
+    backend = A2ABackend()
+    connection = await backend.connect("http://127.0.0.1/agent")
     for skill in ("plan", "plan", "other"):
-        await backend.send("agent", Turn(parts_of("tea"), "ours"), skill=skill)
+        await backend.send(connection, Turn(parts_of("tea"), "ours"), skill=skill)
+    await backend.close()
     assert sent == [("ours", ""), ("theirs", "t"), ("theirs", "")]
