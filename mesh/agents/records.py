@@ -38,7 +38,7 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
 
     ``arguments`` and ``result`` are JSON schemas, generated from its annotations. ``keep_ms`` is how long an ended task
     is kept; 0 means the default. ``card`` is the A2A card that it brought along, as protobuf. ``title`` and
-    ``hints`` are what an imported tool says of itself, such as ``{"destructive": True}``.
+    ``hints`` are what an imported tool reports of itself, such as ``{"destructive": True}``.
     """
 
     name: Word

@@ -225,7 +225,7 @@ class A2ABackend:
         return builder.reply()
 
     async def _look_at(self, client: Client, position: Position, *, is_mesh: bool) -> Reply:
-        """Return what the task says that has refused an answer, and forget it if it has ended."""
+        """Return the reply of a task that has refused an answer, and forget it if it has ended."""
         builder = ReplyBuilder(None, is_mesh=is_mesh)
         try:
             builder.take(await client.get_task(GetTaskRequest(id=position.task_id, history_length=0)))

@@ -116,10 +116,12 @@ def value_of(reply: Reply) -> Any:
     """Convert a reply to a return value: text or data if it has only that, else its parts. Raises ``RuntimeError``."""
     if reply.error:
         raise RuntimeError(reply.error)
-    said = describe(reply.parts) if reply.asks else ""
+    question = describe(reply.parts) if reply.asks else ""
     if reply.needs_auth:
-        raise RuntimeError(f"the agent needs an authorization (TASK_STATE_AUTH_REQUIRED): {said or 'it names none'}")
-    if reply.asks and not said:
+        raise RuntimeError(
+            f"the agent needs an authorization (TASK_STATE_AUTH_REQUIRED): {question or 'it names none'}"
+        )
+    if reply.asks and not question:
         raise RuntimeError("the agent waits for input (TASK_STATE_INPUT_REQUIRED), but asks no question")
     if not is_plain(reply.parts):
         return list(reply.parts)

@@ -27,7 +27,7 @@ class ReplyBuilder:
     def __init__(self, on_part: Callable[[Part], None] | None, task_id: str = "", *, is_mesh: bool = False) -> None:
         self._on_part, self.task_id, self._is_mesh = on_part, task_id, is_mesh
         self._parts: dict[object, list[Part]] = {}  # of each artifact or message, in the order of their beginning
-        self._said: list[Any] = []  # the agent's messages while it worked, which some agents use for their answer
+        self._messages: list[Any] = []  # the agent's messages while it worked, which some agents use for their answer
         self._status: Any = None
         self._raw: Any = None
         self.context = ""  # the id that the agent uses
@@ -45,16 +45,16 @@ class ReplyBuilder:
                     self._put(artifact.artifact_id or place, artifact.parts)
                 if event.status.state not in WORKING:
                     history = _last_turn(event.history)
-                    self._said = [*history, *(each for each in self._said if each not in history)]
-                elif event.status.message.parts and event.status.message not in self._said[-1:]:
-                    self._said.append(event.status.message)
+                    self._messages = [*history, *(each for each in self._messages if each not in history)]
+                elif event.status.message.parts and event.status.message not in self._messages[-1:]:
+                    self._messages.append(event.status.message)
             case "TaskArtifactUpdateEvent":
                 self.task_id = event.task_id or self.task_id
                 self._put(event.artifact.artifact_id or object(), event.artifact.parts, appends=event.append)
             case "TaskStatusUpdateEvent":
                 self.task_id, self._status = event.task_id, event.status
                 if event.status.state in WORKING and event.status.message.parts:
-                    self._said.append(event.status.message)
+                    self._messages.append(event.status.message)
 
     def _put(self, key: object, given: Iterable[Any], *, appends: bool = False) -> None:
         known, new = self._parts.setdefault(key, []), [*map(from_a2a, given)]
@@ -122,13 +122,15 @@ class ReplyBuilder:
         return Reply.of_pieces([*pieces, *([each] for each in new)], self._raw)
 
     def _earlier(self) -> list[Part]:
-        """What the agent has said during this turn. The progress of a task in a mesh is never its answer."""
-        said = (each for each in self._said if not (self._is_mesh and each.message_id.startswith(f"{self.task_id}-")))
-        return [from_a2a(part) for each in said for part in each.parts]
+        """What the agent has sent during this turn. The progress of a task in a mesh is never its answer."""
+        own = (
+            each for each in self._messages if not (self._is_mesh and each.message_id.startswith(f"{self.task_id}-"))
+        )
+        return [from_a2a(part) for each in own for part in each.parts]
 
 
 def is_plain(parts: Sequence[Part]) -> bool:
-    """Whether one text or one value says all that ``parts`` do. Several files of text would lose their names."""
+    """Whether one text or one value holds all that is in ``parts``. Several files of text would lose their names."""
     if all(each.text is not None for each in parts):
         return len({each.filename for each in parts}) <= 1
     return len(parts) == 1 and parts[0].data is not None

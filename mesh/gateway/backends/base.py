@@ -61,7 +61,7 @@ class Reply:
     - ``error``: why there is no answer. ``text`` is then empty.
     - ``asks``: the agent waits for input. The next turn in this context answers it.
     - ``needs_auth``: what it waits for is an authorization.
-    - ``remark``: what the agent said beside its result, such as emitted text. It is not in ``parts``.
+    - ``remark``: what the agent sent beside its result, such as emitted text. It is not in ``parts``.
     """
 
     raw: Any = None
@@ -91,10 +91,12 @@ class Reply:
 
     @classmethod
     def of_refusal(cls, refused: Exception, now: Reply) -> Reply:
-        """Create the reply to a refused answer. ``now`` is what the task says, which may be another question."""
-        said = now.error or describe(now.parts)
-        verb = "has failed" if now.error else "asks" if now.asks else "says"
-        return cls(refused, error=f"{str(refused).rstrip('.')}. The task {verb}: {said}" if said else str(refused))
+        """Create the reply to a refused answer. ``now`` is the task's reply, which may be another question."""
+        content = now.error or describe(now.parts)
+        verb = "has failed" if now.error else "asks" if now.asks else "reports"
+        return cls(
+            refused, error=f"{str(refused).rstrip('.')}. The task {verb}: {content}" if content else str(refused)
+        )
 
     @classmethod
     def of_task(cls, emitted: Sequence[Part], result: Sequence[Part], raw: Any = None) -> Reply:
@@ -105,8 +107,8 @@ class Reply:
         for each in emitted:
             (files if each.raw is not None or each.url is not None or each.filename else others).append(each)
         reply = cls.of_pieces([files, result], raw)
-        said = [Part(text=cls.of(others).text), *(each for each in others if each.text is None)]
-        return replace(reply, remark=describe(each for each in said if each.text != reply.text))
+        content = [Part(text=cls.of(others).text), *(each for each in others if each.text is None)]
+        return replace(reply, remark=describe(each for each in content if each.text != reply.text))
 
 
 class Backend(Protocol):

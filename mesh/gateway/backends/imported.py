@@ -48,7 +48,7 @@ class Connection(ABC):
     """One connection to a server. ``name`` is the server's own name.
 
     It sets ``doubt`` when its tools may have changed, or it may be broken. ``has_ended``: it certainly is.
-    ``refusals`` says which tools were left out of the last list, and why.
+    ``refusals`` reports which tools were left out of the last list, and why.
     """
 
     def __init__(self) -> None:
@@ -58,10 +58,10 @@ class Connection(ABC):
         self._has_remarked: set[str] = set()
 
     def remark(self, tool: str, text: str) -> None:
-        """Log what the server has said that is in no result. The first time for each tool, it is a warning."""
+        """Log what the server has sent that is in no result. The first time for each tool, it is a warning."""
         if text:
             level = logging.INFO if tool in self._has_remarked else logging.WARNING
-            log.log(level, "%.100r has said this, which is in no result: %.1000r", tool or self.name, text)
+            log.log(level, "%.100r has sent this, which is in no result: %.1000r", tool or self.name, text)
             if len(self._has_remarked) < CAPABILITIES_MAX:
                 self._has_remarked.add(tool)
 

@@ -214,11 +214,11 @@ class _Watched:
 
 
 def _tool(tool: types.Tool) -> Tool:
-    said = tool.annotations or types.ToolAnnotations()
+    given = tool.annotations or types.ToolAnnotations()
     return Tool(
         tool.name, tool.description or tool.title or "", tool.input_schema, _result(tool.output_schema or {}),
-        idempotent=bool(said.read_only_hint or said.idempotent_hint), title=tool.title or said.title or "",
-        hints={name: hint for name in HINTS if (hint := getattr(said, f"{name}_hint")) is not None}, source=tool,
+        idempotent=bool(given.read_only_hint or given.idempotent_hint), title=tool.title or given.title or "",
+        hints={name: hint for name in HINTS if (hint := getattr(given, f"{name}_hint")) is not None}, source=tool,
     )  # fmt: skip
 
 

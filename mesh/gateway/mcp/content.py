@@ -225,7 +225,7 @@ def remarks(result: types.CallToolResult, value: Any) -> str:
 
 
 def from_error(result: types.CallToolResult) -> str:
-    """All that a result which is marked as an error says, as text."""
+    """The whole of a result that is marked as an error, as text."""
     parts, data = [from_content(each) for each in result.content], result.structured_content
     if data not in (None, {}) and _canonical(json.dumps(data)) not in {_canonical(each.text or "") for each in parts}:
         parts.append(Part(data=data))
