@@ -13,7 +13,7 @@ import msgspec
 
 from mesh.agents import threads
 from mesh.agents.agent import HERE, Agent, Function, Loop, Work
-from mesh.agents.call import Call
+from mesh.agents.call import Call, NotRun
 from mesh.agents.large_values import fetch_arguments, fits_message, send_result
 from mesh.agents.parameters import ArgumentsRefused
 from mesh.agents.provider_choice import LIMIT_USUAL
@@ -35,10 +35,6 @@ START_WAIT_S = 5.0  # calls wait at most this long for a plain `on_start` functi
 _NO_LOOP = ("no running event loop", "There is no current event loop")  # how asyncio's errors in a thread begin
 
 log = escaping_logger("gossamer.agents")
-
-
-class _NotFetched(Exception):
-    """Large arguments did not arrive. The function did not run, so another provider may be asked."""
 
 
 class Runner:
@@ -142,10 +138,6 @@ class Runner:
                 ask, call, given = await self._read(function, request)
             except ArgumentsRefused as wrong:
                 return as_body(Answer(INVALID, str(wrong), self.running))
-            except _NotFetched as failed:
-                if request.key:  # a refusal would be stored as the answer
-                    raise
-                return as_body(Answer(FULL, str(failed), self.running))
             value, is_parts = marked(await threads.call(function.call, (), given, thread_ends.append))
             saved = [plain(call.saved)] if call.is_new else None
             answer = as_body(Answer(OK, value, self.running, saved, is_parts))
@@ -154,6 +146,10 @@ class Runner:
                 return answer
             await send_result(self._node, request.sender, ask.transfer, value)
             return as_body(Answer(SENT, None, self.running, saved, is_parts))
+        except NotRun as refused:
+            if request.key:  # a refusal would be stored as the answer
+                raise
+            return as_body(Answer(FULL, str(refused), self.running))
         finally:
             if thread_ends and not thread_ends[0].done():  # the caller gave up, and the thread still uses the slot
                 thread_ends[0].add_done_callback(lambda _: self._end(function))
@@ -171,7 +167,7 @@ class Runner:
             except ArgumentsRefused as wrong:
                 yield as_body(Answer(INVALID, str(wrong), self.running))
                 return
-            except _NotFetched as failed:
+            except NotRun as failed:
                 yield as_body(Answer(FULL, str(failed), self.running))
                 return
             yield as_body(Answer(OK, bool(ask.transfer) or None, self.running))
@@ -193,7 +189,7 @@ class Runner:
             self._end(function)
 
     async def _read(self, function: Function, request: Request[Any]) -> tuple[Ask, Call, dict[str, Any]]:
-        """The body, the call, and the arguments for ``function``. Raises ``ArgumentsRefused``, ``_NotFetched``."""
+        """The body, the call, and the arguments for ``function``. Raises ``ArgumentsRefused``, ``NotRun``."""
         try:
             ask = msgspec.convert(request.body, Ask)
         except msgspec.ValidationError as wrong:
@@ -203,7 +199,7 @@ class Runner:
             try:
                 arguments = await fetch_arguments(self._node, request.sender, ask.transfer)
             except MeshError as failed:
-                raise _NotFetched(f"the agent {self.agent.name!r} could not fetch the arguments: {failed}") from None
+                raise NotRun(f"the agent {self.agent.name!r} could not fetch the arguments: {failed}") from None
         call = Call(request.sender, request.deadline, ask.conversation, ask.saved, ask.observed, ask.interrupted)
         return ask, call, function.parameters.read(arguments, call)
 

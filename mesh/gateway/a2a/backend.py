@@ -4,15 +4,25 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
 from ssl import SSLContext
 from typing import Any
+from urllib.parse import urlsplit
 
 import httpx
 from a2a.client import A2ACardResolver, Client, ClientConfig, create_client
 from a2a.client.errors import A2AClientError
 from a2a.helpers import new_message
-from a2a.types import CancelTaskRequest, GetExtendedAgentCardRequest, GetTaskRequest, Role, SendMessageRequest
+from a2a.types import (
+    CancelTaskRequest,
+    GetExtendedAgentCardRequest,
+    GetTaskRequest,
+    Role,
+    SendMessageRequest,
+    TaskState,
+)
+from a2a.utils.constants import AGENT_CARD_WELL_KNOWN_PATH
 from a2a.utils.errors import A2AError
 from a2a.utils.signing import SignatureVerificationError, create_signature_verifier
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
@@ -23,6 +33,7 @@ from mesh.gateway.a2a.cards import BINDINGS
 from mesh.gateway.a2a.parts import to_a2a
 from mesh.gateway.a2a.replies import ReplyBuilder
 from mesh.gateway.a2a.request_info import SKILL
+from mesh.gateway.a2a.task_view import CONTROL
 from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, remember
 from mesh.gateway.http.outbound import (
     NotAllowed,
@@ -48,39 +59,62 @@ log = escaping_logger("gossamer.gateway")
 Keys = Iterable[str] | Mapping[str, Any]
 
 
+@dataclass(slots=True)
+class Position:
+    """Where a conversation stands: the id that the agent uses for it, and the task that waits for an answer."""
+
+    context: str = ""
+    task_id: str = ""
+
+
+class Unsent(A2AClientError):
+    """No connection could be made, so the agent has not received the message."""
+
+
 class A2ABackend:
-    """A ``Backend`` for A2A agents outside of the mesh. An address is the URL of an agent.
+    """A ``Backend`` for A2A agents outside of the mesh. An address is the URL of an agent, or of its card.
+    A URL needs no ``register_endpoint``: it is its own name.
 
     - ``keys``: an agent card must be signed by one of these keys. Give node ids, or a mapping from key id to key. Keys
       that the card itself names are ignored.
     - ``allow``: private host names and networks that a card may point to.
     - ``token``: a bearer token, or a function that returns the current one. It is sent only to the host of the address.
     - ``tls``: an SSL context with your own certificate authority or client certificate.
+    - ``timeout``: how many seconds an agent may be silent during a request.
 
     Internal: ``ask``, ``explain``, ``probe``, ``read_card``.
     """
 
     def __init__(
-        self, *, keys: Keys | None = None, allow: Iterable[str] = (), token: Token = "", tls: SSLContext | None = None
+        self,
+        *,
+        keys: Keys | None = None,
+        allow: Iterable[str] = (),
+        token: Token = "",
+        tls: SSLContext | None = None,
+        timeout: float = ANSWER_S,
     ) -> None:
         self._check = None if keys is None else create_signature_verifier(_provider(keys), ALGORITHMS)
-        self._allow, self._token, self._tls = tuple(allow), token, tls
+        self._allow, self._token, self._tls, self._timeout = tuple(allow), token, tls, timeout
         self._addresses: dict[str, str] = {}
         self._clients: dict[str, tuple[Client, httpx.AsyncClient, Any]] = {}
         self._tasks: dict[tuple[str, str], str] = {}  # tasks that wait for input, by agent and skill, and by context
+        self._contexts: dict[tuple[str, str], str] = {}  # the agent's own id for each context
 
     async def register_endpoint(self, name: str, address: str) -> None:
         self._addresses[name] = address
 
     async def connect(self, name: str) -> str:
+        if name.startswith(("http://", "https://")):
+            self._addresses.setdefault(name, name)
         if name not in self._addresses:
             raise NoEndpoint(name)
         if name not in self._clients:
             url = self._addresses[name]
             outbound = Outbound((*self._allow, *own_machine(url)))
-            http = outbound.client(httpx, tls=self._tls, auth=_Token(url, self._token), timeout=ANSWER_S)
+            http = outbound.client(httpx, tls=self._tls, auth=_Token(url, self._token), timeout=self._timeout)
             try:
-                card = await A2ACardResolver(http, url).get_agent_card(signature_verifier=self._check)
+                card = await self._fetch_card(http, url)
                 config = ClientConfig(httpx_client=http, supported_protocol_bindings=[*BINDINGS])
                 self._clients[name] = await create_client(card, config), http, card
             except BaseException as failed:
@@ -90,6 +124,13 @@ class A2ABackend:
                 raise NoEndpoint(name, self.explain(failed) or str(failed)) from failed
         return name
 
+    async def _fetch_card(self, http: httpx.AsyncClient, url: str) -> Any:
+        *others, last = (A2ACardResolver(http, each, "") for each in card_urls(url))
+        for resolver in others:
+            with suppress(A2AClientError):
+                return await resolver.get_agent_card(signature_verifier=self._check)
+        return await last.get_agent_card(signature_verifier=self._check)
+
     def card(self, name: str) -> Any:
         """Return the agent card of a connected agent."""
         return self._clients[name][2]
@@ -97,7 +138,7 @@ class A2ABackend:
     async def read_card(self, name: str) -> Any:
         """Fetch the card of a connected agent again: the extended one, if it has one and there is a token."""
         client, http, _ = self._clients[name]
-        card = await A2ACardResolver(http, self._addresses[name]).get_agent_card(signature_verifier=self._check)
+        card = await self._fetch_card(http, self._addresses[name])
         if self._token and card.capabilities.extended_agent_card:
             try:
                 return await client.get_extended_agent_card(
@@ -136,31 +177,45 @@ class A2ABackend:
 
         A question is answered by the next turn with the same context and skill. A turn without a context answers none.
         """
-        return await self.ask(connection, turn, skill, self._tasks, (f"{connection} {skill}", turn.context))
+        whole, one = (connection, turn.context), (f"{connection} {skill}", turn.context)
+        position = Position(self._contexts.get(whole, turn.context), self._tasks.pop(one, ""))
+        try:
+            return await self.ask(connection, turn, skill, position)
+        finally:
+            remember(self._contexts, whole, position.context)
+            if position.task_id:
+                remember(self._tasks, one, position.task_id)
 
-    async def ask(
-        self, connection: str, turn: Turn, skill: str, waiting: dict[tuple[str, str], str], key: tuple[str, str]
-    ) -> Reply:
-        """Like ``send``. ``waiting`` has the id of the task that waits for this turn, if any, under ``key``."""
+    async def ask(self, connection: str, turn: Turn, skill: str, position: Position) -> Reply:
+        """Like ``send``, in a conversation that stands at ``position``. It is updated, also if this raises."""
         client, _, card = self._clients[connection]
         message = new_message([to_a2a(each) for each in turn.parts], role=Role.ROLE_USER)
-        message.context_id, message.task_id = turn.context, waiting.pop(key, "")
+        message.context_id, message.task_id, position.task_id = position.context, position.task_id, ""
         if skill:
             message.metadata[SKILL] = skill
-        builder = ReplyBuilder(turn.on_part, message.task_id)
+        is_mesh = any(each.uri == CONTROL for each in card.capabilities.extensions)
+        builder = ReplyBuilder(turn.on_part, message.task_id, is_mesh=is_mesh)
         request = SendMessageRequest(message=message)
         if not card.capabilities.streaming and not message.task_id:
             request.configuration.return_immediately = True  # else the task's id comes only at its end
         try:
             await _exchange(client, request, builder)
         except BaseException as failed:
-            if message.task_id and builder.is_empty and self.explain(failed):
-                remember(waiting, key, message.task_id)  # the answer may be sent again
-            elif builder.is_open and (not builder.is_empty or isinstance(failed, asyncio.CancelledError)):
+            is_cancelled = isinstance(failed, asyncio.CancelledError)
+            if message.task_id and not is_cancelled and (builder.is_empty or builder.asks):
+                position.task_id = message.task_id  # the answer may be corrected, or sent again
+                if isinstance(failed, A2AError) and not self.explain(failed):
+                    return Reply.of_refusal(failed, await self._look_at(client, position, is_mesh=is_mesh))
+            elif builder.is_open:
                 await self._cancel(connection, builder.task_id)
+            elif builder.is_empty and isinstance(failed.__cause__, httpx.ConnectError | httpx.ConnectTimeout):
+                raise Unsent(str(failed)) from failed.__cause__
             raise
+        finally:
+            if turn.context and builder.context:
+                position.context = builder.context
         if builder.asks and turn.context:
-            remember(waiting, key, builder.task_id)
+            position.task_id = builder.task_id
         elif builder.asks:
             url = without_secrets(self._addresses[connection])
             log.warning(
@@ -168,6 +223,18 @@ class A2ABackend:
             )
             await self._cancel(connection, builder.task_id)
         return builder.reply()
+
+    async def _look_at(self, client: Client, position: Position, *, is_mesh: bool) -> Reply:
+        """Return the reply of a task that has refused an answer, and forget it if it has ended."""
+        builder = ReplyBuilder(None, is_mesh=is_mesh)
+        try:
+            builder.take(await client.get_task(GetTaskRequest(id=position.task_id, history_length=0)))
+        except A2AError as failed:
+            if _is_out_of_use(failed):
+                return Reply()
+        if not builder.is_open:
+            position.task_id = ""
+        return Reply() if builder.is_empty else builder.reply()
 
     async def _cancel(self, connection: str, task_id: str) -> None:
         """Cancel a task whose id no caller has."""
@@ -197,11 +264,28 @@ async def _exchange(client: Client, request: Any, builder: ReplyBuilder) -> None
     async with aclosing(client.send_message(request)) as events:
         async for event in events:
             builder.take(getattr(event, event.WhichOneof("payload")))
-    pause = POLL_S
+    pause, is_polled = POLL_S, builder.is_working
     while builder.is_working:
         await asyncio.sleep(pause)
         pause = min(2 * pause, POLL_MAX_S)
         builder.take(await client.get_task(GetTaskRequest(id=builder.task_id, history_length=0)))
+    if builder.is_bare and (is_polled or not builder.reply().parts):
+        try:
+            task = await client.get_task(GetTaskRequest(id=builder.task_id))
+        except A2AError as failed:  # an agent need not keep a task that has ended
+            log.info("the task %.100r has no result, and its history cannot be read: %.300r", builder.task_id, failed)
+        else:
+            if task.status.state == TaskState.TASK_STATE_COMPLETED:
+                builder.take(task)
+
+
+def card_urls(url: str) -> list[str]:
+    """Where to look for the card, in this order, if ``url`` is that of an agent or of its card."""
+    given = urlsplit(url)
+    below = given._replace(path=given.path.rstrip("/") + AGENT_CARD_WELL_KNOWN_PATH).geturl()
+    if not given.path.endswith(".json"):
+        return [below]
+    return [url] if "/.well-known/" in given.path else [below, url]
 
 
 def _is_out_of_use(failed: BaseException) -> bool:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+import json
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
 from typing import Any, Protocol, TypeAlias, TypeVar
 
 from mesh.base.errors import MeshError
+from mesh.gateway.base.values import to_json
 from mesh.messaging.content.part import Part
 
 Message: TypeAlias = str | Part | dict[str, Any] | Sequence[str | Part | dict[str, Any]]
@@ -54,10 +56,12 @@ class Turn:
 class Reply:
     """The reply of an agent, in the same form for every backend.
 
-    - ``text``: the text of all ``parts``, joined.
+    - ``text``: the text of all ``parts``. Chunks of one text are joined, and separate texts are kept apart.
     - ``raw``: the original response of the protocol.
     - ``error``: why there is no answer. ``text`` is then empty.
     - ``asks``: the agent waits for input. The next turn in this context answers it.
+    - ``needs_auth``: what it waits for is an authorization.
+    - ``remark``: what the agent sent beside its result, such as emitted text. It is not in ``parts``.
     """
 
     raw: Any = None
@@ -65,11 +69,46 @@ class Reply:
     parts: tuple[Part, ...] = ()
     error: str = ""
     asks: bool = False
+    needs_auth: bool = False
+    remark: str = ""
 
     @classmethod
     def of(cls, parts: Sequence[Part], raw: Any = None, *, asks: bool = False) -> Reply:
         """Create a reply from ``parts``."""
         return cls(raw, "".join(each.text or "" for each in parts), tuple(parts), asks=asks)
+
+    @classmethod
+    def of_pieces(cls, pieces: Sequence[Sequence[Part]], raw: Any = None, *, asks: bool = False) -> Reply:
+        """Create a reply from several pieces, such as artifacts. The parts of one piece are its chunks.
+
+        A line break stands between two texts, unless they have white space there.
+        """
+        texts: list[str] = []
+        for text in filter(None, (cls.of(each).text for each in pieces)):
+            is_glued = texts and not (texts[-1][-1].isspace() or text[0].isspace())
+            texts.append(f"\n{text}" if is_glued else text)
+        return cls(raw, "".join(texts), tuple(part for each in pieces for part in each), asks=asks)
+
+    @classmethod
+    def of_refusal(cls, refused: Exception, now: Reply) -> Reply:
+        """Create the reply to a refused answer. ``now`` is the task's reply, which may be another question."""
+        content = now.error or describe(now.parts)
+        verb = "has failed" if now.error else "asks" if now.asks else "reports"
+        return cls(
+            refused, error=f"{str(refused).rstrip('.')}. The task {verb}: {content}" if content else str(refused)
+        )
+
+    @classmethod
+    def of_task(cls, emitted: Sequence[Part], result: Sequence[Part], raw: Any = None) -> Reply:
+        """Create the reply of a task in a mesh: its result and emitted files, or else all that it emitted."""
+        if all(each.text == "" for each in result):
+            return cls.of([*emitted, *result], raw)
+        files, others = list[Part](), list[Part]()
+        for each in emitted:
+            (files if each.raw is not None or each.url is not None or each.filename else others).append(each)
+        reply = cls.of_pieces([files, result], raw)
+        content = [Part(text=cls.of(others).text), *(each for each in others if each.text is None)]
+        return replace(reply, remark=describe(each for each in content if each.text != reply.text))
 
 
 class Backend(Protocol):
@@ -106,6 +145,19 @@ def parts_of(message: Message) -> tuple[Part, ...]:
     if isinstance(message, list | tuple):
         return tuple(part for each in message for part in parts_of(each))
     raise NotAMessage(message)
+
+
+def describe(parts: Iterable[Part]) -> str:
+    """Convert parts to the text of an error: each on its own line, data as JSON, and a file by its name."""
+    return "\n".join(filter(None, map(_describe, parts)))
+
+
+def _describe(part: Part) -> str:
+    if part.data is not None:
+        return json.dumps(to_json(part.data), ensure_ascii=False)
+    if part.raw is not None:
+        return f"(a file: {part.filename or part.media_type or 'no name'})"
+    return part.text or part.url or ""
 
 
 def remember(known: dict[tuple[str, str], T], key: tuple[str, str], what: T) -> None:

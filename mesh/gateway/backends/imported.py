@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from typing import Any
 
 from mesh.agents.agent import Agent, Function
-from mesh.agents.call import Call
+from mesh.agents.call import Call, NotRun
 from mesh.agents.extension import AgentsExtension
-from mesh.agents.records import PROBLEM_CHARS_MAX
+from mesh.agents.records import CAPABILITIES_MAX, PROBLEM_CHARS_MAX
 from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
 from mesh.gateway.backends.base import NoEndpoint
 from mesh.gateway.backends.tool_list import Tool, TooManyTools, fitting
-from mesh.gateway.base.external_functions import add_function, as_word
+from mesh.gateway.base.external_functions import add_function, as_word, as_words
 
 ANSWER_S = 60.0  # for a connection or a list of tools: a command may have to install its server first
 CLOSE_S = 10.0  # for closing a connection, which may have to kill a process; it is then cancelled
@@ -34,6 +36,10 @@ class Failure(Exception):
     """A server cannot be used. The text has the cause."""
 
 
+class NotSent(Failure):
+    """The server could not be reached, so it has not received the call."""
+
+
 class SessionLost(Failure):
     """The server has refused a request because it no longer knows the session. The request did not run."""
 
@@ -42,11 +48,22 @@ class Connection(ABC):
     """One connection to a server. ``name`` is the server's own name.
 
     It sets ``doubt`` when its tools may have changed, or it may be broken. ``has_ended``: it certainly is.
+    ``refusals`` reports which tools were left out of the last list, and why.
     """
 
     def __init__(self) -> None:
         self.name, self.has_ended = "", False
         self.doubt = asyncio.Event()
+        self.refusals: list[str] = []
+        self._has_remarked: set[str] = set()
+
+    def remark(self, tool: str, text: str) -> None:
+        """Log what the server has sent that is in no result. The first time for each tool, it is a warning."""
+        if text:
+            level = logging.INFO if tool in self._has_remarked else logging.WARNING
+            log.log(level, "%.100r has sent this, which is in no result: %.1000r", tool or self.name, text)
+            if len(self._has_remarked) < CAPABILITIES_MAX:
+                self._has_remarked.add(tool)
 
     @abstractmethod
     async def tools(self) -> list[Tool]:
@@ -78,6 +95,7 @@ class Imported:
         self._connection: Connection | None = None
         self._is_decided = asyncio.Event()  # there is a connection or a problem; until then, calls wait
         self._calls = 0
+        self._refusals: list[str] = []  # those that were logged last
 
     async def add(self, name: str | None, namespace: str, type: str, chosen: Iterable[str] | None) -> Agent:
         """Add the agent to the node, with all tools or the ``chosen`` ones.
@@ -90,13 +108,20 @@ class Imported:
                 self._tools = await connection.tools()
         except Exception as failed:
             raise NoEndpoint(self._where, cause_of(failed)) from failed
+        self._report(connection, self._tools)
         names = [each.name for each in self._tools]
         if missing := sorted(set(self._chosen or ()) - set(names)):
-            raise ValueError(f"{self._where} has no tool {missing[0]!r}; it has {names!r:.1000}")
+            why = "".join(f"; {each}" for each in self._refusals if repr(missing[0]) in each)
+            raise ValueError(f"{self._where} has no tool {missing[0]!r}; it has {names!r:.1000}{why}")
         self.agent = Agent(as_word(name or connection.name or type), namespace=namespace, type=type)
         self.agent.functions = self._functions()
         self.agent.on_start(self.stay_connected)
-        return AgentsExtension.of(self._node).add(self.agent)
+        agents = AgentsExtension.of(self._node)
+        if any((each.namespace, each.name) == (namespace, self.agent.name) for each in agents.host.runners):
+            raise ValueError(
+                f"this node has an agent {self.agent.name!r} already: give {self._where} another with name="
+            )
+        return agents.add(self.agent)
 
     async def stay_connected(self) -> None:
         """Connect, and reconnect after each failure, until the node stops."""
@@ -147,7 +172,21 @@ class Imported:
             self._connection = None
             self._is_decided.clear()
 
+    def _report(self, connection: Connection, tools: list[Tool]) -> None:
+        """Log the tools that cannot be offered, if they are others than before."""
+        names = Counter(each.name for each in tools)
+        twice = [
+            f"of its {count} tools named {name!r:.100}, only the last counts"
+            for name, count in names.items()
+            if count > 1
+        ]
+        if (refusals := [*connection.refusals, *twice][:CAPABILITIES_MAX]) != self._refusals:
+            self._refusals = refusals
+            for each in refusals:
+                log.warning("%s: %s", self._where, cause_of(Failure(each)))
+
     def _gain(self, connection: Connection, tools: list[Tool]) -> None:
+        self._report(connection, tools)
         functions = self.agent.functions
         if tools != self._tools:
             self._tools = tools
@@ -176,10 +215,12 @@ class Imported:
             Agent("tools"),
             [each for each in self._tools if self._chosen is None or each.name in self._chosen],
         )
+        words = as_words([self._prefix + each.name for each in tools])
         for each in fitting(self._where, tools, AgentsExtension.of(self._node).host.bytes_free(self.agent)):
             add_function(
-                made, self._prefix + each.name, partial(self._call, each), description=each.description,
+                made, words[self._prefix + each.name], partial(self._call, each), description=each.description,
                 schema=each.arguments, result=each.result, tags=each.tags, idempotent=each.idempotent,
+                title=each.title, hints=each.hints,
             )  # fmt: skip
         return made.functions
 
@@ -189,10 +230,13 @@ class Imported:
         except SessionLost:
             return await self._call_once(tool, arguments, call)
 
+    def _not_run(self, cause: str) -> NotRun:
+        return NotRun(f"the agent {self.agent.name!r} is disconnected: {cause}")
+
     async def _call_once(self, tool: Tool, arguments: dict[str, Any], call: Call) -> Any:
         while (connection := self._connection) is None:
             if self._is_decided.is_set():
-                raise NoEndpoint(self._where, self.agent.problem)
+                raise self._not_run(self.agent.problem)
             await self._is_decided.wait()
         self._calls += 1
         try:
@@ -201,6 +245,8 @@ class Imported:
             if isinstance(failed, SessionLost):
                 self._hold_calls(connection)
             connection.doubt.set()
+            if isinstance(failed, NotSent):
+                raise self._not_run(cause_of(failed)) from failed
             raise
         finally:
             self._calls -= 1

@@ -12,9 +12,11 @@ from mesh.agents.extension import AgentsExtension
 from mesh.agents.results import Marked
 from mesh.core.node import CoreNode
 from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, remember
+from mesh.gateway.backends.conversation_state import ConversationState
 from mesh.gateway.base.mesh_access import NodeAccess, Offer, is_answer, the_one, value_of
-from mesh.gateway.base.values import to_arguments, to_parts, with_parts
+from mesh.gateway.base.values import to_answer, to_arguments, to_parts, with_parts
 from mesh.messaging.content.part import Part
+from mesh.tasks.errors import UnknownTask
 
 if TYPE_CHECKING:
     from mesh.tasks.handle import TaskHandle
@@ -60,9 +62,7 @@ class MeshBackend:
     async def send(self, connection: str, turn: Turn) -> Reply:
         key, access = (connection, turn.context), self._access_to(connection)
         if (asking := self._asking.pop(key, None)) is not None:
-            task, asked = asking
-            await task.answer(_plain_answer(turn.parts), question=asked.text)  # a late one answers no later question
-            return await self._follow(task, turn, key, after=asked.seq)
+            return await self._answer(*asking, turn, key)
         offer = await self._offer(connection)
         arguments = to_arguments(turn.parts, offer.arguments, {"context_id": turn.context})
         if offer.is_task:
@@ -80,7 +80,26 @@ class MeshBackend:
                     parts += _forward(with_parts(value, is_parts, offer.result), turn.on_part)
                 return Reply.of(parts)
         value, is_parts = await AgentsExtension.of(self._node).call(offer.name, arguments, **options)
-        return Reply.of(to_parts(with_parts(value, is_parts, offer.result)), value)
+        asks = bool(turn.context) and ConversationState.of(options["conversation"].saved).asks
+        return Reply.of_pieces(
+            [[each] for each in to_parts(with_parts(value, is_parts, offer.result))], value, asks=asks
+        )
+
+    async def _answer(self, task: TaskHandle, asked: TaskEvent, turn: Turn, key: tuple[str, str]) -> Reply:
+        """Answer a question. If the answer is refused, the next turn still belongs to this task."""
+        value = _plain_answer(turn.parts, task.known.questions[asked.text].returns)
+        try:
+            await task.answer(value, question=asked.text)  # a late one answers no later question
+        except UnknownTask:
+            raise
+        except Exception as refused:
+            remember(self._asking, key, (task, asked))
+            status = await task.refresh()
+            if status.end is None and asked.text not in status.outcomes:
+                raise
+            self._asking.pop(key, None)
+            return Reply.of_refusal(refused, await self._follow(task, turn, key, after=asked.seq))
+        return await self._follow(task, turn, key, after=asked.seq)
 
     async def _follow(self, task: TaskHandle, turn: Turn, key: tuple[str, str], *, after: int) -> Reply:
         """Forward what a task emits, until it has ended or asks a question."""
@@ -92,7 +111,9 @@ class MeshBackend:
                     was_asking = True
                     if event.text not in task.known.outcomes:
                         remember(self._asking, key, (task, event))
-                        return Reply.of([Part(text=event.question), *to_parts(value_of(event))], task, asks=True)
+                        return Reply.of_pieces(
+                            [[Part(text=event.question)], to_parts(value_of(event))], task, asks=True
+                        )
                 elif was_asking and is_answer(event):
                     was_asking = False
                 elif event.value is not None and event.state != "completed":
@@ -100,7 +121,7 @@ class MeshBackend:
         value, end = await task, task.known.end
         assert end is not None
         result = with_parts(value, end.is_parts, await self._access_to(key[0]).result_schema(task))
-        return Reply.of([*parts, *to_parts(result)], task)
+        return Reply.of_task(parts, to_parts(result), task)
 
     async def health_check(self, name: str) -> bool:
         agent = self._addresses.get(name, name).partition("/")[0]
@@ -123,10 +144,6 @@ def _forward(value: Any, on_part: Callable[[Part], None] | None) -> list[Part]:
     return parts
 
 
-def _plain_answer(parts: tuple[Part, ...]) -> Any:
-    if len(parts) == 1:
-        part = parts[0]
-        return part.data if part.data is not None else part.text if part.text is not None else part
-    if all(each.text is not None for each in parts):
-        return "\n".join(each.text or "" for each in parts)
-    return list(parts)
+def _plain_answer(parts: tuple[Part, ...], returns: Any) -> Any:
+    is_file = len(parts) == 1 and parts[0].text is None and parts[0].data is None
+    return parts[0] if is_file else to_answer(parts, returns)

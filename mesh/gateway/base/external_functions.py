@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Awaitable, Callable, Mapping
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any
 
 from mesh.agents.agent import Agent, Function
@@ -11,7 +12,7 @@ from mesh.agents.call import Call
 from mesh.agents.parameters import Parameters
 from mesh.agents.records import DESCRIPTION_CHARS_MAX, WORD_CHARS_MAX, Capability
 
-TIMEOUT_S = 300.0
+TIMEOUT_S = 86400.0  # only a last bound: the caller's timeout ends a call
 
 
 class Described(Parameters):
@@ -33,7 +34,7 @@ class Described(Parameters):
 def add_function(
     agent: Agent, name: str, run: Callable[[dict[str, Any], Call], Awaitable[Any]], *, description: str = "",
     schema: dict[str, Any] | None = None, result: dict[str, Any] | None = None, tags: tuple[str, ...] = (),
-    idempotent: bool = False,
+    idempotent: bool = False, title: str = "", hints: Mapping[str, bool] | None = None,
 ) -> str:  # fmt: skip
     """Add ``run`` to ``agent`` as the capability ``name``. Returns the name under which it is offered."""
     word = as_word(name)
@@ -45,6 +46,7 @@ def add_function(
     offer = Capability(
         word, tags=tuple(each[:WORD_CHARS_MAX] for each in tags if each)[:64], idempotent=idempotent,
         description=description[:DESCRIPTION_CHARS_MAX], arguments=parameters.schema, result=parameters.result,
+        title=title, hints=dict(hints or {}),
     )  # fmt: skip
     agent.functions[word] = Function(word, call, parameters, TIMEOUT_S, None, offer)
     return word
@@ -53,6 +55,15 @@ def add_function(
 def as_word(name: str) -> str:
     """Convert ``name`` to a valid name of an agent or capability. A long one is cut, and ends in part of its hash."""
     word = "".join(each if each.isprintable() and each != "/" else "." for each in name) or "agent"
-    if len(word) <= WORD_CHARS_MAX:
-        return word
+    return word if len(word) <= WORD_CHARS_MAX else _with_hash(word, name)
+
+
+def as_words(names: Iterable[str]) -> dict[str, str]:
+    """Like ``as_word`` for each name. One that would become the same as another ends in part of its hash."""
+    words = {name: as_word(name) for name in names}
+    uses = Counter(words.values())
+    return {name: word if word == name or uses[word] == 1 else _with_hash(word, name) for name, word in words.items()}
+
+
+def _with_hash(word: str, name: str) -> str:
     return f"{word[: WORD_CHARS_MAX - 7]}-{hashlib.sha256(name.encode()).hexdigest()[:6]}"

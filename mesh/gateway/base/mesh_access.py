@@ -51,6 +51,8 @@ class Offer:
     idempotent: bool = False  # at all of its providers
     card: bytes = b""  # see ``Capability``
     hidden: tuple[str, ...] = ()
+    title: str = ""
+    hints: dict[str, bool] = field(default_factory=dict)  # those on which all of its providers agree
 
 
 class Identity(Protocol):
@@ -159,7 +161,7 @@ class NodeAccess:
         ]
 
     def admits(self, agent: AgentRecord) -> bool:
-        """Whether its ``callers`` let this caller call it. A gateway's clients have the rights of the gateway's node."""
+        """Whether its ``callers`` let this caller call it. Clients have the rights of the gateway's node."""
         if agent.callers is None or self.scope.caller is None:
             return True
         own = {each.name for each in AgentsExtension.of(self._node).list() if each.node.id == self._node.id}
@@ -289,13 +291,15 @@ def offers_of(described: Iterable[Described], *, is_task: bool = False) -> dict[
         if known is None or _order(known.version) < _order(each.version):
             offer = Offer(
                 each.name, each.version, each.description, (*tags, *each.tags), each.streams, is_task, each.arguments,
-                each.result, card=each.card,
+                each.result, card=each.card, title=each.title,
             )  # fmt: skip
         else:
             offer = known
         agents = known.agents if known else ()
         idempotent = each.idempotent and (known is None or known.idempotent)
-        found[each.name] = replace(offer, agents=agents if agent in agents else (*agents, agent), idempotent=idempotent)
+        hints = dict(each.hints.items() & known.hints.items()) if known else each.hints
+        agents = agents if agent in agents else (*agents, agent)
+        found[each.name] = replace(offer, agents=agents, idempotent=idempotent, hints=hints)
     for name, schemas in results.items():
         if any(each != found[name].result for each in schemas.values()):
             found[name] = replace(found[name], result={})
