@@ -26,7 +26,7 @@ from a2a.types import (
 from mesh.agents.agent import HERE, Agent
 from mesh.base.loggers import escaping_logger
 from mesh.gateway.a2a.cards import own_card
-from mesh.gateway.a2a.parts import to_a2a
+from mesh.gateway.a2a.parts import from_a2a, to_a2a
 from mesh.gateway.a2a.raw import ENVELOPE, Envelope, fragments, packed, read_envelope, unpacked
 from mesh.gateway.a2a.request_info import CallerUser
 from mesh.gateway.a2a.task_view import ASKING, ENDED, add_message, apply_event
@@ -70,9 +70,13 @@ def _function(executor: AgentExecutor, description: str) -> Any:
         a2a_message: bytes = b"", a2a_envelope: bytes = b"",
     ) -> Any:  # fmt: skip
         is_external = bool(a2a_message)  # else a member sent it
-        message = Message.FromString(a2a_message) if is_external else _user(parts or [Part(text=text)])
+        given = [Part(text=text), *(parts or ())] if text or not parts else parts
+        message = Message.FromString(a2a_message) if is_external else _user(given)
         queue = _Queue(ctx, context_id or ctx.id, is_plain=not a2a_envelope)
-        return await _Turns(executor, ctx, queue).run(message, read_envelope(a2a_envelope))
+        await _Turns(executor, ctx, queue).run(message, read_envelope(a2a_envelope))
+        if not is_external:
+            return _result(queue)
+        return None if queue.answer is None else packed(queue.answer)
 
     run.__doc__ = description
     return run
@@ -85,10 +89,10 @@ class _Turns:
         self._executor, self._ctx, self._queue = executor, ctx, queue
         self._executing: asyncio.Task[None] | None = None
 
-    async def run(self, message: Any, envelope: Envelope) -> Any:
+    async def run(self, message: Any, envelope: Envelope) -> None:
         """Run turns until the executor has ended the task."""
         try:
-            return await self._turns(message, envelope)
+            await self._turns(message, envelope)
         except asyncio.CancelledError:
             if status_of(self._ctx).request.do == "cancel":  # else the task only moves to another node
                 await self._cancel()
@@ -97,14 +101,14 @@ class _Turns:
             if self._executing is not None and self._executing.cancel():
                 await asyncio.wait([self._executing])
 
-    async def _turns(self, message: Any, envelope: Envelope) -> Any:
+    async def _turns(self, message: Any, envelope: Envelope) -> None:
         ctx, queue, turn = self._ctx, self._queue, 1
         if ctx.restored is None:
             await self._execute(message, envelope)
         else:
             turn, saved = ctx.restored
             queue.current, queue.has_task = Task.FromString(saved), True
-        while queue.answer is None and queue.current.status.state in ASKING:
+        while queue.answer is None and queue.asks:
             await ctx.checkpoint([turn, queue.current.SerializeToString()])
             asked = TaskStatusUpdateEvent(
                 task_id=ctx.id, context_id=queue.current.context_id, status=queue.current.status
@@ -118,11 +122,9 @@ class _Turns:
                 await self._execute(_user(to_parts(answer)), Envelope())
             else:
                 await self._execute(message, read_envelope(answer.get(ENVELOPE)))
-        if queue.answer is not None:
-            return packed(queue.answer)
-        if (state := queue.current.status.state) in ENDED and state != TaskState.TASK_STATE_COMPLETED:
+        state = queue.current.status.state
+        if queue.answer is None and state in ENDED and state != TaskState.TASK_STATE_COMPLETED:
             raise Fatal(get_message_text(queue.current.status.message) or TaskState.Name(state))
-        return None
 
     async def _execute(self, message: Any, envelope: Envelope) -> None:
         """Run one turn. It has a task of asyncio, so that it still runs while the executor's ``cancel`` is called."""
@@ -169,8 +171,15 @@ class _Queue(EventQueue):
         self.current, self.has_task = Task(id=ctx.id, context_id=context_id), False
         self.answer: Any = None  # a message instead of a task
         self._old_status = Task().status  # with which the turn began
+        self._is_status_old = self._ends_with_task = False
+
+    @property
+    def asks(self) -> bool:
+        """Whether this turn has asked something. The question that it began with has its answer."""
+        return self.current.status.state in ASKING and (not self._is_status_old or self._ends_with_task)
 
     def begin_turn(self, message: Any) -> None:
+        self._is_status_old, self._ends_with_task = True, False
         self._old_status.CopyFrom(self.current.status)
         add_message(self.current, message)
 
@@ -185,9 +194,11 @@ class _Queue(EventQueue):
         else:
             apply_event(self.current, event)
             self.has_task = True
+            self._is_status_old &= isinstance(event, TaskArtifactUpdateEvent)
             if not (self._is_plain and isinstance(event, TaskStatusUpdateEvent) and event.status.state in ASKING):
                 for each in fragments(event):
                     self._ctx.emit(each)
+        self._ends_with_task = isinstance(event, Task) and event.status.state in ASKING
 
     def _news(self, task: Any) -> list[Any]:
         """Return the updates for what is new in ``task``. Many executors send the task again in each turn."""
@@ -196,6 +207,21 @@ class _Queue(EventQueue):
             task.status == self._old_status or task.status.state == TaskState.TASK_STATE_SUBMITTED
         )
         return news if is_old else [*news, TaskStatusUpdateEvent(status=task.status)]
+
+
+def _result(queue: _Queue) -> Any:
+    """The result for a caller without A2A: the message, the artifacts or the last words, as text, data or parts."""
+    task = queue.current
+    if queue.answer is None and task.artifacts:
+        pieces = [[*map(from_a2a, each.parts)] for each in task.artifacts]  # the parts of one are its chunks
+    else:
+        pieces = [[from_a2a(each)] for each in (queue.answer or task.status.message).parts]
+    parts = [part for each in pieces for part in each]
+    if any(each.filename for each in parts):
+        return parts
+    if all(each.text is not None for each in parts):
+        return "\n".join("".join(part.text or "" for part in each) for each in pieces) if parts else None
+    return parts[0].data if len(parts) == 1 and parts[0].data is not None else parts
 
 
 def _user(parts: list[Part]) -> Any:

@@ -2,14 +2,15 @@
 
 A2A carries data and metadata as JSON, where each number is a float and there are no bytes. A value that JSON would
 change is sent a second time as MessagePack, under a metadata key that other programs ignore. So each part survives a
-round trip in both directions.
+round trip in both directions. That copy only restores types: where a program has changed the JSON, the JSON counts.
 """
 
 from __future__ import annotations
 
 import base64
-import binascii
 import math
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from typing import Any
 
 import msgpack
@@ -17,19 +18,19 @@ from a2a.types import Part as A2APart
 from google.protobuf.json_format import ParseDict
 from google.protobuf.struct_pb2 import Struct, Value
 
+from mesh.gateway.base.numbers import SAFE_MAX, may_be_rounded
 from mesh.gateway.base.values import to_json
 from mesh.messaging.content.part import Part
 
 EXACT = "gossamer.exact"  # data and metadata as MessagePack
 NOTHING = "gossamer.null"  # data that is null: a ``Part`` has none
-WHOLE_MAX = 1 << 53  # above it not every whole number is a float
 
 
 def to_a2a(part: Part) -> Any:
     """Convert a part to its A2A form."""
     made = A2APart(filename=part.filename, media_type=part.media_type)
     metadata = dict(part.metadata)
-    if metadata.pop(NOTHING, False):
+    if metadata.pop(NOTHING, False) and part.text == "":
         made.data.null_value = 0
     elif part.text is not None:
         made.text = part.text
@@ -43,20 +44,14 @@ def to_a2a(part: Part) -> Any:
         packed = msgpack.packb([part.data, metadata])
         metadata = {EXACT: base64.b64encode(packed).decode(), **metadata}
     if metadata:
-        made.metadata.update(to_json(metadata))
+        made.metadata.update(_for_floats(to_json(metadata)))
     return made
 
 
 def from_a2a(part: Any) -> Part:
     """Convert an A2A part to a ``Part``."""
     kind = part.WhichOneof("content")
-    metadata = from_value(part.metadata)
-    data = from_value(part.data) if kind == "data" else None
-    if isinstance(packed := metadata.pop(EXACT, None), str):
-        try:
-            data, metadata = msgpack.unpackb(base64.b64decode(packed), strict_map_key=False)
-        except (binascii.Error, ValueError, TypeError):
-            pass  # another program wrote this key
+    data, metadata = _read(part)
     fields: dict[str, Any] = {"filename": part.filename, "media_type": part.media_type, "metadata": metadata}
     if kind == "data" and data is None:
         return Part(text="", **{**fields, "metadata": {**metadata, NOTHING: True}})
@@ -66,9 +61,73 @@ def from_a2a(part: Any) -> Part:
     return Part(**fields)
 
 
+def doubtful_in(parts: Iterable[Any]) -> set[float]:
+    """The numbers in the data of these A2A parts that may be integers which have lost digits."""
+    found: set[float] = set()
+    for part in parts:
+        if large := {*_large_floats(from_value(part.data))}:
+            exact, _ = _exact_copy(part)
+            found |= {*_large_floats(_read(part)[0])} & (large - {*_large_floats(exact)})
+    return found
+
+
+def _large_floats(value: Any) -> Iterator[float]:
+    if isinstance(value, dict | list):
+        for each in value.values() if isinstance(value, dict) else value:
+            yield from _large_floats(each)
+    elif isinstance(value, float) and may_be_rounded(value):
+        yield value
+
+
+def _read(part: Any) -> tuple[Any, Any]:
+    """The data and the metadata of an A2A part."""
+    data, metadata = from_value(part.data), from_value(part.metadata)
+    if metadata.pop(EXACT, None) is not None:
+        with suppress(TypeError, ValueError, RecursionError):  # another program wrote this key
+            exact_data, exact_metadata = _exact_copy(part)
+            return _restored(data, exact_data), _restored(metadata, exact_metadata)
+    return data, metadata
+
+
+def _exact_copy(part: Any) -> tuple[Any, Any]:
+    if EXACT in part.metadata:
+        with suppress(TypeError, ValueError):
+            data, metadata = msgpack.unpackb(base64.b64decode(part.metadata[EXACT]), strict_map_key=False)
+            return data, metadata
+    return None, None
+
+
+def _restored(seen: Any, exact: Any) -> Any:
+    """``seen``, which came as JSON, with each value of ``exact`` whose JSON it has in the same place."""
+    if isinstance(seen, dict) and isinstance(exact, dict):
+        names = {key: key if isinstance(key, str) else next(iter(to_json({key: None}))) for key in exact}
+        shown = {name: key for key, name in names.items()}  # of the keys 1 and "1", JSON has only the last
+        known = {
+            key: _restored(seen[name], exact[key]) if shown[name] == key else exact[key]
+            for key, name in names.items()
+            if name in seen
+        }
+        return known | {name: each for name, each in seen.items() if name not in shown}
+    if isinstance(seen, list) and isinstance(exact, list):
+        return [*map(_restored, seen, exact), *seen[len(exact) :]]
+    if isinstance(seen, bool) or isinstance(exact, bool | dict | list):
+        return seen
+    is_rounded = isinstance(exact, int) and seen == float(exact)  # as release 457a18f sends a large integer
+    return exact if is_rounded or seen == _for_floats(to_json(exact)) else seen
+
+
 def to_value(value: Any) -> Any:
     """Convert ``value`` to a JSON value of protobuf."""
-    return ParseDict(to_json(value), Value())
+    return ParseDict(_for_floats(to_json(value)), Value())
+
+
+def _for_floats(value: Any) -> Any:
+    """A JSON value in which integers that a float would round are texts, as protobuf writes those of 64 bits."""
+    if isinstance(value, dict):
+        return {key: _for_floats(each) for key, each in value.items()}
+    if isinstance(value, list):
+        return [*map(_for_floats, value)]
+    return str(value) if isinstance(value, int) and abs(value) > SAFE_MAX else value
 
 
 def from_value(value: Any) -> Any:
@@ -91,7 +150,7 @@ def from_value(value: Any) -> Any:
 
 def _is_whole(number: float) -> bool:
     """Whether ``number``, out of JSON, is read as an ``int``; -0.0 has none."""
-    return number.is_integer() and abs(number) <= WHOLE_MAX and str(number) != "-0.0"
+    return number.is_integer() and abs(number) <= SAFE_MAX and str(number) != "-0.0"
 
 
 def _is_exact(value: Any) -> bool:
@@ -100,9 +159,9 @@ def _is_exact(value: Any) -> bool:
         case None | bool() | str():
             return True
         case int():
-            return abs(value) <= WHOLE_MAX
+            return abs(value) <= SAFE_MAX
         case float():
-            return math.isfinite(value) and not _is_whole(value)
+            return math.isfinite(value) and not _is_whole(value) and not may_be_rounded(value)
         case list():
             return all(map(_is_exact, value))
         case dict():

@@ -16,10 +16,11 @@ from a2a.utils.constants import VERSION_HEADER
 from a2a.utils.errors import InvalidParamsError, VersionNotSupportedError
 
 from mesh.core.node import CoreNode
-from mesh.gateway.a2a.parts import from_a2a
+from mesh.gateway.a2a.parts import doubtful_in, from_a2a
 from mesh.gateway.a2a.raw import ENVELOPE, MESSAGE, envelope_of
 from mesh.gateway.base.external_functions import as_word
 from mesh.gateway.base.mesh_access import NodeAccess, NoSkill, Offer, the_one
+from mesh.gateway.base.numbers import Rounded, with_integers
 from mesh.gateway.base.values import NoParameter, to_arguments
 from mesh.gateway.http.callers import Caller
 from mesh.gateway.http.proxies import public_url
@@ -165,6 +166,7 @@ def arguments_for(offer: Offer, params: Any, context: Any, context_id: str) -> d
         return arguments
     also = {"message_id": message.message_id, "context_id": context_id}
     try:
-        return to_arguments([from_a2a(each) for each in message.parts], offer.arguments, also)
-    except NoParameter as wrong:
+        given = to_arguments([from_a2a(each) for each in message.parts], offer.arguments, also)
+        return dict(with_integers(given, offer.arguments, doubtful_in(message.parts)))
+    except (NoParameter, Rounded) as wrong:
         raise InvalidParamsError(str(wrong)) from None

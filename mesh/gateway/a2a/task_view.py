@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import deepcopy
 from typing import Any
 
 from a2a.server.tasks.task_manager import append_artifact_to_task
@@ -17,6 +18,7 @@ from a2a.types import (
 )
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from mesh.gateway.a2a.output import Output
 from mesh.gateway.a2a.parts import to_a2a
 from mesh.gateway.a2a.raw import Fragments, unpacked
 from mesh.gateway.base.mesh_access import is_answer, value_of
@@ -36,6 +38,7 @@ STATES = {
 }  # all other states count as working
 ENDED = frozenset({STATES[each] for each in ("completed", "failed", "canceled", "rejected")})
 ASKING = frozenset({TaskState.TASK_STATE_INPUT_REQUIRED, TaskState.TASK_STATE_AUTH_REQUIRED})
+BETWEEN_RUNS = frozenset({"pending", "retrying", "recovering", "failed"})  # the function runs again after these
 OUTPUT, RESULT = "output", "result"  # artifacts: the text that it emitted, and its result
 
 CONTROL = "urn:gossamer:task-control:1"
@@ -65,6 +68,10 @@ class View:
         self.has_executor_event = self._executor_ended = False  # an executor sent an event; it sent a final state
         self._has_own_time = False  # an executor has given the time of the status
         self.message: Any = None  # what an executor answered instead of a task
+        self._output = Output()
+        self._last: Any = None  # event
+        self._finished: list[Any] = []  # the artifacts of an executor's finished turns
+        self._is_turn_stale = False  # its current turn was interrupted
 
     @property
     def is_over(self) -> bool:
@@ -86,6 +93,7 @@ class View:
         """Apply ``event``, and return the updates for clients."""
         value, was_asking = self._fragments.join(event.value), self.is_asking
         raw = unpacked(value)
+        self._follow_runs(event)
         if value is None and event.value is not None:
             updates = []
         elif self.has_executor_event or raw is not None:
@@ -105,6 +113,20 @@ class View:
                 each.metadata[CONTROL] = self._phase(event)
         return updates
 
+    def _follow_runs(self, event: Any) -> None:
+        """Note where the function begins again, and where it has recorded something."""
+        last, self._last = self._last, event
+        if last is None or event.state in BETWEEN_RUNS:
+            return
+        is_report = event.progress != last.progress or (
+            event.value is not None and event.question is None and not is_answer(event)
+        )
+        if event.epoch != self._epoch or last.state in BETWEEN_RUNS:
+            self._output.restart()
+            self._is_turn_stale = True
+        elif not is_report:
+            self._output.settle()
+
     def _executor(self, event: Any, raw: Any) -> list[Any]:
         """Apply an event of a task with an ``AgentExecutor``, which reports the task's state itself."""
         is_first, self.has_executor_event = not self.has_executor_event, True
@@ -116,7 +138,12 @@ class View:
             return [self._reach(TaskState.TASK_STATE_COMPLETED, raw)]
         if raw is None:
             return self._beside_executor(event)
+        if self._is_turn_stale and event.question is None:
+            self._task.ClearField("artifacts")
+            self._task.artifacts.extend(self._finished)
+        self._is_turn_stale = False
         if event.question is not None:
+            self._finished = [deepcopy(each) for each in self._task.artifacts]
             self.question, self.takes_answer = event.text, True
             if raw.status == self._task.status:
                 return []  # it has reported that during its turn
@@ -197,18 +224,25 @@ class View:
 
     def _artifacts(self, event: Any) -> list[Any]:
         """Add the task's output: text is appended to one artifact, and any other value gets its own."""
-        parts = to_parts(value_of(event, self._result))
+        if not (parts := to_parts(value_of(event, self._result))):
+            return []
         is_text = event.state != "completed" and all(each.text is not None and not each.filename for each in parts)
         id = OUTPUT if is_text else RESULT if event.state == "completed" else f"{OUTPUT}-{event.seq}"
+        if is_replaced := is_text and self._output.add_text(parts):
+            parts = self._output.texts
+        elif id not in (OUTPUT, RESULT) and not self._output.add_value(id, parts):
+            return []
         name = next((each.filename for each in parts if each.filename), "")
         new = Artifact(artifact_id=id, name=name or id, parts=map(to_a2a, parts))
         known = next((each for each in self._task.artifacts if each.artifact_id == id), None)
         if known is None:
             self._task.artifacts.append(new)
+        elif is_replaced:
+            known.CopyFrom(new)
         else:
             known.parts.extend(new.parts)
-        is_last = not is_text
-        return [TaskArtifactUpdateEvent(artifact=new, append=known is not None, last_chunk=is_last, **self._ids)]
+        appends = known is not None and not is_replaced
+        return [TaskArtifactUpdateEvent(artifact=new, append=appends, last_chunk=not is_text, **self._ids)]
 
     def _phase(self, event: Any) -> dict[str, Any]:
         return {

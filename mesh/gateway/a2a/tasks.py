@@ -22,13 +22,14 @@ from mesh.agents.errors import NoProvider
 from mesh.base.errors import BodyInvalid, MeshError, ValueRefused
 from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
-from mesh.gateway.a2a.parts import from_a2a, from_value
+from mesh.gateway.a2a.parts import doubtful_in, from_a2a, from_value
 from mesh.gateway.a2a.questions import next_question, was_shown
 from mesh.gateway.a2a.raw import ENVELOPE, MESSAGE, envelope_of, packed, unpacked
 from mesh.gateway.a2a.request_info import RequestInfo, info_of
 from mesh.gateway.a2a.task_origins import USED, context_of, history_of, to_store
 from mesh.gateway.a2a.task_view import CONTROL, View
 from mesh.gateway.base.mesh_access import NodeAccess, Offer
+from mesh.gateway.base.numbers import Rounded, with_integers
 from mesh.records.errors import NoQuorum
 from mesh.tasks.entries import Answered
 from mesh.tasks.errors import AlreadyAnswered, KeyTaken, NotAsked, TaskOver, UnknownTask
@@ -170,7 +171,9 @@ async def _answer(task: TaskHandle, params: Any, context: Any, by: str) -> Begin
     elif asked is next_question(status) and not is_mixed and not was_shown(task, asked):
         raise NotAsked(task.id, "the question that you have seen is closed. Get the task to see what it asks now")
     else:
-        value = _value_of(params.message, asked.returns)
+        value = with_integers(
+            _value_of(params.message, asked.returns), asked.returns, doubtful_in(params.message.parts)
+        )
     await task.answer(value, by=by, question=asked.name)
     return lambda view: view.seq > before and not (view.takes_answer and view.question == asked.name)
 
@@ -203,7 +206,7 @@ def a2a_errors(refused: type[A2AError] = InternalError) -> Iterator[None]:
         raise refused(str(failed), data=data) from None
     except (AlreadyAnswered, NotAsked, TaskOver) as failed:
         raise refused(str(failed)) from None
-    except (BodyInvalid, NoProvider, ValueRefused) as failed:
+    except (BodyInvalid, NoProvider, Rounded, ValueRefused) as failed:
         raise InvalidParamsError(str(failed)) from None
     except UnknownTask as failed:
         raise TaskNotFoundError(f"there is no task {failed.task!r:.80}") from None

@@ -15,9 +15,9 @@ from mesh.agents.extension import AgentsExtension
 from mesh.agents.records import Capability
 from mesh.agents.results import Marked
 from mesh.core.node import CoreNode
-from mesh.gateway.base.schemas import Schema
+from mesh.gateway.base.schemas import Schema, any_result
 from mesh.gateway.base.task_owners import VIA, Origin, Scope, origin_in
-from mesh.gateway.base.values import with_parts
+from mesh.gateway.base.values import is_raw, with_parts
 from mesh.tasks.errors import UnknownTask
 from mesh.tasks.extension import TasksExtension
 
@@ -79,7 +79,9 @@ class Event(Protocol):
 
 def value_of(event: Event, result: Schema | None = None) -> Any:
     """The value of an event, with its parts as ``Part``. ``result`` is the schema of the task's result."""
-    return with_parts(event.value, event.is_parts, result if event.state == "completed" else None)
+    if event.state == "completed":
+        return with_parts(event.value, event.is_parts, result)
+    return None if is_raw(event.value) else with_parts(event.value, event.is_parts)
 
 
 def is_answer(event: Event) -> bool:
@@ -247,9 +249,15 @@ Described = tuple[str, tuple[str, ...], Capability]  # an agent's name, its tags
 
 
 def offers_of(described: Iterable[Described], *, is_task: bool = False) -> dict[str, Offer]:
-    """Return the offers by name. If several agents offer one, the description of the newest version is used."""
+    """Return the offers by name. If several agents offer one, the description of the newest version is used.
+
+    Any of them may answer, so the schema of the result allows the type of each.
+    """
     found: dict[str, Offer] = {}
+    results: dict[str, list[Schema]] = {}
     for agent, tags, each in described:
+        if each.result not in results.setdefault(each.name, []):
+            results[each.name].append(each.result)
         known = found.get(each.name)
         if known is None or _order(known.version) < _order(each.version):
             offer = Offer(
@@ -261,6 +269,9 @@ def offers_of(described: Iterable[Described], *, is_task: bool = False) -> dict[
         agents = known.agents if known else ()
         idempotent = each.idempotent and (known is None or known.idempotent)
         found[each.name] = replace(offer, agents=agents if agent in agents else (*agents, agent), idempotent=idempotent)
+    for name, schemas in results.items():
+        if len(schemas) > 1:
+            found[name] = replace(found[name], result=any_result(sorted(schemas, key=repr)))
     return dict(sorted(found.items()))
 
 

@@ -5,7 +5,7 @@ A schema may come from an earlier release or from an imported server, so nothing
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeAlias
 from urllib.parse import unquote
 
@@ -108,6 +108,24 @@ def as_field(name: str, schema: Schema, *, is_list: bool = False) -> dict[str, A
     top = {key: inner.pop(key) for key in ("$schema", "$id", "$defs") if key in inner}
     field = {"type": "array", "items": inner} if is_list else inner
     return {"type": "object", "properties": {name: field}, "required": [name], **top}
+
+
+def any_result(schemas: Sequence[Schema]) -> dict[str, Any]:
+    """The schema of a result that fits one of ``schemas``. It is empty if one of them is."""
+
+    def member(at: int, schema: Schema) -> Any:
+        def moved(each: dict[str, Any]) -> dict[str, Any]:
+            return each | {"$ref": f"#/anyOf/{at}{each['$ref'][1:]}"} if "$ref" in each else each
+
+        whole = {
+            key: each for key, each in for_clients(schema, is_result=True).items() if key not in ("$schema", "$id")
+        }
+        return _rewritten(whole, moved)
+
+    if not all(schemas):
+        return {}
+    kind = {"type": "object"} if all(each.get("type") == "object" for each in schemas) else {}
+    return {**kind, "anyOf": [member(*each) for each in enumerate(schemas)]}
 
 
 def _is_text(schema: Schema) -> bool:

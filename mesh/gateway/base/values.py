@@ -8,6 +8,8 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Mapping, Sequence
+from difflib import get_close_matches
+from itertools import islice
 from typing import Any
 
 import msgspec
@@ -22,6 +24,9 @@ REQUEST_BYTES_MAX = 2 * VALUE_BYTES_MAX  # holds the largest value as JSON, wher
 PART_FIELDS = frozenset(Part.__struct_fields__)
 RAW = "$a2a"  # the key of a value that carries an event of an ``AgentExecutor``
 DECLARED = "gossamer.result"  # in the metadata of a last part: its data is the declared result, and files came with it
+TEXT, PARTS = "text", "parts"  # parameters of these names are meant for the content of a message
+SIMILAR = 0.8  # from this likeness on, a key counts as a misspelt name; "dryRun" and "dry_run" have 0.92
+KEYS_MAX = 100  # of a data part are compared in that way, which is slow
 
 
 class NoParameter(ValueError):
@@ -93,6 +98,11 @@ def with_parts(value: Any, was_parts: bool | None, schema: Schema | None = None)
     return value if parts is None else parts if is_list else parts[0]
 
 
+def is_raw(value: Any) -> bool:
+    """Whether ``value`` carries an event of an ``AgentExecutor``, which only an A2A gateway can read."""
+    return isinstance(value, dict) and RAW in value and isinstance(value.get("bytes"), bytes)
+
+
 def to_parts(value: Any) -> list[Part]:
     """Convert a value to parts: parts unchanged, text as text, anything else as data, and None to no part."""
     if value is None:
@@ -135,7 +145,8 @@ def to_arguments(parts: Sequence[Part], schema: Schema, also: Mapping[str, str])
     """The arguments for a function with this JSON schema.
 
     A data part that is an object supplies arguments by name. The rest goes to the free parameters that accept it, as
-    parts or as text. ``also`` has the message's own fields, for parameters of these names. Raises ``NoParameter``.
+    parts or as text. ``also`` has the message's own fields, for parameters of these names. Raises ``NoParameter``,
+    also if the message can be read in two ways.
     """
     given = _only_part(parts) if is_part(schema) else _by_name(parts, schema, also)
     check_size(given, "the arguments")
@@ -151,39 +162,85 @@ def _only_part(parts: Sequence[Part]) -> dict[str, Any]:
 
 def _by_name(parts: Sequence[Part], schema: Schema, also: Mapping[str, str]) -> dict[str, Any]:
     properties = schema.get("properties", {})
+    own = [name for name in properties if name not in also]
+    own.sort(key=lambda name: name not in schema.get("required", ()))
     given: dict[str, Any] = {}
     rest = []
     for part in parts:
-        if isinstance(part.data, dict) and (part.data.keys() <= properties.keys() or not properties):
+        if isinstance(part.data, dict) and _has_arguments(part.data, own, schema):
+            if twice := [key for key, each in part.data.items() if key in given and given[key] != each]:
+                raise NoParameter(f"the message has two values for {twice[0]!r:.80}. Send only one")
             given |= part.data
         else:
             rest.append(part)
-    free = [name for name in properties if name not in given and name not in also]
-    free.sort(key=lambda name: name not in schema.get("required", ()))
     if rest:
-        given |= _assign(rest, {name: properties[name] for name in free}, schema)
+        given |= _assign(rest, own, {name: properties[name] for name in own if name not in given}, schema)
     return given | {name: value for name, value in also.items() if name in properties and name not in given}
 
 
-def _assign(rest: list[Part], free: Mapping[str, Any], schema: Schema) -> dict[str, Any]:
-    """Text goes with the files if it fits there, unless a parameter for text is required or comes first."""
+def _has_arguments(data: Mapping[Any, Any], own: list[str], schema: Schema) -> bool:
+    """Whether ``data`` has arguments by name, or else is one value. Raises ``NoParameter`` if it seems to be both."""
+    properties = schema.get("properties", {})
+    if not properties or data.keys() <= properties.keys():
+        return True
+    names = {*own}
+    if any(_takes_parts(properties[name], schema) for name in own):
+        names -= {TEXT, PARTS}  # it takes any message, whatever keys its data has
+    if named := names & data.keys():
+        if schema.get("additionalProperties", False) is not False:
+            return True
+        is_typed = len(own) == 1 and not any(map(is_untyped, options_of(properties[own[0]], schema)))
+        if is_typed and takes(properties[own[0]], "object", schema) and not isinstance(data[own[0]], dict):
+            return False  # as in {"user": "ada", "age": 36} for ``user: dict``
+    lowered = [name.lower() for name in names] if len(own) > 1 else []
+    if named or any(get_close_matches(str(key).lower(), lowered, 1, SIMILAR) for key in islice(data, KEYS_MAX)):
+        raise _refusal(_unknown_key(data, schema), schema)
+    return False
+
+
+def _assign(rest: list[Part], own: list[str], free: Mapping[str, Any], schema: Schema) -> dict[str, Any]:
+    """Text goes with the files if it fits there, unless a parameter for text is required or comes first.
+
+    Nothing moves on to an optional parameter because the one before it was given by name.
+    """
+    properties, required = schema.get("properties", {}), schema.get("required", ())
     texts = [each.text for each in rest if each.text is not None]
     others = [each for each in rest if each.text is None]
     whole = _as_files(rest, free, schema)
-    name = next((name for name, each in free.items() if takes(each, "string", schema)), None)
+    for_text = [name for name in own if takes(properties[name], "string", schema)]
+    name = next((name for name in for_text if name in free and name in (*required, for_text[0], TEXT)), None)
     if texts and name is not None:
-        is_first = whole is None or name in schema.get("required", ()) or min((name, *whole), key=[*free].index) == name
+        is_first = whole is None or name in required or min((name, *whole), key=[*free].index) == name
         files = _as_files(others, {key: each for key, each in free.items() if key != name}, schema)
         if is_first and files is not None:
             return {name: "\n".join(texts), **files}
     if whole is not None:
         return whole
-    if not others and not schema.get("properties"):
-        return {}  # any text calls a function without parameters
-    if len(rest) == 1 and rest[0].data is not None and free:
-        return {next(iter(free)): rest[0].data}
+    if not others:
+        if not properties or (len(free) < len(own) and not any(texts)):
+            return {}  # any text calls a function without parameters, and an empty one beside data says nothing
+        raise _refusal("the function has no parameter left for the text of the message", schema)
+    name, data = next(iter(free), None), others[0].data
+    if len(rest) == 1 and data is not None and name is not None and name in (*required, own[0]):
+        if not isinstance(data, dict) or takes(free[name], "object", schema):
+            return {name: data}
+    raise _refusal(
+        _unknown_key(data, schema) if isinstance(data, dict) else "the function takes no such message", schema
+    )
+
+
+def _unknown_key(data: Mapping[Any, Any], schema: Schema) -> str:
+    key = next(key for key in data if key not in schema["properties"])
+    return f"the function has no parameter {key!r:.80}"
+
+
+def _refusal(cause: str, schema: Schema) -> NoParameter:
     names = ", ".join(schema.get("properties", ())) or "none"
-    raise NoParameter(f"the function takes no such message; its parameters are: {names}. Send them by name, as data")
+    return NoParameter(f"{cause}; its parameters are: {names}. Send them by name, as data")
+
+
+def _takes_parts(wanted: Any, schema: Schema) -> bool:
+    return any(map(is_part, (*options_of(wanted, schema), *items_of(wanted, schema))))
 
 
 def _as_files(parts: list[Part], free: Mapping[str, Any], schema: Schema) -> dict[str, Any] | None:

@@ -12,6 +12,7 @@ from jsonschema import Draft202012Validator
 from jsonschema.validators import validator_for
 from referencing import Registry
 
+from mesh.gateway.base.numbers import with_integers
 from mesh.gateway.base.schemas import Schema, as_field, for_clients, is_part, items_of, options_of
 from mesh.gateway.base.values import DECLARED, parts_in, to_json, to_parts
 from mesh.messaging.content.part import Part
@@ -30,7 +31,7 @@ def input_schema(arguments: Schema) -> dict[str, Any]:
 def from_arguments(given: dict[str, Any], arguments: Schema) -> Any:
     """Convert the arguments of a tool to those of a function with this schema."""
     value = given if _has_names(arguments) else given.get(ARGUMENT)
-    return _with_files(value, options_of(arguments, arguments), arguments)
+    return _with_files(with_integers(value, arguments), options_of(arguments, arguments), arguments)
 
 
 def _with_files(value: Any, options: list[Schema], root: Schema) -> Any:

@@ -18,7 +18,7 @@ from mesh.agents.large_values import VALUE_BYTES_MAX
 from mesh.base.loggers import escaping_logger
 from mesh.gateway.base.mesh_access import Event, Offer, is_answer, value_of
 from mesh.gateway.base.schemas import Schema, for_clients
-from mesh.gateway.base.values import RAW, check_size, parts_in, result_refusal
+from mesh.gateway.base.values import check_size, parts_in, result_refusal
 from mesh.gateway.mcp.content import (
     MESSAGE_CHARS_MAX,
     as_progress,
@@ -300,7 +300,7 @@ class TaskCall:
 def _emitted(event: Event) -> Any:
     """What a task has emitted with this event, or None. The events of an ``AgentExecutor`` are only for A2A."""
     is_other = event.question is not None or event.state in ENDED or is_answer(event)
-    return None if is_other or (isinstance(event.value, dict) and RAW in event.value) else value_of(event)
+    return None if is_other else value_of(event)
 
 
 def _has_forms(client: types.ClientCapabilities | None) -> bool:
