@@ -20,13 +20,7 @@ BUCKETS_MAX = 10_000  # callers whose rate is tracked; the least recent one is d
 class Limits:
     """The limits of one gateway on the size, rate and number of requests. The defaults suit calls that take seconds."""
 
-<<<<<<< HEAD
-    body_bytes_max: int = (
-        4 << 20
-    )  # of one request. A gateway without ``limits`` takes 8 MiB, which holds a file of 4 MiB
-=======
     body_bytes_max: int = 4 << 20  # of one request. A gateway without ``limits`` takes 8 MiB, for a file of 4 MiB
->>>>>>> interop
     requests_per_s: float = 50.0  # of one caller, on average
     burst: int = 200  # of one caller, at once
     open_max: int = 256  # requests and streams of one caller that are not answered yet
