@@ -53,6 +53,7 @@ class Output:
         if self._earlier and self._values[self._earlier[0]] == parts:
             self._earlier.popleft()
             return False
+        self._earlier.clear()
         self._values[id] = parts
         return True
 

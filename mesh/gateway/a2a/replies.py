@@ -7,12 +7,15 @@ from typing import Any
 
 from a2a.types import TaskState
 
-from mesh.gateway.a2a.parts import from_a2a
+from mesh.base.loggers import escaping_logger
+from mesh.gateway.a2a.parts import doubtful_in, from_a2a
 from mesh.gateway.backends.base import Reply
 from mesh.messaging.content.part import Part
 
 WORKING = frozenset({TaskState.TASK_STATE_SUBMITTED, TaskState.TASK_STATE_WORKING})
 ASKING = frozenset({TaskState.TASK_STATE_INPUT_REQUIRED, TaskState.TASK_STATE_AUTH_REQUIRED})
+
+log = escaping_logger("gossamer.gateway")
 
 
 class ReplyBuilder:
@@ -45,6 +48,8 @@ class ReplyBuilder:
 
     def _put(self, key: object, given: Iterable[Any], *, appends: bool = False) -> None:
         known, new = self._parts.setdefault(key, []), [*map(from_a2a, given)]
+        if rounded := doubtful_in(given):
+            log.warning("an A2A agent has sent %r, which may have lost digits: have it send a text", max(rounded))
         if not appends:
             if new[: len(known)] == known:  # a task repeats its artifacts
                 new = new[len(known) :]

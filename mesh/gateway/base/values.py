@@ -221,16 +221,15 @@ def _assign(rest: list[Part], own: list[str], free: Mapping[str, Any], schema: S
             return {}  # any text calls a function without parameters, and an empty one beside data says nothing
         raise _refusal("the function has no parameter left for the text of the message", schema)
     name, data = next(iter(free), None), others[0].data
-    if len(rest) == 1 and data is not None and name is not None and name in (*required, own[0]):
-        if not isinstance(data, dict) or takes(free[name], "object", schema):
-            return {name: data}
-    raise _refusal(
-        _unknown_key(data, schema) if isinstance(data, dict) else "the function takes no such message", schema
-    )
+    is_object = isinstance(data, dict)
+    is_alone = len(rest) == 1 and data is not None
+    if is_alone and name and name in (*required, own[0]) and (not is_object or takes(free[name], "object", schema)):
+        return {name: data}
+    raise _refusal(_unknown_key(data, schema) if is_object else "the function takes no such message", schema)
 
 
 def _unknown_key(data: Mapping[Any, Any], schema: Schema) -> str:
-    key = next(key for key in data if key not in schema["properties"])
+    key = min(data.keys() - schema["properties"].keys(), key=str)  # protobuf keeps no order
     return f"the function has no parameter {key!r:.80}"
 
 

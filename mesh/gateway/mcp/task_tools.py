@@ -17,8 +17,9 @@ from mcp_types.version import MODERN_PROTOCOL_VERSIONS
 from mesh.agents.large_values import VALUE_BYTES_MAX
 from mesh.base.loggers import escaping_logger
 from mesh.gateway.base.mesh_access import Event, Offer, is_answer, value_of
+from mesh.gateway.base.numbers import with_integers
 from mesh.gateway.base.schemas import Schema, for_clients
-from mesh.gateway.base.values import check_size, parts_in, result_refusal
+from mesh.gateway.base.values import check_size, is_raw, parts_in, result_refusal
 from mesh.gateway.mcp.content import (
     MESSAGE_CHARS_MAX,
     as_progress,
@@ -143,9 +144,10 @@ class TaskCall:
             return failure("the argument `answer` is missing; nothing was sent to the task")
         check_size(given.answer, "the answer")
         self._id, self._after = given.task, given.after or 0
-        result, _ = await self._look_up()
+        result, questions = await self._look_up()
         if not given.wait:
-            await self.access.answer(self._id, given.answer, given.question)
+            schema = next((each.schema for each in questions if given.question in (None, each.name)), None)
+            await self.access.answer(self._id, with_integers(given.answer, schema), given.question)
         return await self._wait(result)
 
     async def resume(self, state: str, responses: Any) -> Result:
@@ -250,7 +252,7 @@ class TaskCall:
         form = form_for(question.schema)
         if form is None or not _has_forms(session.client_capabilities) or parts_in(question.data):
             return self._through_model(questions)
-        message = question.text if question.data is None else f"{question.text}\n\n{as_text(question.data)}"
+        message = question.text if _is_bare(question) else f"{question.text}\n\n{as_text(question.data)}"
         if self.ctx.protocol_version in MODERN_PROTOCOL_VERSIONS and self._rounds < ROUNDS_MAX:
             params = types.ElicitRequestFormParams(message=message, requested_schema=form.schema)
             state = msgspec.json.encode(Round(self._id, question.name, self._after, self._rounds + 1)).decode()
@@ -272,7 +274,8 @@ class TaskCall:
             ends = f"`gossamer task cancel {self._id}` ends it"
             return self._through_model(questions, f"The user {did} the question. The task still waits; {ends}")
         try:
-            await self.access.answer(self._id, form.answer(filled.content), questions[0].name)
+            answer = with_integers(form.answer(filled.content), questions[0].schema)
+            await self.access.answer(self._id, answer, questions[0].name)
         except Exception as failed:  # noqa: BLE001 - the model may fix it
             return self._through_model(questions, f"The user's answer was not accepted: {reason(failed)}")
         return None
@@ -281,7 +284,7 @@ class TaskCall:
         """A result that has the model ask the user. Its first text ends with the arguments of the next call."""
         first, *others = questions
         files = parts_in(first.data)
-        data = "" if first.data is None or files else f" {as_text(first.data, quote=True)}"
+        data = "" if _is_bare(first) or files else f" {as_text(first.data, quote=True)}"
         names = ", ".join(repr(each.name) for each in others)
         lines = [
             f"{trouble}." if trouble else "",
@@ -301,6 +304,11 @@ def _emitted(event: Event) -> Any:
     """What a task has emitted with this event, or None. The events of an ``AgentExecutor`` are only for A2A."""
     is_other = event.question is not None or event.state in ENDED or is_answer(event)
     return None if is_other else value_of(event)
+
+
+def _is_bare(question: Question) -> bool:
+    """Whether it has only its text. The data of an ``AgentExecutor``'s question is for A2A."""
+    return question.data is None or is_raw(question.data)
 
 
 def _has_forms(client: types.ClientCapabilities | None) -> bool:

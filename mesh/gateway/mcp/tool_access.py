@@ -8,8 +8,7 @@ from typing import Any, NamedTuple, Protocol, Self
 import msgspec
 
 from mesh.gateway.base.mesh_access import MeshAccess, NodeAccess
-from mesh.gateway.base.numbers import with_integers
-from mesh.gateway.base.values import is_raw, with_parts
+from mesh.gateway.base.values import with_parts
 
 
 class Question(NamedTuple):
@@ -47,18 +46,10 @@ class NodeToolAccess(NodeAccess):
         narrowed.scope = msgspec.structs.replace(self.scope, agent=agent)
         return narrowed
 
-    async def answer(self, id: str, value: Any, question: str | None = None) -> None:
-        asked = (await self.task(id)).known.open_questions
-        schema = next((each.returns for each in asked if question in (None, each.name)), None)
-        await super().answer(id, with_integers(value, schema), question)
-
     async def info(self, id: str) -> TaskInfo:
         status = (await self.task(id)).known
         asked = [
-            Question(
-                each.name, each.text or each.name,
-                None if is_raw(each.data) else with_parts(each.data, each.is_parts), each.returns,
-            )
+            Question(each.name, each.text or each.name, with_parts(each.data, each.is_parts), each.returns)
             for each in status.open_questions
-        ]  # fmt: skip
+        ]
         return TaskInfo(status.task.name, status.task.agent or "", asked)

@@ -27,6 +27,7 @@ from starlette.applications import Starlette
 from mesh import Node
 from mesh.gateway.a2a.executor import A2AExecutorAgent
 from mesh.gateway.a2a.gateway import A2AGateway
+from mesh.gateway.backends.on_mesh import MeshBackend
 from mesh.gateway.http.callers import Caller
 from mesh.gateway.http.server import address_of, listen, serving
 from tests.mesh.cli.fake import eventually
@@ -243,3 +244,33 @@ async def test_an_executor_knows_its_caller_and_moves_without_repeating_or_cance
     assert server.got[-1][0]["task"]["artifacts"][0]["parts"] == [{"text": "draft"}, {"text": "more"}]
     for call in (one.last.call_context, other.last.call_context):
         assert (call.user.user_name, "authorization" in call.state["headers"]) == ("ada", False)
+
+
+async def test_a_turn_without_a_question_completes_and_callers_without_a2a_can_read_the_result() -> None:
+    card, host = ParseDict(OWN, AgentCard()), Host()
+    async with (
+        Node("door", mesh="executor-tests", listen=ANY, discovery=False) as node, A2AGateway(node) as gateway,
+        httpx.AsyncClient(timeout=None) as http,
+    ):  # fmt: skip
+        node.add(A2AExecutorAgent(host, card))
+        await eventually(node.agents)
+        for answer, state in [("final", "COMPLETED"), ("", "COMPLETED"), ("requires_input final", "INPUT_REQUIRED")]:
+            server = Server(http, gateway.url, host)
+            await server.stream("begin requires_input")
+            await server.stream(answer)
+            assert (await server.ask("GetTask", id=server.id))["status"]["state"] == f"TASK_STATE_{state}"
+
+        picture = {"raw": b"\x89" * 200_000, "media_type": "image/png"}
+        for arguments, result in [
+            ({"text": "reply"}, "reply"),
+            ({"text": "begin complete"}, "complete"),
+            ({"text": "begin draft", "parts": [{"text": "more complete"}]}, "draftmore"),
+            ({"text": "begin draft picture"}, [{"text": "draft"}, picture]),
+        ]:
+            assert await (await node.submit("book", arguments)) == result
+
+        backend = MeshBackend(node)
+        await backend.register_endpoint("host", "host/book")
+        remote = node.remote("host", backend=backend)
+        replies = [await remote.reply(each) for each in ("begin work requires_input", "final")]
+        assert [(each.text, *each.parts) for each in replies] == [("requires_input",), ("final",)]

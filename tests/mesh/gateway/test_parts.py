@@ -24,6 +24,7 @@ from mesh.agents.parameters import Parameters, schema_of
 from mesh.agents.results import marked
 from mesh.agents.values.plain import plain as as_plain
 from mesh.gateway.a2a.parts import from_a2a, to_a2a
+from mesh.gateway.base.numbers import may_be_rounded
 from mesh.gateway.base.values import NoParameter, to_arguments, to_json, to_reply, with_parts
 
 words = st.text(st.characters(exclude_categories=["Cs"]), max_size=8)
@@ -63,8 +64,9 @@ def test_a_part_comes_back_as_it_was(part: Part) -> None:
     assert is_same(from_a2a(over_the_wire(to_a2a(part))), part)
 
 
+floats = st.floats(allow_nan=False, allow_infinity=False).filter(lambda each: not may_be_rounded(each))
 json = st.recursive(
-    st.none() | st.booleans() | st.integers(-(2**40), 2**40) | st.floats(allow_nan=False, allow_infinity=False) | words,
+    st.none() | st.booleans() | st.integers(-(2**40), 2**40) | floats | words,
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(words, inner, max_size=3),
     max_leaves=8,
 )

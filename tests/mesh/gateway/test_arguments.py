@@ -1,0 +1,174 @@
+"""A function gets the arguments that were meant, or does not run. No value changes in silence."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, Literal
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+pytest.importorskip("a2a", reason="needs gossamer[a2a]")
+pytest.importorskip("mcp", reason="needs gossamer[mcp]")
+
+from a2a.types import Message, SendMessageRequest
+from a2a.types import Part as OutsidePart
+from a2a.utils.errors import InvalidParamsError
+from google.protobuf.json_format import MessageToDict, ParseDict
+from jsonschema import Draft202012Validator
+
+from mesh import Part
+from mesh.agents.parameters import Parameters, schema_of
+from mesh.agents.records import Capability
+from mesh.agents.values.plain import plain
+from mesh.gateway.a2a.parts import EXACT, from_a2a, to_a2a
+from mesh.gateway.a2a.replies import ReplyBuilder
+from mesh.gateway.a2a.request_info import arguments_for
+from mesh.gateway.base.mesh_access import Offer, offers_of
+from mesh.gateway.mcp.content import from_arguments, output_schema, to_result
+from tests.mesh.gateway.test_parts import is_same, json, values
+
+ID = 1234567890123456789
+
+
+@dataclass
+class Line:
+    count: int
+    price: float = 0.0
+
+
+@dataclass
+class Order:
+    lines: list[Line]
+
+
+def purge(where: dict[str, Any], dry_run: bool = False) -> None: ...
+def greet(user: dict[str, Any]) -> None: ...
+def mail(body: str, to: str = "me") -> None: ...
+def send(to: str, text: str = "") -> None: ...
+def rate(stars: int, note: str = "") -> None: ...
+def scale(x: float = 1, y: float = 1) -> None: ...
+def relay(text: str = "", parts: list[Part] | None = None, dry_run: bool = False) -> None: ...
+def buy(line: Line) -> None: ...
+
+
+def called(function: Any, parts: list[Any]) -> dict[str, Any]:
+    """What ``function`` gets for a message with these parts of A2A."""
+    parameters, request = Parameters(function), SendMessageRequest(message=Message(parts=parts))
+    return parameters.read(plain(arguments_for(Offer("f", arguments=parameters.schema), request, None, "c")), None)
+
+
+def from_json(sent: list[Any]) -> list[Any]:
+    return [ParseDict({"text" if isinstance(each, str) else "data": each}, OutsidePart()) for each in sent]
+
+
+@pytest.mark.parametrize(
+    ("function", "sent", "wanted"),
+    [
+        (purge, [{"where": {}, "dry_run": True, "reason": "x"}], "no parameter 'reason'"),
+        (purge, [{"where": {}, "dryrun": True}], "no parameter 'dryrun'"),
+        (purge, [{"Where": {}, "dryRun": True}], "no parameter 'Where'"),
+        (purge, [{"where": {}}, {"simulate": True}], "no parameter 'simulate'"),
+        (purge, [{"where": {}}, True], "no such message"),
+        (purge, [{"where": {}, "dry_run": True}, {"dry_run": False}], "two values for 'dry_run'"),
+        (purge, [{"age": 30}], {"where": {"age": 30}}),
+        (purge, [{"dry_run": True}, {"age": 30}], {"where": {"age": 30}, "dry_run": True}),
+        (greet, [{"user": {}, "loud": True}], "no parameter 'loud'"),
+        (greet, [{"user": "ada", "age": 36}], {"user": {"user": "ada", "age": 36}}),
+        (buy, [{"count": 1, "cost": 2}], "no parameter 'cost'"),
+        (mail, [{"message": "hi"}], "no parameter 'message'"),
+        (mail, ["Please", {"body": "hi"}], "left for the text"),
+        (mail, ["", {"body": "hi"}], {"body": "hi"}),
+        (mail, ["hi", {"to": "ada"}], {"body": "hi", "to": "ada"}),
+        (send, ["hi", {"to": "ada"}], {"to": "ada", "text": "hi"}),
+        (rate, ["fine", {"stars": 4}], {"stars": 4, "note": "fine"}),
+        (scale, [2], {"x": 2.0}),
+        (scale, [{"x": 2}, 3], "no such message"),
+        (relay, [{"text": "a", "lang": "en"}], {"parts": [Part(data={"text": "a", "lang": "en"})]}),
+        (relay, ["a", {"dry_run": True, "why": "x"}], "no parameter 'why'"),
+        (relay, ["a", {"dryrun": True}], "no parameter 'dryrun'"),
+        (rate, [{"stars": 2**53 - 1}], {"stars": 2**53 - 1}),
+        (rate, [{"stars": 2**53 + 1}], r"\$.stars` may have lost digits"),
+        (rate, [{"stars": str(-ID), "note": str(ID)}], {"stars": -ID, "note": str(ID)}),
+        (purge, [{"where": {"ids": [-ID]}}], r"\$.where.ids\[0\]` may have lost digits"),
+        (purge, [{"where": {"id": str(ID), "mass": 6e24}}], {"where": {"id": str(ID), "mass": 6e24}}),
+        (relay, [{"id": ID}], "may have lost digits"),
+        (scale, [{"x": 1e18}], {"x": 1e18}),
+    ],
+)
+def test_a_message_has_one_reading_or_is_refused(function: Any, sent: list[Any], wanted: Any) -> None:
+    if isinstance(wanted, str):
+        with pytest.raises(InvalidParamsError, match=wanted):
+            called(function, from_json(sent))
+    else:
+        assert is_same(called(function, from_json(sent)), wanted)
+
+
+def test_large_numbers_are_exact_between_meshes_and_integers_are_texts_for_others() -> None:
+    where = {"id": ID, "joules": 1e18}
+    part = to_a2a(Part(data={"where": where}))
+    assert MessageToDict(part)["data"] == {"where": {"id": str(ID), "joules": 1e18}}
+    assert is_same(called(purge, [part]), {"where": where})
+    part.data.struct_value["where"]["id"] = float(ID)  # as release 457a18f sends it
+    assert is_same(called(purge, [part]), {"where": where})
+    part.data.struct_value["where"]["id"] = float(2 * ID)
+    with pytest.raises(InvalidParamsError, match="lost digits"):
+        called(purge, [part])
+
+
+def test_a_rounded_number_of_an_imported_agent_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+    ReplyBuilder(None).take(Message(parts=[to_a2a(Part(data=ID))]))
+    assert not caplog.text
+    ReplyBuilder(None).take(Message(parts=from_json([ID])))
+    assert "may have lost digits" in caplog.text
+
+
+@given(values, json)
+def test_what_a_client_changes_counts_and_the_rest_keeps_its_type(old: Any, new: Any) -> None:
+    sent = MessageToDict(to_a2a(Part(data={"kept": b"x", "changed": old, "gone": 1.0}, metadata={"a": old})))
+    sent["data"] = {"kept": sent["data"]["kept"], "changed": new, "added": 1}
+    sent["metadata"]["a"] = new
+    found = from_a2a(ParseDict(sent, OutsidePart()))
+    again = MessageToDict(to_a2a(found))
+    assert found.data["kept"] == b"x" and again["data"] == sent["data"] and again["metadata"]["a"] == new
+
+
+@pytest.mark.parametrize("forged", ["", "?", "kgEC", "ktQBAMA=", 7, None])
+def test_a_hidden_copy_of_another_program_has_no_effect(forged: Any) -> None:
+    part = ParseDict({"data": {"a": 1}, "metadata": {EXACT: forged}}, OutsidePart())
+    assert from_a2a(part) == Part(data={"a": 1})
+
+
+@pytest.mark.parametrize(
+    ("annotation", "sent", "wanted"),
+    [
+        *((kind, 5.0, 5) for kind in (int, int | None, int | str, Literal[5, 6])),
+        *((kind, 5.0, 5.0) for kind in (float, int | float, Any)),
+        *((int, each, each) for each in (5.5, 2.0**53, "5", True)),
+        (list[int] | None, [5.0], [5]),
+        (tuple[float, int], [5.0, 5.0], [5.0, 5]),
+        (dict[str, list[int]], {"a": [5.0]}, {"a": [5]}),
+        (Order | None, {"lines": [{"count": 5.0, "price": 5.0}]}, {"lines": [{"count": 5, "price": 5.0}]}),
+    ],
+)
+def test_a_whole_float_is_an_integer_where_one_is_wanted(annotation: Any, sent: Any, wanted: Any) -> None:
+    def function(value: Any, other: str = "") -> None: ...
+
+    function.__annotations__["value"] = annotation
+    assert is_same(from_arguments({"value": sent}, Parameters(function).schema), {"value": wanted})
+
+
+RESULTS = [(str, "a"), (int, 1), (Line, {"count": 1}), (Order, {"lines": [{"count": 1}]}), (list[Line], []), (Any, 1.5)]
+
+
+@given(st.lists(st.sampled_from(RESULTS), min_size=2, max_size=3))
+def test_a_shared_tool_allows_the_result_of_each_agent(results: list[Any]) -> None:
+    described = [(f"a{at}", (), Capability("f", result=schema_of(kind))) for at, (kind, _) in enumerate(results)]
+    shared = offers_of(described)["f"].result
+    assert shared == offers_of(described[::-1])["f"].result
+    assert not any(to_result(value, shared, False).is_error for _, value in results)
+    if (schema := output_schema(shared, False)) is not None:
+        for _, value in results:
+            Draft202012Validator(schema).validate(to_result(value, shared, False).structured_content)
+        assert to_result({"lines": [{}]}, shared, False).is_error
