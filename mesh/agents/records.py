@@ -36,7 +36,8 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     """The description of a function or task that an agent offers.
 
     ``arguments`` and ``result`` are JSON schemas, generated from its annotations. ``keep_ms`` is how long an ended task
-    is kept; 0 means the default. ``card`` is the A2A card that it brought along, as protobuf.
+    is kept; 0 means the default. ``card`` is the A2A card that it brought along, as protobuf. ``order`` has the
+    names of its parameters as they are declared, unless that is the alphabetical order in which the directory has them.
     """
 
     name: Word
@@ -49,12 +50,15 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     result: dict[str, Any] = msgspec.field(default_factory=dict)
     keep_ms: Annotated[int, Meta(ge=0, le=1 << 53)] = 0
     card: bytes = b""
+    order: tuple[str, ...] = ()
 
     def described(self, function: Callable[..., Any], parameters: Any) -> Capability:
         """Return a copy with the description and schemas of ``function``."""
+        names = [*parameters.schema.get("properties", ())]
         return msgspec.structs.replace(
             self, streams=inspect.isasyncgenfunction(function), arguments=parameters.schema, result=parameters.result,
             description=(inspect.getdoc(function) or "")[:DESCRIPTION_CHARS_MAX],
+            order=() if names == sorted(names) else tuple(names),
         )  # fmt: skip
 
 

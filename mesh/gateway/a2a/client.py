@@ -22,6 +22,7 @@ CALLER = "a2a caller"  # in what a conversation has saved: the node on which it 
 TEXT = {
     "type": "object",
     "properties": {"text": {"type": "string"}, "parts": {"type": "array"}},
+    "additionalProperties": True,
     "description": "What to tell the agent: text, parts, or any other fields as data.",
 }
 

@@ -17,7 +17,7 @@ class Output:
 
     def __init__(self) -> None:
         self.texts: list[Part] = []
-        self._settled = 0  # so many texts came before the last step, checkpoint or question
+        self._settled = 0  # the number of texts from before the last step, checkpoint or question
         self._is_stale = False  # the later ones are from a run that was interrupted
         self._expected = ""  # the rest of the settled text, while a new run repeats it
         self._values: dict[str, list[Part]] = {}  # by the id of their artifact

@@ -261,8 +261,8 @@ def offers_of(described: Iterable[Described], *, is_task: bool = False) -> dict[
         known = found.get(each.name)
         if known is None or _order(known.version) < _order(each.version):
             offer = Offer(
-                each.name, each.version, each.description, (*tags, *each.tags), each.streams, is_task, each.arguments,
-                each.result, card=each.card,
+                each.name, each.version, each.description, (*tags, *each.tags), each.streams, is_task,
+                _in_order(each), each.result, card=each.card,
             )  # fmt: skip
         else:
             offer = known
@@ -273,6 +273,15 @@ def offers_of(described: Iterable[Described], *, is_task: bool = False) -> dict[
         if len(schemas) > 1:
             found[name] = replace(found[name], result=any_result(sorted(schemas, key=repr)))
     return dict(sorted(found.items()))
+
+
+def _in_order(function: Capability) -> dict[str, Any]:
+    """The schema of its arguments, with the parameters as they are declared. Text goes to the first that takes it."""
+    properties = function.arguments.get("properties")
+    if not function.order or not isinstance(properties, dict):
+        return function.arguments
+    ordered = {name: properties[name] for name in function.order if name in properties}
+    return function.arguments | {"properties": ordered | properties}
 
 
 class NoSkill(LookupError):

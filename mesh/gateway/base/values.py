@@ -186,9 +186,10 @@ def _has_arguments(data: Mapping[Any, Any], own: list[str], schema: Schema) -> b
     names = {*own}
     if any(_takes_parts(properties[name], schema) for name in own):
         names -= {TEXT, PARTS}  # it takes any message, whatever keys its data has
-    if named := names & data.keys():
-        if schema.get("additionalProperties", False) is not False:
-            return True
+    named = names & data.keys()
+    if schema.get("additionalProperties", False) is not False and (named or not schema.get("required")):
+        return True
+    if named:
         is_typed = len(own) == 1 and not any(map(is_untyped, options_of(properties[own[0]], schema)))
         if is_typed and takes(properties[own[0]], "object", schema) and not isinstance(data[own[0]], dict):
             return False  # as in {"user": "ada", "age": 36} for ``user: dict``
@@ -208,7 +209,8 @@ def _assign(rest: list[Part], own: list[str], free: Mapping[str, Any], schema: S
     others = [each for each in rest if each.text is None]
     whole = _as_files(rest, free, schema)
     for_text = [name for name in own if takes(properties[name], "string", schema)]
-    name = next((name for name in for_text if name in free and name in (*required, for_text[0], TEXT)), None)
+    meant = [name for name in for_text if name in required or name == TEXT] or for_text[:1]
+    name = next((name for name in meant if name in free), None)
     if texts and name is not None:
         is_first = whole is None or name in required or min((name, *whole), key=[*free].index) == name
         files = _as_files(others, {key: each for key, each in free.items() if key != name}, schema)
@@ -218,7 +220,7 @@ def _assign(rest: list[Part], own: list[str], free: Mapping[str, Any], schema: S
         return whole
     if not others:
         if not properties or (len(free) < len(own) and not any(texts)):
-            return {}  # any text calls a function without parameters, and an empty one beside data says nothing
+            return {}  # any text calls a function without parameters, and an empty one beside data is ignored
         raise _refusal("the function has no parameter left for the text of the message", schema)
     name, data = next(iter(free), None), others[0].data
     is_object = isinstance(data, dict)

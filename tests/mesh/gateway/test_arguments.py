@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Literal
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -25,7 +26,8 @@ from mesh.agents.values.plain import plain
 from mesh.gateway.a2a.parts import EXACT, from_a2a, to_a2a
 from mesh.gateway.a2a.replies import ReplyBuilder
 from mesh.gateway.a2a.request_info import arguments_for
-from mesh.gateway.base.mesh_access import Offer, offers_of
+from mesh.gateway.base.mesh_access import offers_of
+from mesh.gateway.base.values import to_arguments
 from mesh.gateway.mcp.content import from_arguments, output_schema, to_result
 from tests.mesh.gateway.test_parts import is_same, json, values
 
@@ -50,13 +52,17 @@ def send(to: str, text: str = "") -> None: ...
 def rate(stars: int, note: str = "") -> None: ...
 def scale(x: float = 1, y: float = 1) -> None: ...
 def relay(text: str = "", parts: list[Part] | None = None, dry_run: bool = False) -> None: ...
+def search(words: str = "", lang: str = "en") -> None: ...
+def say(lang: str = "en", text: str = "") -> None: ...
 def buy(line: Line) -> None: ...
 
 
 def called(function: Any, parts: list[Any]) -> dict[str, Any]:
     """What ``function`` gets for a message with these parts of A2A."""
     parameters, request = Parameters(function), SendMessageRequest(message=Message(parts=parts))
-    return parameters.read(plain(arguments_for(Offer("f", arguments=parameters.schema), request, None, "c")), None)
+    stored = msgspec.json.encode(Capability("f").described(function, parameters), order="deterministic")
+    offer = offers_of([("a", (), msgspec.json.decode(stored, type=Capability))])["f"]  # the directory sorts keys too
+    return parameters.read(plain(arguments_for(offer, request, None, "c")), None)
 
 
 def from_json(sent: list[Any]) -> list[Any]:
@@ -83,6 +89,10 @@ def from_json(sent: list[Any]) -> list[Any]:
         (mail, ["hi", {"to": "ada"}], {"body": "hi", "to": "ada"}),
         (send, ["hi", {"to": "ada"}], {"to": "ada", "text": "hi"}),
         (rate, ["fine", {"stars": 4}], {"stars": 4, "note": "fine"}),
+        (search, ["tea"], {"words": "tea"}),
+        (search, ["Please", {"words": "tea"}], "left for the text"),
+        (say, ["hi"], {"text": "hi"}),
+        (say, ["Please", {"text": "hi"}], "left for the text"),
         (scale, [2], {"x": 2.0}),
         (scale, [{"x": 2}, 3], "no such message"),
         (relay, [{"text": "a", "lang": "en"}], {"parts": [Part(data={"text": "a", "lang": "en"})]}),
@@ -103,6 +113,12 @@ def test_a_message_has_one_reading_or_is_refused(function: Any, sent: list[Any],
             called(function, from_json(sent))
     else:
         assert is_same(called(function, from_json(sent)), wanted)
+
+
+@pytest.mark.parametrize("data", [{"city": "Oslo"}, {"text": "rain?", "city": "Oslo"}])
+def test_a_schema_that_allows_other_keys_gets_them_by_name(data: Any) -> None:
+    schema = {"properties": {"parts": {"type": "array"}, "text": {"type": "string"}}, "additionalProperties": True}
+    assert to_arguments([Part(data=data)], schema, {}) == data
 
 
 def test_large_numbers_are_exact_between_meshes_and_integers_are_texts_for_others() -> None:

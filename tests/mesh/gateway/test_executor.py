@@ -273,4 +273,4 @@ async def test_a_turn_without_a_question_completes_and_callers_without_a2a_can_r
         await backend.register_endpoint("host", "host/book")
         remote = node.remote("host", backend=backend)
         replies = [await remote.reply(each) for each in ("begin work requires_input", "final")]
-        assert [(each.text, *each.parts) for each in replies] == [("requires_input",), ("final",)]
+        assert [[part.text for part in each.parts] for each in replies] == [["requires_input"], ["final"]]
