@@ -364,7 +364,7 @@ async def test_tools_of_one_name_are_all_reached_and_lists_have_pages() -> None:
         tools = {each.title or each.name: each for each in (await client.list_tools()).tools}
         for name, text in (("counter/review", "1"), ("writer/review", "good"), ("slow/review", "later")):
             assert (await client.call_tool(tools[name].name)).content[0].text == text
-        assert tools["review"].output_schema is None and tools["counter/review"].output_schema
+        assert tools["review"].output_schema != tools["counter/review"].output_schema
         assert not (await client.call_tool("review")).is_error
         with pytest.raises(MCPError, match="cursor"):
             await client.list_tools(cursor="made up")
