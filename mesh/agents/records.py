@@ -38,7 +38,8 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
 
     ``arguments`` and ``result`` are JSON schemas, generated from its annotations. ``keep_ms`` is how long an ended task
     is kept; 0 means the default. ``card`` is the A2A card that it brought along, as protobuf. ``title`` and
-    ``hints`` are what an imported tool reports of itself, such as ``{"destructive": True}``.
+    ``hints`` are what an imported tool reports of itself, such as ``{"destructive": True}``. ``order`` has the
+    names of its parameters as they are declared, unless that is the alphabetical order in which the directory has them.
     """
 
     name: Word
@@ -53,12 +54,15 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     card: bytes = b""
     title: Annotated[str, Meta(max_length=TITLE_CHARS_MAX)] = ""
     hints: dict[str, bool] = msgspec.field(default_factory=dict)
+    order: tuple[str, ...] = ()
 
     def described(self, function: Callable[..., Any], parameters: Any) -> Capability:
         """Return a copy with the description and schemas of ``function``."""
+        names = [*parameters.schema.get("properties", ())]
         return msgspec.structs.replace(
             self, streams=inspect.isasyncgenfunction(function), arguments=parameters.schema, result=parameters.result,
             description=(inspect.getdoc(function) or "")[:DESCRIPTION_CHARS_MAX],
+            order=() if names == sorted(names) else tuple(names),
         )  # fmt: skip
 
 

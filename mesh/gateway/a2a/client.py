@@ -24,6 +24,7 @@ from mesh.gateway.http.outbound import Token, without_secrets
 TEXT = {
     "type": "object",
     "properties": {"text": {"type": "string"}, "parts": {"type": "array"}},
+    "additionalProperties": True,
     "description": "What to tell the agent: text, parts, or any other fields as data.",
 }
 

@@ -20,13 +20,14 @@ from a2a.utils.errors import (
 from mesh.base.errors import BodyInvalid, MeshError, ValueRefused
 from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
-from mesh.gateway.a2a.parts import from_a2a, from_value
+from mesh.gateway.a2a.parts import doubtful_in, from_a2a, from_value
 from mesh.gateway.a2a.questions import next_question
 from mesh.gateway.a2a.raw import ENVELOPE, MESSAGE, envelope_of, packed, unpacked
 from mesh.gateway.a2a.request_info import RequestInfo, info_of
 from mesh.gateway.a2a.task_origins import USED, context_of, history_of, to_store
 from mesh.gateway.a2a.task_view import CONTROL, View
 from mesh.gateway.base.mesh_access import NodeAccess, Offer
+from mesh.gateway.base.numbers import Rounded, with_integers
 from mesh.gateway.base.shown_questions import was_shown
 from mesh.gateway.base.values import to_answer
 from mesh.records.errors import NoQuorum
@@ -170,7 +171,8 @@ async def _answer(task: TaskHandle, params: Any, context: Any, by: str) -> Begin
     elif asked is next_question(status) and not is_mixed and not was_shown(task, asked.name):
         raise NotAsked(task.id, "the question that you have seen is closed. Get the task to see what it asks now")
     else:
-        value = to_answer([*map(from_a2a, params.message.parts)], asked.returns)
+        parts = params.message.parts
+        value = with_integers(to_answer([*map(from_a2a, parts)], asked.returns), asked.returns, doubtful_in(parts))
     await task.answer(value, by=by, question=asked.name)
     return lambda view: view.seq > before and not (view.takes_answer and view.question == asked.name)
 
@@ -203,7 +205,7 @@ def a2a_errors(refused: type[A2AError] = InternalError) -> Iterator[None]:
         raise refused(str(failed), data=data) from None
     except (AlreadyAnswered, NotAsked, TaskOver) as failed:
         raise refused(str(failed)) from None
-    except (BodyInvalid, ValueRefused) as failed:
+    except (BodyInvalid, Rounded, ValueRefused) as failed:
         raise InvalidParamsError(str(failed)) from None
     except UnknownTask as failed:
         raise TaskNotFoundError(f"there is no task {failed.task!r:.80}") from None

@@ -15,9 +15,9 @@ from mesh.agents.extension import AgentsExtension
 from mesh.agents.records import AgentRecord, Capability
 from mesh.agents.results import Marked
 from mesh.core.node import CoreNode
-from mesh.gateway.base.schemas import Schema
+from mesh.gateway.base.schemas import Schema, any_result
 from mesh.gateway.base.task_owners import VIA, Origin, Scope, origin_in
-from mesh.gateway.base.values import with_parts
+from mesh.gateway.base.values import is_raw, with_parts
 from mesh.tasks.errors import UnknownTask
 from mesh.tasks.extension import TasksExtension
 
@@ -85,7 +85,9 @@ class Event(Protocol):
 
 def value_of(event: Event, result: Schema | None = None) -> Any:
     """The value of an event, with its parts as ``Part``. ``result`` is the schema of the task's result."""
-    return with_parts(event.value, event.is_parts, result if event.state == "completed" else None)
+    if event.state == "completed":
+        return with_parts(event.value, event.is_parts, result)
+    return None if is_raw(event.value) else with_parts(event.value, event.is_parts)
 
 
 def is_answer(event: Event) -> bool:
@@ -281,7 +283,7 @@ def all_offers(capabilities: Iterable[Described], tasks: Iterable[Described]) ->
 def offers_of(described: Iterable[Described], *, is_task: bool = False) -> dict[str, Offer]:
     """Return the offers by name. If several agents offer one, the description of the newest version is used.
 
-    Any of them may answer, so the result has a schema only if they agree on it.
+    Any of them may answer, so the schema of the result allows the type of each.
     """
     found: dict[str, Offer] = {}
     results: dict[str, dict[tuple[str, str], Schema]] = {}  # copies of one agent may spell a schema differently
@@ -290,8 +292,8 @@ def offers_of(described: Iterable[Described], *, is_task: bool = False) -> dict[
         known = found.get(each.name)
         if known is None or _order(known.version) < _order(each.version):
             offer = Offer(
-                each.name, each.version, each.description, (*tags, *each.tags), each.streams, is_task, each.arguments,
-                each.result, card=each.card, title=each.title,
+                each.name, each.version, each.description, (*tags, *each.tags), each.streams, is_task,
+                _in_order(each), each.result, card=each.card, title=each.title,
             )  # fmt: skip
         else:
             offer = known
@@ -301,9 +303,20 @@ def offers_of(described: Iterable[Described], *, is_task: bool = False) -> dict[
         agents = agents if agent in agents else (*agents, agent)
         found[each.name] = replace(offer, agents=agents, idempotent=idempotent, hints=hints)
     for name, schemas in results.items():
-        if any(each != found[name].result for each in schemas.values()):
-            found[name] = replace(found[name], result={})
+        first = next(iter(schemas.values()))
+        if any(each != first for each in schemas.values()):
+            distinct = {repr(each): each for each in schemas.values()}
+            found[name] = replace(found[name], result=any_result([distinct[key] for key in sorted(distinct)]))
     return dict(sorted(found.items()))
+
+
+def _in_order(function: Capability) -> dict[str, Any]:
+    """The schema of its arguments, with the parameters as they are declared. Text goes to the first that takes it."""
+    properties = function.arguments.get("properties")
+    if not function.order or not isinstance(properties, dict):
+        return function.arguments
+    ordered = {name: properties[name] for name in function.order if name in properties}
+    return function.arguments | {"properties": ordered | properties}
 
 
 class NoSkill(LookupError):

@@ -5,7 +5,7 @@ A schema may come from an earlier release or from an imported server, so nothing
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeAlias
 from urllib.parse import unquote
 
@@ -126,6 +126,24 @@ def of_field(name: str, schema: Schema, *, otherwise: Schema | None = None) -> d
     field = whole["properties"][name] if isinstance(whole["properties"][name], dict) else {}
     top = {key: whole[key] for key in ("$defs", "definitions") if key in whole}
     return {**(field if otherwise is None else {"anyOf": [field, otherwise]}), **top}
+
+
+def any_result(schemas: Sequence[Schema]) -> dict[str, Any]:
+    """The schema of a result that fits one of ``schemas``. It is empty if one of them is."""
+
+    def member(at: int, schema: Schema) -> Any:
+        def moved(each: dict[str, Any]) -> dict[str, Any]:
+            return each | {"$ref": f"#/anyOf/{at}{each['$ref'][1:]}"} if "$ref" in each else each
+
+        whole = {
+            key: each for key, each in for_clients(schema, is_result=True).items() if key not in ("$schema", "$id")
+        }
+        return _rewritten(whole, moved)
+
+    if not all(schemas):
+        return {}
+    kind = {"type": "object"} if all(each.get("type") == "object" for each in schemas) else {}
+    return {**kind, "anyOf": [member(*each) for each in enumerate(schemas)]}
 
 
 def _is_text(schema: Schema) -> bool:
