@@ -3,11 +3,25 @@ still one ``except`` gets what either of them raises. Programs import them from 
 
 from __future__ import annotations
 
+from typing import Any
+
 __all__ = ["MeshError", "ValueRefused"]
 
 
 class MeshError(Exception):
     """Root of all that a node raises. State is unchanged unless a subclass says otherwise."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Copy and pickle it without ``__init__``, which takes the fields, whereas ``args`` has the text."""
+        state = {"args": self.args, **vars(self)}
+        if isinstance(self, OSError):
+            names = "errno", "strerror", "filename", "filename2"
+            state |= {name: value for name in names if (value := getattr(self, name)) is not None}
+        return _blank, (type(self),), state
+
+
+def _blank(cls: type[MeshError]) -> MeshError:
+    return cls.__new__(cls)
 
 
 class ValueRefused(MeshError, ValueError):

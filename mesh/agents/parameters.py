@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import inspect
 from collections import abc
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from types import NoneType
 from typing import Any, get_args, get_origin, get_type_hints
 
 import msgspec
@@ -13,10 +14,10 @@ from msgspec import UNSET
 from mesh.agents.call import Call
 from mesh.agents.values.conversion import Mismatch
 from mesh.agents.values.converter import Converter, converter_of, schema_of
-from mesh.agents.values.differences import differences
-from mesh.agents.values.fields import is_structure, keys_of
+from mesh.agents.values.differences import Difference, differences
+from mesh.agents.values.fields import fields_of, is_structure, keys_of
 from mesh.agents.values.hints import field_types
-from mesh.agents.values.plain import plain
+from mesh.agents.values.plain import SCALARS, plain
 
 __all__ = ["ArgumentsRefused", "Parameters", "plain", "schema_of"]  # the last two were once defined here
 
@@ -37,7 +38,7 @@ class Parameters:
     that cannot be called by name.
     """
 
-    __slots__ = ("_call", "_fields", "_is_custom", "_names", "_single", "_wrapper", "result", "schema")
+    __slots__ = ("_call", "_fields", "_is_custom", "_names", "_single", "_types", "_wrapper", "result", "schema")
 
     def __init__(self, function: Callable[..., Any], given: type = Call) -> None:
         hints = _hints(function)
@@ -54,6 +55,7 @@ class Parameters:
             else:
                 fields.append((name, wanted | msgspec.UnsetType if wanted is not Any else Any, UNSET))
         self._names = [name for name, *_ in fields]
+        self._types = {name: hints.get(name, Any) for name in self._names}
         self._single = len(fields) == 1 and is_structure(fields[0][1])
         self._fields = Converter(
             fields[0][1]
@@ -94,19 +96,14 @@ class Parameters:
 
         A value that is not a dict is passed to the function's only parameter.
         """
-        if arguments is None:
-            arguments = {}
-        is_named = isinstance(arguments, Mapping) and not (self._is_custom and arguments.keys() - self._names)
-        if not is_named and not self._single and len(self._names) == 1:
-            arguments = {self._names[0]: arguments}
-        elif self._wrapper is not None and isinstance(arguments, Mapping) and arguments.keys() == {self._wrapper}:
-            arguments = arguments[self._wrapper]
+        arguments = {} if arguments is None else arguments
+        shaped = self._shaped(arguments, arguments)
         try:
-            found = self._fields.convert(arguments)
+            found = self._fields.convert(shaped)
             if self.has_structures:
-                _refuse_subclasses(arguments, found)
+                _refuse_subclasses(shaped, found)
         except (Mismatch, RecursionError) as wrong:
-            raise ArgumentsRefused(str(wrong)) from None
+            raise ArgumentsRefused(f"{wrong}{self._hint(arguments)}") from None
         if self._single:
             given = {self._names[0]: found}
         else:
@@ -114,6 +111,50 @@ class Parameters:
         if self._call is not None:
             given[self._call] = call
         return given
+
+    def changes(self, original: Any, arguments: Any) -> Iterator[Difference]:
+        """How the function's arguments differ from ``original``, whose plain form is ``arguments``. Raises
+        ``ArgumentsRefused``."""
+        found = self.read(arguments, None)
+        sent = self._shaped(original, arguments)
+        if self._single:
+            sent = {self._names[0]: sent}
+        elif not isinstance(sent, Mapping):
+            sent = fields_of(sent) or {}
+        for name, value in sent.items():
+            if name in self._types and not (type(value) in SCALARS and type(value) is type(found.get(name))):
+                converter, path = converter_of(self._types[name]), "" if self._single else f".{name}"
+                for each in differences(value, found.get(name, value), converter.union_members, path, is_exact=True):
+                    if not (isinstance(each.given, bytearray) and converter.has_unchecked):  # then it stays plain
+                        yield each
+
+    def _shaped(self, value: Any, arguments: Any) -> Any:
+        """``value`` as the fields of the only structure, or else by parameter name. ``arguments``: its plain form."""
+        if arguments is None:
+            return {}
+        is_named = isinstance(arguments, Mapping) and not (self._is_custom and arguments.keys() - self._names)
+        if not is_named and not self._single and len(self._names) == 1:
+            return {self._names[0]: value}
+        if self._wrapper is not None and isinstance(arguments, Mapping) and arguments.keys() == {self._wrapper}:
+            return (value if isinstance(value, Mapping) else arguments)[self._wrapper]
+        return value
+
+    def _hint(self, arguments: Any) -> str:
+        """What to do if None or an object was meant as the value of the only parameter, and was read as all of them."""
+        if self._single or len(self._names) != 1 or not isinstance(arguments, Mapping) or self._names[0] in arguments:
+            return ""
+        (name,) = self._names
+        converter = converter_of(self._types[name])
+        if not arguments:
+            takes_none = any(each.cls is NoneType for each in converter.root.parts) and converter.root.kind == "union"
+            return f"; None alone means no arguments: to pass it, write {{{name!r}: None}}" if takes_none else ""
+        if not converter.has_nested_structures or self._is_custom:
+            return ""
+        try:
+            converter.convert(arguments)
+        except (Mismatch, RecursionError) as wrong:
+            return f"; as the value of `{name}`: {wrong}"
+        return f"; pass the value by name, as in {{{name!r}: …}}"
 
 
 def _hints(function: Callable[..., Any]) -> dict[str, Any]:

@@ -7,8 +7,9 @@ import re
 import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from decimal import Decimal
+from itertools import islice
 from typing import Any
 
 from mesh.cli.schemas import Expected, WrongType
@@ -17,7 +18,7 @@ from mesh.cli.values import DEPTH_MAX, Number, ValueUnreadable, parse
 from mesh.control.errors import Misused
 
 NESTING_MAX = 256  # twice what a node takes, and within Python's stack
-WARNINGS_MAX = 3  # about numbers: a file may have thousands of them
+WARNINGS_MAX = 3  # about numbers, and about nested fields: a file may have thousands of them
 
 _PAIR = re.compile(r"([^\W\d][\w-]*(?:\.[\w-]+)*)(:?)=(.*)", re.DOTALL)
 _STRING_OR_CONSTANT = re.compile(r'"(?:[^"\\]|\\.)*"|(NaN|-?Infinity)')
@@ -97,10 +98,14 @@ class Input:
             warnings += _problems(value, expected, what)  # the agent decides: it may be newer than its listed schema
         if not isinstance(value, dict):
             value = _as_expected(value, bare or Expected(), warnings)
+            parts = [(only or "", value, bare or Expected())]
         elif _is_wrapped(value, expected):
             value = {name: _as_expected(each, expected, warnings) for name, each in value.items()}
+            parts = [(name, each, expected) for name, each in value.items()]
         else:
             value = _as_expected(value, expected, warnings)
+            parts = [(name, each, expected.field(name)) for name, each in value.items()]
+        warnings += islice((each for part in parts for each in _unknown_fields(*part)), WARNINGS_MAX)
         is_guessed = bool(pairs) and not expected.is_known
         return Reading(value, warnings, is_guessed, self._only_word if is_guessed else None)
 
@@ -131,8 +136,9 @@ class Input:
                 remedy = "write each argument as NAME=VALUE, and put a text with spaces in quotes: topic='green tea'"
                 raise Misused(f"{word!r:.80} has no name", remedy)
             pairs.append(pair)
-        typed = {each.name for each in pairs}
-        return value, [*(each for each in saved if each.name not in typed), *pairs]
+        saved, pairs = ([_as_declared(each, expected) for each in some] for some in (saved, pairs))
+        typed = tuple(f"{each.name}." for each in pairs)
+        return value, [*(each for each in saved if not f"{each.name}.".startswith(typed)), *pairs]
 
 
 def read_json(text: str, source: str) -> Any:
@@ -168,11 +174,17 @@ def read_value(text: str, source: str) -> Reading:
 
 
 def _as_expected(value: Any, expected: Expected, warnings: list[Complaint], depth: int = 0) -> Any:
-    """``value`` as a node reads it: a ``Decimal`` as the text of its digits, and a time in full."""
+    """``value`` as a node reads it: a ``Decimal`` as the text of its digits, a time in full, and typed keys."""
     if depth > NESTING_MAX:
         raise ValueUnreadable("the value is nested too deeply")
     if isinstance(value, dict):
-        return {key: _as_expected(each, expected.field(key), warnings, depth + 1) for key, each in value.items()}
+        found = {
+            expected.key(key): _as_expected(each, expected.field(key), warnings, depth + 1)
+            for key, each in value.items()
+        }
+        if len(found) < len(value):
+            raise ValueUnreadable("two keys of an object are the same number")
+        return found
     if isinstance(value, list):
         return [_as_expected(each, expected.item(at), warnings, depth + 1) for at, each in enumerate(value)]
     if isinstance(value, str):
@@ -225,34 +237,57 @@ def _read_document(document: Document, expected: Expected, bare: Expected | None
 
 
 def _with_pairs(value: Any, pairs: Sequence[Pair], expected: Expected, what: str) -> dict[str, Any]:
-    """Set the fields of ``value`` that ``pairs`` name. A name with dots is a path, and a repeated one is an array."""
+    """Set the fields of ``value`` that ``pairs`` name. A name with dots is a path, and a repeated one is an array.
+    An object is set before its fields, in whatever order they were given."""
     if not isinstance(value, dict):
         raise Misused(f"{value!r:.80} has no name, but {pairs[0].name!r} has one", "write each argument as NAME=VALUE")
     by_name: dict[str, list[Pair]] = {}
     for pair in pairs:
         by_name.setdefault(pair.name, []).append(pair)
-    for name, given in by_name.items():
+    for name, given in sorted(by_name.items(), key=lambda each: each[0].count(".")):
         place, wanted, path = value, expected, name.split(".", DEPTH_MAX)
         for depth, part in enumerate(path):
             if not wanted.allows("object") or not isinstance(place, dict):
                 raise Misused(f"{'.'.join(path[:depth]) or what} has no fields", f"give its value without {part}=")
-            key = _field_named(part, wanted, ".".join(path[:depth]) or what)
-            wanted = wanted.field(key)
+            if (fields := wanted.fields) is not None and part not in fields:
+                raise Misused(*_no_field(".".join(path[:depth]) or what, part, fields))
+            wanted = wanted.field(part)
             if depth < len(path) - 1:
-                place = place.setdefault(key, {})
+                place = place.setdefault(part, {})
         try:
-            place[key] = _read_field(given, wanted)
+            place[path[-1]] = _read_field(given, wanted)
         except WrongType as wrong:
             raise Misused(f"the field {name!r} of {what} {wrong}", "nothing was sent") from None
     return value
 
 
-def _field_named(name: str, expected: Expected, what: str) -> str:
-    if (fields := expected.fields) is None or name in fields:
-        return name
-    if name.replace("-", "_") in fields:
-        return name.replace("-", "_")
-    raise Misused(f"{what} has no field {name!r}", choices(name, fields, "fields"))
+def _as_declared(pair: Pair, expected: Expected) -> Pair:
+    """``pair`` with the names of the schema, which has max_pages for max-pages."""
+    path = pair.name.split(".", DEPTH_MAX)
+    for depth, part in enumerate(path):
+        if part not in (fields := expected.fields or ()) and part.replace("-", "_") in fields:
+            path[depth] = part.replace("-", "_")
+        expected = expected.field(path[depth])
+    return replace(pair, name=".".join(path))
+
+
+def _no_field(what: str, name: str, fields: list[str]) -> Complaint:
+    return f"{what} has no field {name!r}", choices(name, fields, "fields")
+
+
+def _unknown_fields(path: str, value: Any, expected: Expected) -> Iterator[Complaint]:
+    """The fields at any depth of ``value`` that its type does not have."""
+    if isinstance(value, list) and expected.is_known:
+        for at, each in enumerate(value):
+            if isinstance(each, dict | list):
+                yield from _unknown_fields(f"{path}[{at}]", each, expected.item(at))
+    elif isinstance(value, dict) and expected.is_known:
+        fields = expected.fields
+        for name, each in value.items():
+            if fields is not None and name not in fields:
+                yield _no_field(path, name, fields)
+            elif isinstance(each, dict | list):
+                yield from _unknown_fields(f"{path}.{name}", each, expected.field(name))
 
 
 def _read_field(given: Sequence[Pair], expected: Expected) -> Any:
@@ -260,7 +295,7 @@ def _read_field(given: Sequence[Pair], expected: Expected) -> Any:
         return _read_pair(given[0], expected, is_item=False)
     if not expected.allows("array"):
         raise WrongType(f"takes one value, and was given {len(given)}")
-    return [_read_pair(each, expected.items, is_item=True) for each in given]
+    return [_read_pair(each, expected.item(at), is_item=True) for at, each in enumerate(given)]
 
 
 def _read_pair(pair: Pair, expected: Expected, *, is_item: bool) -> Any:
@@ -289,6 +324,6 @@ def _problems(value: dict[str, Any], expected: Expected, what: str) -> Iterator[
         return
     unknown = [name for name in value if name not in fields]
     for name in unknown:
-        yield f"{what} has no field {name!r}", choices(name, fields, "fields")
+        yield _no_field(what, name, fields)
     if not unknown and (missing := [name for name in expected.required if name not in value]):
         yield f"{what} needs {', '.join(map(repr, missing))}", f"add {' '.join(f'{name}=…' for name in missing)}"

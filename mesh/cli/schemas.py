@@ -106,6 +106,15 @@ class Expected:
                 parts.append((each.get("additionalProperties"), root))
         return self._of_parts(parts)
 
+    def key(self, name: str) -> Any:
+        """``name`` as a key of the object: a number if no key can be a text."""
+        if not any("propertyNames" in each for each, _ in self._objects):
+            return name
+        keys = self._of_parts((each.get("propertyNames"), root) for each, root in self._objects)
+        if keys.allows("string") or type(value := parse(name)) not in (int, float):
+            return name
+        return value if keys.fits(value) and to_json(value) == name else name
+
     @property
     def items(self) -> Expected:
         """What is expected of the items of an array."""

@@ -39,7 +39,9 @@ def _ask(client: Any, do: str, /, **fields: Any) -> Any:
 @click.option("--key", default=None, help="Submitted again under the same key, it is the same task.")
 @click.option("--priority", type=click.Choice(("high", "normal", "low")), default="normal", show_default=True)
 @click.option("--ttl", type=click.FloatRange(min=0.001), default=None, help="Seconds in which it has to begin.")
-@click.option("--at", "--delay", "start", metavar="TIME", help="Begin not before: 90s, 2h, or 2026-01-31T14:00.")
+@click.option(
+    "--at", "--delay", "start", metavar="TIME", multiple=True, help="Begin not before: 90s, 2h, or 2026-01-31T14:00."
+)
 @click.option("--version", default=None, help="Only agents with this version of it.")
 @click.option("--agent", default=None, help="Only agents with this name.")
 @click.option("--namespace", default="default", show_default=True, help="Of which agents.")
@@ -47,7 +49,7 @@ def _ask(client: Any, do: str, /, **fields: Any) -> Any:
 @node_options
 def submit(
     name: str, words: tuple[str, ...], files: tuple[str, ...], key: str | None, priority: str, ttl: float | None,
-    start: str | None, version: str | None, agent: str | None, namespace: str, is_watched: bool, data: Path | None,
+    start: tuple[str, ...], version: str | None, agent: str | None, namespace: str, is_watched: bool, data: Path | None,
     mesh: str | None, as_json: bool,
 ) -> int:  # fmt: skip
     """Have the task NAME done by an agent that offers it, and print its id.
@@ -65,7 +67,9 @@ def submit(
     from mesh.cli.times import read_start
     from mesh.cli.values import to_json
 
-    out, given, later = Output(json=as_json), read_input(words, files), {} if start is None else read_start(start)
+    if len(start) > 1:
+        raise click.UsageError("a task has one start time: give --at or --delay, and only once")
+    out, given, later = Output(json=as_json), read_input(words, files), read_start(*start) if start else {}
     with client_of(data, mesh) as client:
         offers = Offers.ask(client, "tasks", namespace)
         chosen = offers.of_agent(agent)

@@ -11,19 +11,39 @@ from mesh.tasks.children import Children
 from mesh.tasks.errors import Fatal, TaskFailed, TaskOver, UnknownTask
 from mesh.tasks.handle import Result, TaskHandle
 from mesh.tasks.history import History
-from mesh.tasks.status import State
+from mesh.tasks.status import State, Status
 
 
 class ChildHandle(TaskHandle[Result]):
     """What ``ctx.submit`` returns. The result comes from the parent's journal, through ``join``, which takes its type.
 
-    ``name``: of the child in its parent. A replay repeats the commands that are given outside of steps.
+    ``name``: of the child in its parent. A replay repeats the commands that are given outside of steps. What
+    changes while the child runs is not recorded, so it can be read only in a step.
     """
 
     def __init__(self, children: Children, name: str, returns: Any, join: Callable[[Any], Awaitable[Any]]) -> None:
         super().__init__(children.engine, children.started(name).id, returns=returns)
         self._children, self._name, self._join = children, name, join
         self._end_state: State | None = None  # as the function has seen it
+
+    @property
+    def status(self) -> Status:
+        """Raises ``Fatal`` outside of a step, and so do the properties that come from it."""
+        self._check_in_step()
+        return super().status
+
+    async def refresh(self) -> Status:
+        """Raises ``Fatal`` outside of a step."""
+        self._check_in_step()
+        return await super().refresh()
+
+    def _check_in_step(self) -> None:
+        if STEP.get() is None:
+            raise Fatal(
+                f"a replay would see another status of the child {self._name!r}: read it in a step that returns what "
+                "you need, such as `(await child.refresh()).state`, or wait for its end with `await child`"
+            )
+        self._follow_replacement()
 
     @property
     def state(self) -> State:

@@ -188,10 +188,15 @@ class TaskContext(BaseTaskContext):
             delay=delay, at=at, agent=agent, returns=returns, is_checked_later=True,
         )  # fmt: skip
         is_in_thread = self._is_plain and asyncio._get_running_loop() is not self._loop
+        refusal: Exception | None = None
+        try:
+            submission.check_arguments(task, arguments, prepared)  # now, since the caller may change them
+        except Exception as wrong:  # noqa: BLE001 - validators of the application raise anything
+            refusal = wrong
 
         async def submit(operation: Operation) -> Any:
-            if operation.name not in attempt.status.child_records:  # a child that exists may be of older code
-                submission.check_arguments(task, prepared)
+            if refusal is not None and operation.name not in attempt.status.child_records:
+                raise refusal  # a child that exists may be of older code
             children = self._children()
             await children.submit(attempt, operation, prepared, detached=bool(detached))
             handle = ChildHandle[Any](children, operation.name, returns, partial(self._join, operation.name, prepared))

@@ -37,6 +37,7 @@ else:
 T = TypeVar("T")
 
 PATIENCE_S, AGAIN_S = 30.0, 0.5  # a caller that waits for the end waits this long while no keeper is in reach
+LOOK_S = 1.0  # guess: time for one look at the keepers, which ``result`` takes also with a shorter timeout
 LOADED_BYTES_MAX = 16 << 20  # ``status`` shows larger arguments, results and data of questions by their size
 BY_CHARS_MAX = 200
 
@@ -79,6 +80,7 @@ class TaskHandle(Generic[Result]):
         self._returns = returns
         self._tasks, self._history = tasks, History(tasks.store, id, source)
         self._following: Any = None
+        self._followed_on: asyncio.AbstractEventLoop | None = None
 
     # -- what is known -----------------------------------------------------------------------------------------------
 
@@ -90,10 +92,14 @@ class TaskHandle(Generic[Result]):
     @property
     def status(self) -> Status:
         """Everything that is known about the task, including its attempts, steps and times."""
+        loop = asyncio._get_running_loop()
+        if loop is not None and self._followed_on not in (None, loop):  # a client, after a fork or in another loop
+            self._following = None
         if self._following is None and (not self.known.is_over or self.known.is_provisional):
             twin: TaskHandle = TaskHandle(self._tasks, self.id)
             twin._history = self._history
             self._following = self._tasks.spawn(twin._follow(weakref.ref(self)), "task handle")
+            self._followed_on = loop
         return self.known
 
     @property
@@ -145,11 +151,17 @@ class TaskHandle(Generic[Result]):
     @property
     def reason(self) -> str:
         """Why the task is waiting, as text for people. It is "" if the task is not waiting."""
+        return self._reason(self.status)
+
+    def _reason(self, status: Status) -> str:
         source = self._history.source
-        return self._tasks.reason_of(self.status, [] if source is None else source.missing())
+        return self._tasks.reason_of(status, [] if source is None else source.missing())
 
     async def refresh(self) -> Status:
         """Fetch the current status from the task's keepers. Raises ``UnknownTask`` or ``KeepersUnreachable``."""
+        return await self._refresh()
+
+    async def _refresh(self) -> Status:
         with self._errors():
             await self._load(await self._history.refresh())
         return self.known
@@ -226,30 +238,46 @@ class TaskHandle(Generic[Result]):
         a function was submitted. Without any, it consists of plain values.
 
         Raises ``TaskFailed``, ``TaskCanceled``, ``UnknownTask`` or ``UnexpectedResult``. Raises ``TimeoutError`` after
-        ``timeout`` seconds; the task continues in that case.
+        ``timeout`` seconds; the task continues in that case. A timeout below 1 s, also 0, leaves up to 1 s to find out
+        whether the task has ended.
         """
         limit = None if timeout is None else seconds("a timeout", timeout)
         return await self._result(limit, self._returns if returns is None else returns)
 
     async def _result(self, timeout: float | None, returns: Any) -> Any:
-        stored = await without_slot(self._within(self.stored_result, timeout))
+        stored = await without_slot(self._stored_within(timeout))
         return as_type(values.decode(stored), returns, f"the task {self.id}")
 
-    async def _within(self, work: Callable[[], Awaitable[T]], timeout: float | None) -> T:
+    async def _stored_within(self, timeout: float | None) -> bytes:
+        if timeout is None or timeout >= LOOK_S:
+            return await self._within(self.stored_result, timeout)
+        began = asyncio.get_running_loop().time()
+        with suppress(TimeoutError, KeepersUnreachable), self._errors():
+            async with asyncio.timeout(LOOK_S):
+                if not self.known.is_over:
+                    await self._history.refresh()
+                if self.known.is_over:
+                    return await self.stored_result()
+        return await self._within(self.stored_result, timeout, asyncio.get_running_loop().time() - began)
+
+    async def _within(self, work: Callable[[], Awaitable[T]], timeout: float | None, spent: float = 0.0) -> T:
         if timeout is None:
             return await work()
         try:
-            async with asyncio.timeout(timeout):
+            async with asyncio.timeout(max(0.0, timeout - spent)):
                 return await work()
         except TimeoutError as error:
-            why = self.reason or f"it is {self.state}"
+            if self.known.is_over:
+                text = f"the task {self.id} has ended, but its result was not read within {timeout:g} s: wait longer"
+                raise TimeoutError(text) from error
+            why = self._reason(self.known) or f"it is {self._tasks.state_of(self.known)}"
             raise TimeoutError(f"the task {self.id} has not ended after {timeout:g} s, and goes on: {why}") from error
 
     async def stored_result(self, *, is_firm: bool = False) -> bytes:
         """The encoded result. ``is_firm``: wait for an end that is not provisional."""
         if self.known.is_over and (self.known.is_provisional or not self.known.is_final) and self._tasks.is_running:
             with suppress(KeepersUnreachable, UnknownTask):
-                await self.refresh()  # it may have been sent again, or a majority may hold another end
+                await self._refresh()  # it may have been sent again, or a majority may hold another end
         source = await self._until(
             lambda: self.known.is_over and not (is_firm and self.known.is_provisional), for_end=True
         )
@@ -314,7 +342,7 @@ class TaskHandle(Generic[Result]):
         await self._request("retry", by)
 
     async def _request(self, do: Literal["pause", "resume", "cancel", "retry"], by: str) -> None:
-        status = await self.refresh()
+        status = await self._refresh()
         if do != "retry" or not status.was_resolved:  # ``resolve`` has sent it again already
             await self._command(Requested(do, self._by(by), self._tasks.new_id()), f"to {do} a task")
 
@@ -372,7 +400,7 @@ class TaskHandle(Generic[Result]):
         with self._errors():
             await self._tasks.store.command(source, self.known, command, what)
         with suppress(KeepersUnreachable, UnknownTask):  # the command counts, whatever can be read now
-            await self.refresh()
+            await self._refresh()
 
     async def note(self, name: str, value: Any) -> Any:
         """Store ``value`` with the task under ``name``, unless a note with that name exists. Returns the stored note.

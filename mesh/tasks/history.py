@@ -32,6 +32,7 @@ class History:
         self.status = Status(id, events)
         self._end: Ended | None = None  # the last entry, while it is held back
         self._reading = asyncio.Lock()
+        self._loop: asyncio.AbstractEventLoop | None = None
 
     async def refresh(self) -> Source:
         """Ask the keepers, and read all that they have."""
@@ -52,6 +53,10 @@ class History:
 
     async def advance(self) -> bool:
         """Read one page of what is known to be there; whether more follows."""
+        if (loop := asyncio.get_running_loop()) is not self._loop:
+            if self._loop is not None:
+                self._reading = asyncio.Lock()  # after a fork, a reader that no longer runs may hold it
+            self._loop = loop
         async with self._reading:
             if self.source is None:
                 self.source = await self._store.find(self.status.id)

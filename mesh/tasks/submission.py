@@ -127,17 +127,17 @@ def prepare(
         id=id,
     )
     if not is_checked_later:
-        check_arguments(given, submission)
+        check_arguments(given, arguments, submission)
     return submission, returns
 
 
-def check_arguments(task: str | Callable[..., Any], submission: Submission) -> None:
-    """Raise ``UnfitValue`` if ``task`` is the function that will run, and does not take the arguments."""
+def check_arguments(task: str | Callable[..., Any], arguments: Any, submission: Submission) -> None:
+    """Raise ``UnfitValue`` if ``task`` is the function that will run, and would not receive ``arguments``."""
     _, function = getattr(task, "task", (None, None))
     if function is not None and (function.version or "") == submission.version:
         try:
-            function.parameters.read(values.decode(submission.stored), None)
-        except ArgumentsRefused as wrong:
+            values.check_arguments(arguments, submission.stored, function.parameters)
+        except (ArgumentsRefused, values.ValueUnfit) as wrong:
             raise UnfitValue(f"the arguments of the task {submission.name!r}", str(wrong)) from None
 
 

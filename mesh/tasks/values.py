@@ -13,7 +13,7 @@ import inspect
 import ipaddress
 import math
 import re
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -26,10 +26,12 @@ from uuid import UUID
 
 import msgspec
 
+from mesh.agents.parameters import Parameters
 from mesh.agents.values.conversion import Mismatch
 from mesh.agents.values.converter import converter_of
+from mesh.agents.values.defaults import Keys, Made, is_equal, made_parts, with_parts
 from mesh.agents.values.differences import Difference, differences
-from mesh.agents.values.fields import TYPES_CACHED, fields_of, has_default_factory
+from mesh.agents.values.fields import TYPES_CACHED, fields_of
 from mesh.agents.values.hints import annotations_of, resolved, type_name
 from mesh.agents.values.plain import SCALARS, is_same, plain
 from mesh.agents.values.schema import FIELDS, KEYS, LAX, LIMITS
@@ -74,32 +76,68 @@ def encode(value: Any, wanted: Any = Any) -> bytes:
     built = decode(raw, wanted)
     converter = converter_of(wanted)
     if converter.can_lose:
-        try:
-            found = [*differences(value, built, converter.union_members)]
-            loss = next((each for each in found if each.dropped or each.is_changed), None)
-        except Exception as error:
-            raise _unfit(f"the value cannot be compared with its stored form ({_summary(error)})") from error
-        if loss is not None:
-            raise _explain_loss(loss)
-        if any(map(_has_made_defaults, found)):
-            return with_defaults(raw, partial(decode, wanted=wanted))
-    return raw
+        _refuse_losses(differences(value, built, converter.union_members))
+    return _completed(raw, built, partial(decode, wanted=wanted)) if converter.has_factories else raw
+
+
+def check_arguments(arguments: Any, raw: bytes, parameters: Parameters) -> None:
+    """Raise ``ArgumentsRefused`` or ``ValueUnfit`` unless the function receives ``arguments``, which are stored as
+    ``raw``, as they are."""
+    _refuse_losses([*parameters.changes(arguments, decode(raw))])
+
+
+def _refuse_losses(found: Iterable[Difference]) -> None:
+    try:
+        loss = next((each for each in found if each.dropped or each.is_changed), None)
+    except Exception as error:
+        raise _unfit(f"the value cannot be compared with its stored form ({_summary(error)})") from error
+    if loss is not None:
+        raise _explain_loss(loss)
 
 
 def with_defaults(raw: bytes, build: Callable[[bytes], Any]) -> bytes:
     """``raw`` with the fields that a ``default_factory`` adds when ``build`` decodes it, so that each run gets the same
-    id or time. It is ``raw`` itself if there are none, or if they cannot be stored. Raises what ``build`` raises."""
-    built = build(raw)
-    with suppress(Exception):
-        if type(built) not in SCALARS and any(map(_has_made_defaults, differences(_unpack(raw), built))):
-            filled = _encoded(built)
-            if is_same(plain(build(filled)), plain(built)):
-                return filled
-    return raw
+    id or time. All other fields stay as they were given. It is ``raw`` itself if there is nothing to add.
+
+    Raises what ``build`` raises, and ``ValueUnfit`` for such a field that cannot be stored and differs each time.
+    """
+    return _completed(raw, build(raw), build)
 
 
-def _has_made_defaults(difference: Difference) -> bool:
-    return difference.filled > 0 and has_default_factory(difference.cls)
+def _completed(raw: bytes, built: Any, build: Callable[[bytes], Any]) -> bytes:
+    if type(built) in SCALARS or not (made := dict(made_parts(given := _unpack(raw), built))):
+        return raw
+
+    def stored(parts: dict[Keys, Made], may_change: bool = False) -> bytes | None:
+        """``raw`` with ``parts``, if they are read again as they are."""
+        with suppress(Exception):  # serializers and validators of the application raise anything
+            filled = _encoded(with_parts(_unpack(raw), parts))
+            back = dict(made_parts(given, build(filled)))
+            if all(is_equal(it, back[at]) or (may_change and _is_scalar(it.value)) for at, it in parts.items()):
+                return raw if filled == raw else filled
+        return None
+
+    if (filled := stored(made)) is not None:
+        return filled
+    again = dict(made_parts(given, build(raw)))
+    by_field: dict[Any, dict[Keys, Made]] = {}
+    for keys, each in made.items():
+        by_field.setdefault(each.field, {})[keys] = each
+    filled, chosen = raw, dict[Keys, Made]()
+    for parts in by_field.values():
+        varies = not all(is_equal(each, again.get(keys)) for keys, each in parts.items())
+        # A validator may change a new id or time when it is read, since it does that in each run.
+        if stored(parts, may_change=varies) and (more := stored(chosen | parts, may_change=True)):
+            filled, chosen = more, chosen | parts
+        elif varies:
+            path = "".join(f".{key}" if isinstance(key, str) else f"[{key!r}]" for key in next(iter(parts)))
+            reason = "what a `default_factory` made cannot be stored and read again, and would differ in each run"
+            raise _unfit(reason, path, "give the field a value, or make it in a step")
+    return filled
+
+
+def _is_scalar(value: Any) -> bool:
+    return type(plain(value)) in SCALARS
 
 
 def _is_as_wanted(value: Any, wanted: Any) -> bool:
@@ -172,6 +210,9 @@ def _explain_loss(loss: Difference) -> ValueUnfit:
     old, new = type(loss.given).__name__, loss.cls.__name__
     if loss.dropped:
         return _unfit(f"the field `{loss.dropped[0]}` would be lost", loss.path, "declare it, or leave it out")
+    if isinstance(loss.given, str | bytearray) and loss.cls in {str, bytes, bytearray} - {type(loss.given)}:
+        reason = f"a `{old}` would come back as `{new}`, by way of base64"
+        return _unfit(reason, loss.path, "convert it with `encode()` or `decode()`")
     if fields_of(loss.given) is not None or (type(loss.given) not in SCALARS and type(loss.given) is not loss.cls):
         remedy = f"annotate it as `{old}`, or as a union whose members have different fields"
         return _unfit(f"a `{old}` would come back as `{new}`", loss.path, remedy)

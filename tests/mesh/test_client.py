@@ -309,7 +309,7 @@ async def job(ctx: TaskContext, x: int, asks: bool = False) -> int:
     return await ctx.ask("x?") if asks else x
 """
 FORKS = """
-import asyncio, os, sys
+import asyncio, os, sys, time
 from concurrent.futures import ThreadPoolExecutor
 from gossamer import Client
 
@@ -328,7 +328,15 @@ def work():
         assert [*pool.map(in_a_thread, range(3))] == [0, 2, 4]
     assert [asyncio.run(in_a_loop(x)) for x in (1, 2)] == [1, 2] and early.result() == 7
 
+asking = used.submit("job", {"x": 0, "asks": True})
+while not asking.question:
+    time.sleep(0.01)
 if (child := os.fork()) == 0:
+    used.task(asking.id).answer(5)
+    deadline = time.monotonic() + 60
+    while asking.state != "completed":
+        assert time.monotonic() < deadline, "a handle follows its task also after a fork"
+        time.sleep(0.01)
     work()
     sys.exit()
 assert os.waitpid(child, 0)[1] == 0

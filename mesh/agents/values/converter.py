@@ -8,7 +8,7 @@ from typing import Any, get_args
 
 from mesh.agents.values.conversion import Mismatch, build
 from mesh.agents.values.custom import is_registered
-from mesh.agents.values.fields import TYPES_CACHED
+from mesh.agents.values.fields import TYPES_CACHED, factories_of
 from mesh.agents.values.forms import COLLECTIONS, MAPPINGS, forms_of
 from mesh.agents.values.plain import SCALARS
 from mesh.agents.values.schema import SchemaWriter
@@ -32,6 +32,8 @@ class Converter:
         self.union_members = tuple(members - {None, *SCALARS, *COLLECTIONS, *MAPPINGS})
         structures = {each for each in self.forms if each.kind in ("structure", "model")}
         self.has_nested_structures = bool(structures - {self.root})
+        self.has_factories = any(factories_of(each.cls) for each in structures)
+        self.has_unchecked = any(each.kind in ("any", "unknown") for each in self.forms)
         has_registered = any(each.kind == "custom" and is_registered(each.cls) for each in self.forms)
         self.can_lose = bool(structures or self.union_members or has_registered)
 

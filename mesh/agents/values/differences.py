@@ -24,21 +24,30 @@ class Difference(NamedTuple):
 
 
 def differences(
-    given: Any, built: Any, union_members: tuple[type, ...] = (), path: str = "", is_field: bool = False
+    given: Any,
+    built: Any,
+    union_members: tuple[type, ...] = (),
+    path: str = "",
+    is_field: bool = False,
+    is_exact: bool = False,
 ) -> Iterator[Difference]:
     """Where ``built``, which was converted from the plain form of ``given``, differs from it.
 
     It is no difference that a value takes the type of its annotation, or stays plain where it has none.
     ``is_field``: both are fields of objects of one class, so their values have to be equal too.
+    ``is_exact``: it is a difference that a text was read as base64, or that a bytearray became such a text.
     """
     cls = type(built)
     if given is built:
+        return
+    if is_exact and _is_recoded(given, built):
+        yield Difference(path, given, cls, is_changed=True)
         return
     if is_registered(cls) and is_registered(type(given)):
         if type(given) is not cls or (is_field and _is_changed(given, built)):
             yield Difference(path, given, cls, is_changed=True)
         return
-    is_complete = type(given) is dict and given and given.keys() == keys_of(cls).keys()
+    is_complete = not is_exact and type(given) is dict and given and given.keys() == keys_of(cls).keys()
     if is_complete and SCALARS.issuperset(map(type, given.values())):  # the usual case, which has to be fast
         return
     old, new = fields_of(given), fields_of(built)
@@ -81,8 +90,14 @@ def differences(
     elif is_field and _is_changed(given, built):
         yield Difference(path, given, cls, is_changed=True)
     for step, one, other in pairs:
-        if type(one) not in SCALARS or (is_field and one != other):
-            yield from differences(one, other, union_members, path + step, is_field)
+        if type(one) not in SCALARS or (is_field and one != other) or (is_exact and type(one) is not type(other)):
+            yield from differences(one, other, union_members, path + step, is_field, is_exact)
+
+
+def _is_recoded(given: Any, built: Any) -> bool:
+    if isinstance(given, str) and isinstance(built, bytes | bytearray):
+        return built != given.encode()  # as pydantic reads a text
+    return isinstance(given, bytearray) and isinstance(built, str)
 
 
 def _items(given: Any, built: Any, fields: dict[str, Any] | None) -> list[tuple[str, Any, Any]]:
@@ -92,13 +107,19 @@ def _items(given: Any, built: Any, fields: dict[str, Any] | None) -> list[tuple[
             return [("", given, built.root)]
         built = list(fields.values())
         given = list(given)[len(keys_of(type(built))) - len(built) :] if len(given) > len(built) else given
-    elif not isinstance(built, list | tuple | set | frozenset) or SCALARS.issuperset(map(type, built)):
+    elif not isinstance(built, list | tuple | set | frozenset) or _are_same_scalars(given, built):
         return []
     elif isinstance(built, set | frozenset):
         if not isinstance(given, set | frozenset):
             return []
         given, built = (sorted(items, key=lambda each: repr(plain(each))) for items in (given, built))
     return [(f"[{at}]", one, other) for at, (one, other) in enumerate(zip(given, built, strict=False))]
+
+
+def _are_same_scalars(given: Any, built: Any) -> bool:
+    """Whether both have only scalars, and no text can have become bytes."""
+    old, new = {*map(type, given)}, {*map(type, built)}
+    return SCALARS.issuperset(old | new) and not (str in old and bytes in new)
 
 
 def _origin(cls: type) -> type:

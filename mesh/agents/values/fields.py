@@ -6,6 +6,7 @@ import dataclasses
 import ipaddress
 import sys
 from collections.abc import Callable
+from enum import Enum
 from functools import lru_cache
 from pathlib import PurePath
 from typing import Any, TypeVar
@@ -40,16 +41,30 @@ def has_fields(cls: type) -> bool:
 
 
 @cached
-def has_default_factory(cls: type) -> bool:
-    """Whether a default of ``cls`` is made by a function, other than that of an empty collection."""
-    if issubclass(cls, msgspec.Struct):
-        factories = [getattr(each, "factory", None) for each in cls.__struct_defaults__]
-    elif hasattr(cls, "__attrs_attrs__"):
-        factories = [getattr(each.default, "factory", None) for each in cls.__attrs_attrs__]
+def factories_of(cls: type) -> dict[str, Any]:
+    """The functions that make the defaults of ``cls``, by attribute name, except those of empty collections."""
+    if issubclass(cls, msgspec.Struct) or hasattr(cls, "__attrs_attrs__"):
+        found = {name: getattr(each, "factory", None) for name, each in _declared_defaults(cls).items()}
     else:
-        fields = dataclasses.fields(cls) if dataclasses.is_dataclass(cls) else model_fields(cls).values()
-        factories = [each.default_factory for each in fields]
-    return any(callable(each) and each not in (list, dict, set, frozenset, tuple) for each in factories)
+        fields = {it.name: it for it in dataclasses.fields(cls)} if dataclasses.is_dataclass(cls) else model_fields(cls)
+        found = {name: each.default_factory for name, each in fields.items()}
+    return {name: it for name, it in found.items() if callable(it) and it not in (list, dict, set, frozenset, tuple)}
+
+
+def _declared_defaults(cls: Any) -> dict[str, Any]:
+    """The default of each field as its library has it, which may be a marker for none, or for a factory."""
+    if issubclass(cls, msgspec.Struct):
+        return dict(zip(reversed(cls.__struct_fields__), reversed(cls.__struct_defaults__), strict=False))
+    if dataclasses.is_dataclass(cls):
+        return {each.name: each.default for each in dataclasses.fields(cls)}
+    return {each.name: each.default for each in getattr(cls, "__attrs_attrs__", ())}
+
+
+def constant_defaults(cls: Any) -> dict[str, Any]:
+    """The defaults of a dataclass, a struct or an attrs class that are texts, numbers, booleans or members of enums."""
+    optional = optional_fields(cls)
+    defaults = _declared_defaults(cls).items()
+    return {name: it for name, it in defaults if name in optional and isinstance(it, str | int | float | Enum)}
 
 
 @cached

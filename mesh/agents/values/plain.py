@@ -2,33 +2,66 @@
 
 from __future__ import annotations
 
+import gc
 from types import NoneType
 from typing import Any
 
 import msgspec
 
 from mesh.agents.values.custom import REGISTERED, CustomType, custom_type, is_registered
-from mesh.agents.values.fields import is_text
+from mesh.agents.values.fields import fields_of, is_text
 
 SCALARS = frozenset({NoneType, bool, int, float, str, bytes})
+_PLAIN = SCALARS | {dict, list, tuple}
 
 
 def plain(value: Any) -> Any:
     """``value`` as plain values: dataclasses and models become dicts of their fields. Raises ``TypeError``."""
     if type(value) in SCALARS:
         return value
-    return msgspec.to_builtins(value, builtin_types=(bytes,), enc_hook=_simpler)
+    simple = msgspec.to_builtins(value, builtin_types=(bytes,), enc_hook=_simpler)
+    level = [value]
+    while _PLAIN.issuperset(map(type, level)):
+        if not (level := gc.get_referents(*level)):  # the keys and items of all containers, at the speed of C
+            return simple
+    _check_keys(value)
+    return simple
+
+
+def _check_keys(value: Any) -> Any:
+    """``value``, unless two keys of a dict in it have the same plain form. ``_simpler`` checks what it converts."""
+    parts: Any = ()
+    if isinstance(value, dict):
+        parts = value.values()
+        if not SCALARS.issuperset(map(type, value)):
+            seen: dict[Any, Any] = {}
+            for key in value:
+                (simple,) = msgspec.to_builtins({key: None}, builtin_types=(bytes,), enc_hook=_simpler)
+                if (first := seen.setdefault(simple, key)) is not key:
+                    raise TypeError(
+                        f"the keys {first!r:.80} and {key!r:.80} would become one key: use keys of one type, "
+                        "or a list of pairs"
+                    )
+    elif isinstance(value, list | tuple):
+        parts = value
+    elif not hasattr(value, "model_dump") and (fields := fields_of(value)):
+        hides_private = hasattr(value, "__attrs_attrs__")  # as msgspec stores them
+        parts = [each for name, each in fields.items() if not (hides_private and name.startswith("_"))]
+    for each in parts:
+        if type(each) not in SCALARS:
+            _check_keys(each)
+    return value
 
 
 def _simpler(value: Any) -> Any:
     """msgspec asks for types that it does not know."""
     cls = type(value)
     if (custom := custom_type(cls)) is not None:
-        return _encode_registered(custom, value) if is_registered(cls) else custom.encode(value)
+        return _check_keys(_encode_registered(custom, value)) if is_registered(cls) else custom.encode(value)
     if hasattr(value, "get_secret_value"):
         raise TypeError(f"a `{cls.__name__}` would be sent in clear text: use `get_secret_value()` to allow that")
     if hasattr(value, "model_dump") and not isinstance(value, type):
-        return value.model_dump()
+        return _check_keys(value.model_dump())
     if is_text(cls):
         return str(value)
     raise TypeError(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import sys
 from collections import abc
@@ -15,7 +16,7 @@ from typing import Any, get_origin
 
 import msgspec
 
-from mesh.agents.values.fields import TEXT_TYPES, is_model, keys_of, model_fields
+from mesh.agents.values.fields import TEXT_TYPES, constant_defaults, is_model, keys_of, model_fields
 from mesh.agents.values.forms import Form, forms_of
 from mesh.agents.values.hints import type_name
 from mesh.agents.values.plain import plain
@@ -52,7 +53,7 @@ class SchemaWriter:
         if form.is_native and not self._for_answers and not any(map(_is_flag, form.below())):
             with suppress(TypeError, KeyError):  # some versions convert types that they cannot describe
                 found = self._from_msgspec(form.annotation)
-                self._add_time_formats(form, found, set())
+                self._add_omitted(form, found, set())
                 return found
         if form not in self._names and (form.kind == "structure" or form in self._open):
             name = self._names[form] = self._free_name(re.sub(r"\W", "_", type_name(form.annotation)))
@@ -106,6 +107,10 @@ class SchemaWriter:
                 return _array(parts, len(parts))
         if form.is_positional:
             return _array(parts, sum(each.is_required or each.name is None for each in form.fields))
+        defaults = constant_defaults(form.cls)
+        for at, field in enumerate(form.fields):
+            if field.name in defaults:
+                parts[at] = parts[at] | _default(defaults[field.name])
         return {
             "title": type_name(get_origin(form.annotation) or form.annotation),
             "type": "object",
@@ -146,8 +151,9 @@ class SchemaWriter:
             self._defs[name] = filled(self._defs[name])
         return dict(filled(top))
 
-    def _add_time_formats(self, form: Form, schema: Any, seen: set[tuple[Form, int]]) -> None:
-        """msgspec describes a time that may lack a zone as any text. Callers need to know that it is a time."""
+    def _add_omitted(self, form: Form, schema: Any, seen: set[tuple[Form, int]]) -> None:
+        """msgspec describes a time that may lack a zone as any text. Callers need to know that it is a time.
+        Nor does it state that the keys of a dict are numbers."""
         if not isinstance(schema, dict) or (form, id(schema)) in seen:
             return
         seen.add((form, id(schema)))
@@ -162,6 +168,10 @@ class SchemaWriter:
             schema["format"] = _TIME_FORMATS[form.cls]
         elif form.kind in ("list", "dict"):
             below = [(form.parts[-1], schema.get("items" if form.kind == "list" else "additionalProperties"))]
+            if form.kind == "dict" and schema.get("type") == "object" and not self._for_results:
+                keys = form.parts[0]
+                if keys.cls in (int, float) or (keys.choices and all(isinstance(it, int) for it in keys.choices)):
+                    schema["propertyNames"] = self._body(keys)
         elif form.kind == "tuple" or (form.kind == "structure" and form.is_positional):
             below = [*zip(form.parts, schema.get("prefixItems", ()), strict=False)]
         elif form.kind == "structure" and schema.get("properties", {}).keys() == {each.key for each in form.fields}:
@@ -169,7 +179,7 @@ class SchemaWriter:
             if not tag or schema["properties"][tag].get("enum") == [form.config("tag")]:
                 below = [(each.form, schema["properties"][each.key]) for each in form.fields]
         for part, described in below:
-            self._add_time_formats(part, described, seen)
+            self._add_omitted(part, described, seen)
 
     def _custom(self, cls: Any) -> dict[str, Any]:
         if not is_model(cls):
@@ -211,6 +221,15 @@ class SchemaWriter:
 def _is_flag(form: Form) -> bool:
     """msgspec and pydantic list the members of a ``Flag``, and leave out their combinations."""
     return form.kind == "choice" and form.cls is not None and issubclass(form.cls, Flag)
+
+
+def _default(value: Any) -> dict[str, Any]:
+    """The keyword "default", if JSON and MessagePack both have that value."""
+    with suppress(TypeError, ValueError, OverflowError):
+        msgspec.msgpack.encode(simple := plain(value))
+        if type(simple) in (str, int, bool) or (type(simple) is float and math.isfinite(simple)):
+            return {"default": simple}
+    return {}
 
 
 def _references(part: Any) -> list[str]:

@@ -33,7 +33,8 @@ def order(
     zip: str, n: int = 0, rush: bool = False, weight: float = 0.0, note: str | None = "", tags: list[str] | None = None,
     sizes: list[int] | None = None, size: Literal["small", "large", 3] = "small", options: Options | None = None,
     price: Decimal | None = None, day: date | None = None, photo: bytes = b"", either: int | str = 0, other: Any = 0,
-    counts: dict[str, int] | None = None,
+    counts: dict[str, int] | None = None, names: dict[int, str] | None = None, pair: tuple[str, int] | None = None,
+    many: list[Options] | None = None,
 ) -> None: ...  # fmt: skip
 def report(topic: str) -> None: ...
 def square(n: int) -> None: ...
@@ -67,7 +68,8 @@ def test_values_arrive_as_they_were_typed(zip: str, n: int, rush: bool, weight: 
         ('options={"language": "fr"}', Options("fr")), ("price=1.10", Decimal("1.10")),
         ("day=2026-01-31", date(2026, 1, 31)), ("photo=abcd", b"abcd"), ("either=12", 12), ("either=012", "012"),
         ("other=3", 3), ("other=01234", "01234"), ("other=1.10", "1.10"), ("other=yes", "yes"), ("other=[1]", [1]),
-        ("other=[urgent] tea", "[urgent] tea"), ("counts.a=1", {"a": 1}),
+        ("other=[urgent] tea", "[urgent] tea"), ("counts.a=1", {"a": 1}), ("counts.1=1", {"1": 1}),
+        ("names.1=x", {1: "x"}), ('names={"-1": "x"}', {-1: "x"}),
     ],
 )  # fmt: skip
 def test_the_schema_decides_the_type(word: str, value: Any) -> None:
@@ -100,6 +102,33 @@ def test_a_mistake_is_named(function: Any, words: list[str], error: str) -> None
 )
 def test_a_text_for_the_only_parameter_stays_a_text(text: str) -> None:
     assert received(report, text) == {"topic": text}
+
+
+@pytest.mark.parametrize(
+    ("words", "value"),
+    [
+        (["options.max-pages=2", 'options={"language": "fr"}'], Options("fr", 2)),
+        (['options={"language": "fr"}', "options.max-pages=2"], Options("fr", 2)),
+        (["pair=1", "pair=2"], ("1", 2)),
+    ],
+)
+def test_each_pair_counts(words: list[str], value: Any) -> None:
+    assert [*received(order, "zip=1", *words).values()] == ["1", value]
+    with pytest.raises(Misused, match="takes one value"):
+        read(configure, "max-pages=1", "max_pages=2")
+
+
+@pytest.mark.parametrize(
+    ("function", "words", "place"),
+    [
+        (order, ["zip=1", 'options={"langauge": "fr"}'], "options"),
+        (order, ['{"zip": "1", "many": [{}, {"langauge": "fr"}]}'], "many[1]"),
+        (configure, ['{"options": {"langauge": "fr"}}'], "options"),
+    ],
+)
+def test_a_nested_unknown_field_causes_a_warning(function: Any, words: list[str], place: str) -> None:
+    ((text, remedy),) = read(function, *words).warnings
+    assert text == f"{place} has no field 'langauge'" and "did you mean 'language'" in remedy
 
 
 def test_json_is_sent_as_it_is_and_a_wrong_field_causes_a_warning() -> None:

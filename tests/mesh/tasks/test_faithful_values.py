@@ -1,0 +1,225 @@
+"""A value arrives as it was sent and is the same in each run, or it is refused."""
+
+import dataclasses
+from datetime import date
+from enum import Enum
+from functools import partial
+from itertools import count
+from typing import Any
+from uuid import UUID
+
+import msgspec
+import pydantic
+import pytest
+from pydantic import Field, Json, SecretStr
+from typing_extensions import TypedDict
+
+from mesh import TaskContext
+from mesh.agents.parameters import ArgumentsRefused, Parameters
+from mesh.tasks import values
+from sim import World
+from tests.mesh.tasks.test_same_path import OneNode
+
+numbers = count(1)
+
+
+def new_id() -> int:
+    return next(numbers)
+
+
+class Order(pydantic.BaseModel):
+    n: int = 0
+    id: int = Field(default_factory=new_id)
+
+
+class Cents(Order):
+    @pydantic.field_validator("n")
+    @classmethod
+    def in_cents(cls, n: int) -> int:
+        return n * 100
+
+
+class Secret(Order):
+    token: SecretStr = Field(default_factory=lambda: SecretStr("the same"))
+
+
+class Excluded(Order):
+    note: str = Field("", exclude=True)
+
+
+class WithJson(Order):
+    data: Json[list[int]]
+
+
+class Aliased(pydantic.BaseModel):
+    order_id: int = Field(default_factory=new_id, alias="orderId")
+    user_id: int = Field(alias="userId")
+
+
+class Nested(pydantic.BaseModel):
+    secret: Secret = Field(default_factory=Secret)
+    cents: dict[int, Cents] = {}
+
+
+class Constant(Cents):
+    n: int = Field(default_factory=lambda: 5)
+
+
+@dataclasses.dataclass(frozen=True)
+class Frozen:
+    id: int = dataclasses.field(default_factory=new_id)
+
+
+class Row(msgspec.Struct, array_like=True):
+    n: int
+    id: int = msgspec.field(default_factory=new_id)
+
+
+class Renamed(msgspec.Struct, rename="camel"):
+    order_id: int = msgspec.field(default_factory=new_id)
+
+
+@pytest.mark.parametrize(
+    ("wanted", "given", "shown"),
+    [
+        (Cents, {"n": 1}, "n=100,"), (Secret, {"token": "t"}, "***"), (Secret, {}, "***"),
+        (Excluded, {"note": "x"}, "note='x'"), (WithJson, {"data": "[1]"}, "data=[1]"),
+        (Aliased, {"userId": 7}, "user_id=7"), (Nested, {"cents": {1: {"n": 2}}}, "n=200,"), (Constant, {}, "n=5,"),
+        (frozenset[Frozen], [{}], "id="), (list[Row], [[1]], "n=1,"), (Renamed | None, {}, "order_id="),
+    ],
+)  # fmt: skip
+def test_only_what_a_factory_made_is_added(wanted: Any, given: Any, shown: str) -> None:
+    build = partial(values.decode, wanted=wanted)
+    for raw in (values.with_defaults(values.encode(given), build), values.encode(given, wanted)):
+        assert build(raw) == build(raw) and shown in repr(build(raw))
+        assert values.with_defaults(raw, build) is raw
+
+
+def test_a_new_value_that_cannot_be_stored_is_refused() -> None:
+    class Token(pydantic.BaseModel):
+        token: SecretStr = Field(default_factory=lambda: SecretStr(str(new_id())))
+
+    with pytest.raises(values.ValueUnfit, match=r"would differ in each run - at `\$\[0\].token`"):
+        values.encode([{}], list[Token])
+
+
+def test_a_replay_has_the_ids_of_an_argument_and_an_answer(world: World) -> None:
+    seen = []
+
+    async def job(ctx: TaskContext, order: Secret) -> None:
+        seen.append((order, await ctx.ask("Which?", returns=Cents)))
+        await ctx.sleep(20.0)
+
+    one = OneNode(world, job, {"token": "t"})
+    world.run_for(1.0)
+    world.run(one.task.answer({"n": 1}))
+    world.run_for(1.0)
+    one.restart()
+    one.result()
+    assert len(seen) == 2 and seen[0] == seen[1] and seen[0][1].n == 100
+
+
+@dataclasses.dataclass
+class Cat:
+    name: str = ""
+
+
+@dataclasses.dataclass
+class Dog:
+    name: str = ""
+
+
+@dataclasses.dataclass
+class File:
+    content: bytes
+
+
+class Keys(TypedDict):
+    a: int
+
+
+def parameters_of(**hints: Any) -> Parameters:
+    def one(x): ...
+    def two(x, y=0): ...
+
+    function = two if "y" in hints else one
+    function.__annotations__ = hints
+    return Parameters(function)
+
+
+def check(arguments: Any, **hints: Any) -> None:
+    values.check_arguments(arguments, values.encode(arguments), parameters_of(**hints))
+
+
+DAY = date(2026, 1, 2)
+
+
+@pytest.mark.parametrize(
+    ("wanted", "value"),
+    [
+        (Cat, {"nmae": "x"}), (Cat, Dog()), (Keys, {"a": 1, "b": 2}), (str | date, DAY), (bytes, "abcd"),
+        (str, bytearray(b"a")), (File, {"content": "abcd"}),
+    ],
+)  # fmt: skip
+def test_an_argument_that_would_arrive_changed_is_refused(wanted: Any, value: Any) -> None:
+    for call in (
+        partial(check, value, x=wanted),
+        partial(check, {"x": value}, x=wanted),
+        partial(check, {"x": value}, x=wanted, y=Any),
+        partial(check, [value], x=list[wanted]),
+        partial(check, {"x": {"key": value}}, x=dict[str, wanted] | None),
+    ):
+        with pytest.raises(values.ValueUnfit, match="would"):
+            call()
+
+
+@pytest.mark.parametrize(
+    ("wanted", "value"),
+    [
+        (Cat, {}), (Cat, Cat("x")), (Cents, {"n": 1}), (date, "2026-01-02"), (float, 1), (bytes, bytearray(b"a")),
+        (Any, bytearray(b"a")), (Any, Cat()), (Any, DAY), (list[int], (1, 2)), (set[date], {DAY}), (int | None, None),
+    ],
+)  # fmt: skip
+def test_an_argument_may_take_the_type_of_its_annotation(wanted: Any, value: Any) -> None:
+    check({"x": value}, x=wanted)
+    check({"x": value, "y": "text"}, x=wanted, y=str | date)
+
+
+@pytest.mark.parametrize(
+    ("wanted", "value", "text"),
+    [
+        (int | None, None, "write {'x': None}"),
+        (Cat | Dog, Dog(), "fits both `Cat` and `Dog`"),
+        (Cat | None, Cat(), "by name"),
+    ],
+)
+def test_a_value_that_was_read_as_all_arguments_gets_a_remedy(wanted: Any, value: Any, text: str) -> None:
+    with pytest.raises(ArgumentsRefused, match=text):
+        check(value, x=wanted)
+
+
+class Size(Enum):
+    SMALL = "small"
+
+
+class Box(pydantic.BaseModel):
+    content: Any
+
+
+@pytest.mark.parametrize("key", [UUID(int=1), DAY, Size.SMALL, (1, DAY)])
+@pytest.mark.parametrize("wrap", [lambda it: it, lambda it: [{"a": (it,)}], Cat, lambda it: Box(content=it)])
+def test_keys_that_would_become_one_are_refused(key: Any, wrap: Any) -> None:
+    (stored,) = values.decode(values.encode({key: 1}))
+    values.encode(wrap({key: 1, "other": 2}))
+    with pytest.raises(values.ValueUnfit, match="would become one key"):
+        values.encode(wrap({key: 1, stored: 2}))
+
+
+@pytest.mark.parametrize("define", [dataclasses.make_dataclass, msgspec.defstruct])
+def test_the_schema_of_an_answer_has_the_defaults(define: Any) -> None:
+    fields = [("a", int), ("b", bool, False), ("c", Size, Size.SMALL), ("d", float, float("nan")), ("e", int, 1 << 70)]
+    properties = values.answer_schema(define("Form", fields))["properties"]
+    assert {name: each["default"] for name, each in properties.items() if "default" in each} == {
+        "b": False,
+        "c": "small",
+    }
