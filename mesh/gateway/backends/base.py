@@ -25,14 +25,14 @@ class NoEndpoint(MeshError):
         self.name, self.why = name, why
 
 
-class NotAMessage(TypeError):
+class NotAMessage(MeshError, TypeError):
     """The value is not a string, a ``Part``, a dict, or a list of those. Nothing was sent."""
 
     def __init__(self, value: object) -> None:
         super().__init__(f"a message is text, a Part, a dict of data, or a list of those, not {type(value).__name__}")
 
 
-class NotSupported(ValueError):
+class NotSupported(MeshError, ValueError):
     """The agent does not support ``option``. Nothing was sent."""
 
     def __init__(self, option: str, supported: Sequence[str]) -> None:
