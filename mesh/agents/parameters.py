@@ -6,12 +6,13 @@ import inspect
 from collections import abc
 from collections.abc import Callable, Iterator, Mapping
 from types import NoneType
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
 import msgspec
 from msgspec import UNSET
 
 from mesh.agents.call import Call
+from mesh.agents.values.constraints import is_pydantic_field
 from mesh.agents.values.conversion import Mismatch
 from mesh.agents.values.converter import Converter, converter_of, schema_of
 from mesh.agents.values.differences import Difference, differences
@@ -38,19 +39,27 @@ class Parameters:
     that cannot be called by name.
     """
 
-    __slots__ = ("_call", "_fields", "_is_custom", "_names", "_single", "_types", "_wrapper", "result", "schema")
+    __slots__ = (
+        "_call", "_defaults", "_fields", "_is_custom", "_names", "_single", "_types", "_wrapper", "result", "schema",
+    )  # fmt: skip
 
     def __init__(self, function: Callable[..., Any], given: type = Call) -> None:
         hints = _hints(function)
         self._call: str | None = None
+        self._defaults: dict[str, Any] = {}  # the results of `pydantic.Field()` that stand for a default
         fields: list[tuple[str, Any] | tuple[str, Any, Any]] = []
         for name, each in inspect.signature(function).parameters.items():
             if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD, each.POSITIONAL_ONLY):
                 raise TypeError(f"{function!r} takes {each}: callers send arguments by name, so write each one out")
             wanted = hints.get(name, Any)
+            is_required = each.default is each.empty
+            if is_pydantic_field(each.default):
+                wanted, is_required = Annotated[wanted, each.default], each.default.is_required()
+                if not is_required:
+                    self._defaults[name] = _constant_default(function, name, each.default)
             if isinstance(wanted, type) and issubclass(wanted, given):
                 self._call = name
-            elif each.default is each.empty:
+            elif is_required:
                 fields.append((name, wanted))
             else:
                 fields.append((name, wanted | msgspec.UnsetType if wanted is not Any else Any, UNSET))
@@ -108,6 +117,9 @@ class Parameters:
             given = {self._names[0]: found}
         else:
             given = {name: value for name in self._names if (value := getattr(found, name)) is not UNSET}
+        for name, field in self._defaults.items():
+            if name not in given:
+                given[name] = field.get_default(call_default_factory=True)
         if self._call is not None:
             given[self._call] = call
         return given
@@ -164,6 +176,13 @@ def _hints(function: Callable[..., Any]) -> dict[str, Any]:
         raise TypeError(
             f"an annotation of {function!r} is not known: {wrong}; define or import the type where the module begins"
         ) from None
+
+
+def _constant_default(function: Callable[..., Any], name: str, field: Any) -> Any:
+    """``field``, unless its default differs from call to call: a task would get another one in each run."""
+    if field.default_factory is not None and field.default_factory() != field.default_factory():
+        raise TypeError(f"the default of {name!r} in {function!r} differs each time: make it a field of a model")
+    return field
 
 
 def _refuse_subclasses(arguments: Any, found: Any) -> None:

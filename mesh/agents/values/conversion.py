@@ -37,39 +37,44 @@ class Mismatch(ValueError):
 def build(form: Form, value: Any, memo: _Memo, step: str = "") -> Any:
     """``value`` as the type of ``form``. ``step`` leads from its container to it."""
     try:
-        if form.kind in ("any", "unknown"):
-            return value
-        if form.is_native:
-            return msgspec.convert(value, form.annotation, dec_hook=_build_custom)
-        match form.kind:
-            case "union":
-                return _build_union(form, value, memo)
-            case "structure":
-                return _build_structure(form, value, memo)
-            case "model" | "text":
-                return _build_custom(form.cls, value)
-            case "custom":
-                return _decode(form, build(form.parts[0], value, memo))
-            case "leaf":
-                return msgspec.convert(value, form.constrained(form.cls))
-            case "choice":
-                for choice in form.choices:
-                    if is_same(plain(choice), value):
-                        return choice
-                raise Mismatch(f"Invalid enum value {value!r:.100}")
-            case "dict":
-                keys, values = form.parts
-                pairs = msgspec.convert(value, form.constrained(dict)).items()
-                return form.cls({build(keys, k, memo): build(values, v, memo, f"[{k!r}]") for k, v in pairs})
-        items = msgspec.convert(value, form.constrained(list))
-        parts = form.parts if form.kind == "tuple" else form.parts * len(items)
-        if len(parts) != len(items):
-            raise Mismatch(f"Expected `array` of length {len(parts)}, got {len(items)}")
-        return form.cls([build(parts[at], item, memo, f"[{at}]") for at, item in enumerate(items)])
+        built = _typed(form, value, memo)
+        return built if form.constraints is None else form.constraints.checked(built)
     except Mismatch as wrong:
         raise Mismatch(wrong.text, step + wrong.path) from None
     except (ValueError, TypeError, msgspec.ValidationError) as wrong:
         raise Mismatch(str(wrong), step) from None
+
+
+def _typed(form: Form, value: Any, memo: _Memo) -> Any:
+    if form.kind in ("any", "unknown"):
+        return value
+    if form.is_native:
+        return msgspec.convert(value, form.annotation, dec_hook=_build_custom)
+    match form.kind:
+        case "union":
+            return _build_union(form, value, memo)
+        case "structure":
+            return _build_structure(form, value, memo)
+        case "model" | "text":
+            return _build_custom(form.cls, value)
+        case "custom":
+            return _decode(form, build(form.parts[0], value, memo))
+        case "leaf":
+            return msgspec.convert(value, form.constrained(form.cls))
+        case "choice":
+            for choice in form.choices:
+                if is_same(plain(choice), value):
+                    return choice
+            raise Mismatch(f"Invalid enum value {value!r:.100}")
+        case "dict":
+            keys, values = form.parts
+            pairs = msgspec.convert(value, form.constrained(dict)).items()
+            return form.cls({build(keys, k, memo): build(values, v, memo, f"[{k!r}]") for k, v in pairs})
+    items = msgspec.convert(value, form.constrained(list))
+    parts = form.parts if form.kind == "tuple" else form.parts * len(items)
+    if len(parts) != len(items):
+        raise Mismatch(f"Expected `array` of length {len(parts)}, got {len(items)}")
+    return form.cls([build(parts[at], item, memo, f"[{at}]") for at, item in enumerate(items)])
 
 
 def _build_custom(cls: Any, value: Any) -> Any:

@@ -25,6 +25,7 @@ from typing import (
 
 import msgspec
 
+from mesh.agents.values.constraints import Constraints, constraints_of
 from mesh.agents.values.custom import CustomType, custom_type
 from mesh.agents.values.fields import (
     has_fields,
@@ -61,7 +62,8 @@ class Form:
     """An annotation, taken apart one level.
 
     ``cls``: the class of its values. ``parts``: the forms of its items, of its keys and values, or of its options.
-    ``metas``: its constraints. The kind "any" is unchecked on purpose, "unknown" because it cannot be checked.
+    ``metas`` and ``constraints``: those of msgspec and of pydantic. The kind "any" is unchecked on purpose, "unknown"
+    because it cannot be checked.
     """
 
     kind: Literal[
@@ -76,6 +78,7 @@ class Form:
         self.parts: list[Form] = []
         self.fields: list[Field] = []
         self.metas: tuple[msgspec.Meta, ...] = ()
+        self.constraints: Constraints | None = None
         self.choices: tuple[Any, ...] = ()
         self.is_foreign = False  # msgspec would take it for a class of the application
 
@@ -89,7 +92,7 @@ class Form:
     @cached_property
     def is_native(self) -> bool:
         """Whether msgspec converts all of it, with the help of ``build_custom``."""
-        if any(each.is_foreign or each.kind == "unknown" for each in self.below()):
+        if any(each.is_foreign or each.constraints or each.kind == "unknown" for each in self.below()):
             return False
         return _is_supported(self.annotation)
 
@@ -124,6 +127,7 @@ class _Parser:
 
     def __init__(self) -> None:
         self._forms: dict[Any, Form] = {}
+        self._models_open = 0  # a model applies the constraints of its fields itself
 
     def parse(self, annotation: Any) -> list[Form]:
         self._form(annotation)
@@ -131,11 +135,11 @@ class _Parser:
 
     def _form(self, annotation: Any) -> Form:
         try:
-            key = (annotation, repr(annotation))
+            key = (annotation, repr(annotation), self._models_open > 0 and "Annotated" in repr(annotation))
             if key in self._forms:
                 return self._forms[key]
         except TypeError:
-            key = (id(annotation), "")
+            key = (id(annotation), "", False)
         form = self._forms[key] = Form(annotation)  # before its parts, which may refer to it
         self._classify(form, annotation)
         if form.kind == "structure":
@@ -147,6 +151,8 @@ class _Parser:
         cls, arguments = get_origin(annotation) or annotation, get_args(annotation)
         if cls is Annotated:
             form.metas = (*(each for each in arguments[1:] if isinstance(each, msgspec.Meta)), *form.metas)
+            if not self._models_open:
+                form.constraints = form.constraints or constraints_of(arguments[0], arguments[1:])
             self._classify(form, arguments[0])
         elif cls in (Final, Required, NotRequired) or getattr(cls, "_name", None) == "ReadOnly":
             self._classify(form, (*arguments, Any)[0])
@@ -192,7 +198,9 @@ class _Parser:
         elif is_model(cls):
             form.kind = "model"
             fields = model_fields(cls).items()  # no `parts`: a model converts its fields itself
+            self._models_open += 1
             form.fields = [Field(name, name, self._form(each.annotation), each.is_required()) for name, each in fields]
+            self._models_open -= 1
         elif has_fields(cls):
             form.kind, form.fields = "structure", list(self._fields(annotation, cls))
             form.cls = dict if is_typed_dict(cls) else cls

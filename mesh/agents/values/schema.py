@@ -64,6 +64,8 @@ class SchemaWriter:
             self._open.remove(form)
             for meta in form.metas:
                 found |= {key: text for key in ("title", "description") if (text := getattr(meta, key))}
+            if form.constraints is not None and not self._for_results:  # a validator may have changed a result
+                found = found | form.constraints.keywords()
             if form not in self._names:
                 return found
             self._defs[self._names[form]] = found

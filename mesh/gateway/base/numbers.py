@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Container, Sequence
+from contextlib import suppress
 from typing import Any
+
+import msgspec
 
 from mesh.base.loggers import escaping_logger
 from mesh.gateway.base.schemas import Schema, is_untyped, options_of
@@ -49,7 +52,8 @@ def with_integers(value: Any, schema: Schema | None, doubtful: Container[float] 
             case str() if _DIGITS.fullmatch(value) and abs(int(value)) > SAFE_MAX:
                 return int(value) if _kinds(options) & {"integer", "string"} == {"integer"} else value
             case dict():
-                return {key: read(each, _field(options, key, root), f"{path}.{key}") for key, each in value.items()}
+                found = {key: read(each, _field(options, key, root), f"{path}.{key}") for key, each in value.items()}
+                return _with_number_keys(found, options, root)
             case list():
                 is_tuple, items = any("prefixItems" in each for each in options), _item(options, 0, root)
                 return [
@@ -74,6 +78,17 @@ def _kinds(options: Sequence[Schema]) -> set[str]:
         else:
             found.update(("integer", "number", "string", "array", "object"))
     return found
+
+
+def _with_number_keys(value: dict[Any, Any], options: Sequence[Schema], root: Schema) -> dict[Any, Any]:
+    """``value`` with numbers as keys, if no text is accepted there. In JSON each key is a text."""
+    objects = [each for each in options if "object" in _kinds([each])]
+    kinds = _kinds([option for each in objects for option in options_of(each.get("propertyNames", True), root)])
+    if kinds and kinds <= {"integer", "number"}:
+        with suppress(msgspec.ValidationError):  # the function's own check names the key
+            found = msgspec.convert(value, dict[int, Any] if kinds == {"integer"} else dict[float, Any], str_keys=True)
+            return found if len(found) == len(value) else value
+    return value
 
 
 def _field(options: Sequence[Schema], key: Any, root: Schema) -> list[Schema]:

@@ -55,6 +55,7 @@ def relay(text: str = "", parts: list[Part] | None = None, dry_run: bool = False
 def search(words: str = "", lang: str = "en") -> None: ...
 def say(lang: str = "en", text: str = "") -> None: ...
 def buy(line: Line) -> None: ...
+def name(rows: dict[int, str], others: dict[str, str] | None = None) -> None: ...
 
 
 def called(function: Any, parts: list[Any]) -> dict[str, Any]:
@@ -104,6 +105,7 @@ def from_json(sent: list[Any]) -> list[Any]:
         (purge, [{"where": {"ids": [-ID]}}], {"where": {"ids": [-float(ID)]}}),
         (purge, [{"where": {"id": str(ID), "mass": 6e24}}], {"where": {"id": str(ID), "mass": 6e24}}),
         (relay, [{"id": ID}], {"parts": [Part(data={"id": float(ID)})]}),
+        (name, [{"rows": {"-1": "a"}, "others": {"1": "b"}}], {"rows": {-1: "a"}, "others": {"1": "b"}}),
         (scale, [{"x": 1e18}], {"x": 1e18}),
     ],
 )

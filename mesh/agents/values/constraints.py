@@ -1,0 +1,58 @@
+"""Applies what pydantic puts into ``Annotated`` outside of a model: ``Field(le=10)``, ``PositiveInt``, validators."""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import cached_property
+from importlib import import_module
+from importlib.util import find_spec
+from typing import Annotated, Any
+
+_KEYWORDS = frozenset({
+    "description", "examples", "exclusiveMaximum", "exclusiveMinimum", "maxItems", "maxLength", "maximum", "minItems",
+    "minLength", "minimum", "multipleOf", "pattern",
+})  # fmt: skip
+
+
+def is_pydantic_field(value: Any) -> bool:
+    """Whether it is the result of ``pydantic.Field()``."""
+    return any((cls.__module__, cls.__name__) == ("pydantic.fields", "FieldInfo") for cls in type(value).__mro__)
+
+
+def constraints_of(base: Any, metadata: Iterable[Any]) -> Constraints | None:
+    """The constraints of ``Annotated[base, *metadata]``, if it has any that pydantic knows."""
+    found = [each for each in metadata if type(each).__module__.split(".")[0] in ("pydantic", "annotated_types")]
+    return Constraints(base, found) if found and find_spec("pydantic") else None
+
+
+class Constraints:
+    """Checks a value that has its type already."""
+
+    def __init__(self, base: Any, metadata: list[Any]) -> None:
+        self._base, self._metadata = base, metadata
+
+    @cached_property
+    def _adapter(self) -> Any:
+        pydantic = import_module("pydantic")
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")  # it warns of a field's default, which is the function's business
+            with suppress(pydantic.PydanticUserError):  # a class that it does not know
+                return pydantic.TypeAdapter(Annotated[(self._base, *self._metadata)])
+            return pydantic.TypeAdapter(Annotated[(Any, *self._metadata)])
+
+    def checked(self, value: Any) -> Any:
+        """``value`` as the validators return it. Raises ``ValueError``."""
+        try:
+            return self._adapter.validate_python(value)
+        except import_module("pydantic").ValidationError as wrong:
+            raise ValueError("; ".join(each["msg"] for each in wrong.errors()[:3])) from None
+
+    def keywords(self) -> dict[str, Any]:
+        """What they add to a JSON schema. Lengths of bytes are left out, since JSON has them in base64."""
+        with suppress(import_module("pydantic").PydanticUserError):
+            schema = self._adapter.json_schema()
+            options = [each for each in (*schema.get("anyOf", ()), schema) if each.get("format") != "binary"]
+            return {key: value for each in options for key, value in each.items() if key in _KEYWORDS}
+        return {}
