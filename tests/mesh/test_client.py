@@ -27,7 +27,7 @@ from tests.mesh.cli.conftest import nodes  # noqa: F401
 from tests.mesh.cli.nodes import Nodes, read_until, until
 from tests.mesh.tasks.support import SECRET, start
 
-NEVER_SENT = MeshUnreachable, gossamer.NoEndpoint
+NEVER_SENT = MeshUnreachable, gossamer.NoEndpoint, gossamer.NotAMessage, gossamer.NotSupported
 
 
 @dataclass

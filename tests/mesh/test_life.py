@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import os
 import shutil
 import socket
 import subprocess
 import sys
 import threading
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -79,6 +80,14 @@ async def _each_call(node: Node, held: dict[str, Any]) -> dict[str, str]:
     return raised
 
 
+@pytest.fixture
+def collected() -> Iterator[None]:
+    """The tasks of a closed loop are logged when they are collected. That must not happen in another test."""
+    yield
+    gc.collect()
+
+
+@pytest.mark.usefixtures("collected")
 @pytest.mark.parametrize("is_closed", [False, True])
 def test_another_loop_is_turned_away_from_each_call(is_closed: bool, tmp_path: Path) -> None:
     """With a loop for each test and a node for all of them, `flush`, `stop` and durable messages waited for ever, and

@@ -107,6 +107,8 @@ async def test_other_errors_come_out_as_they_are(error: BaseException) -> None:
 
 @pytest.mark.parametrize("end", [fail, fail_later])
 async def test_a_cancelled_call_reports_the_end_of_its_thread_and_logs_nothing(end, caplog) -> None:
+    gc.collect()  # what earlier tests left may be logged now
+    caplog.clear()
     gate, started = threading.Event(), asyncio.Queue()
     task = asyncio.create_task(threads.call(lambda: gate.wait() and end(KeyError()), (), {}, started.put_nowait))
     ended = await started.get()
