@@ -25,7 +25,7 @@ from mesh.agents.wire import FULL, INVALID, OK, SENT, Answer, Ask, as_body, hand
 from mesh.base.errors import AnotherThread, MeshError
 from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
-from mesh.messaging.content.received import Request
+from mesh.messaging.content.received import Declined, Request
 from mesh.transport.identity import NodeId
 
 READY_EVERY_S = 5.0  # how often an agent is asked whether it is ready
@@ -128,16 +128,16 @@ class Runner:
             return f"{function.name!r} has as many calls as it takes"
         return None
 
-    async def _answer(self, function: Function, request: Request[Any]) -> list[Any]:
+    async def _answer(self, function: Function, request: Request[Any]) -> list[Any] | Declined:
         if (refusal := await self._refusal(function, request)) is not None:
-            return as_body(Answer(FULL, refusal, self.running))
+            return Declined(as_body(Answer(FULL, refusal, self.running)))
         self._begin(function)
         thread_ends: list[asyncio.Future[None]] = []
         try:
             try:
                 ask, call, given = await self._read(function, request)
             except ArgumentsRefused as wrong:
-                return as_body(Answer(INVALID, str(wrong), self.running))
+                return Declined(as_body(Answer(INVALID, str(wrong), self.running)))
             value, is_parts = marked(await threads.call(function.call, (), given, thread_ends.append))
             saved = [plain(call.saved)] if call.is_new else None
             answer = as_body(Answer(OK, value, self.running, saved, is_parts))
@@ -147,9 +147,7 @@ class Runner:
             await send_result(self._node, request.sender, ask.transfer, value)
             return as_body(Answer(SENT, None, self.running, saved, is_parts))
         except NotRun as refused:
-            if request.key:  # a refusal would be stored as the answer
-                raise
-            return as_body(Answer(FULL, str(refused), self.running))
+            return Declined(as_body(Answer(FULL, str(refused), self.running)))
         finally:
             if thread_ends and not thread_ends[0].done():  # the caller gave up, and the thread still uses the slot
                 thread_ends[0].add_done_callback(lambda _: self._end(function))

@@ -38,7 +38,7 @@ from mesh.messaging.content.failures import (
 )
 from mesh.messaging.content.handler import Handler, OutOfTime
 from mesh.messaging.content.metadata import NOTHING, Context, read_about
-from mesh.messaging.content.received import Message, Request
+from mesh.messaging.content.received import Declined, Message, Request
 from mesh.messaging.content.shares import Shares
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.protocol.reasons import DropReason
@@ -54,6 +54,7 @@ STREAMED = 512 << 10  # … a streamed body counted as its window and one item m
 CALLED_OFF_MAX = 4096  # questions called off that did not come yet, or were over: the oldest are forgotten
 PARTLY_MAX = 1024  # senders whose letter some handlers took, and others did not; the oldest are forgotten
 NONE = b"\xc0"  # None as MessagePack
+DECLINED = "declined"  # marks a reply under a key that is not stored; it is sent without this mark
 
 
 class Handlers:
@@ -288,6 +289,8 @@ class Handlers:
             reply = await self._ask(peer, message, handler, context)
             if reply is not None and not reply.error:
                 reply = await self._kept(slot, reply)
+            elif reply is not None and reply.error == DECLINED:
+                reply = Reply(reply.number, "", reply.body)
         finally:
             waiting = self.once.end(slot)
         for asker, number in waiting:
@@ -325,6 +328,8 @@ class Handlers:
             request = Request(body, peer, deadline, context)
             with self._registry.hooks.handling("request", message.name, request):
                 answer = await handler.run(request, limit if context.key else min(limit, budget))
+            if isinstance(answer, Declined):
+                return Reply(number, DECLINED if context.key else "", encode_body(answer.answer))
             return Reply(number, "", encode_body(answer))
         except OutOfTime as late:
             return None if limit >= budget and not context.key else Reply(number, FAILED, encode_value(str(late)))

@@ -58,3 +58,10 @@ handling: ContextVar[Message[Any] | Request[Any] | None] = ContextVar("gossamer.
 
 at_work: ContextVar[asyncio.Task[Any] | None] = ContextVar("gossamer.at_work", default=None)
 """The task in which the running handler runs, also in the tasks that it makes."""
+
+
+@dataclass(frozen=True, slots=True)
+class Declined:
+    """What a handler returns if it has done nothing. The caller gets ``answer``, which is not stored under a key."""
+
+    answer: Any
