@@ -214,7 +214,7 @@ class Agent:
             if inspect.isgeneratorfunction(function):
                 raise TypeError(f"{function!r} is a generator; one that streams is async: write `async def`")
             parameters = Parameters(function)
-            listed = offer and offer.described(function, parameters)
+            listed = offer and offer.described(function, parameters, takes_call=parameters.takes_call)
             self.functions[name] = Function(name, function, parameters, timeout_s, limit, listed)
             return function
 

@@ -78,6 +78,11 @@ class Parameters:
         self._wrapper = self._names[0] if own and self._names[0] not in own else None
 
     @property
+    def takes_call(self) -> bool:
+        """Whether the function has a parameter that the node supplies."""
+        return self._call is not None
+
+    @property
     def has_structures(self) -> bool:
         """Whether an argument may be a dataclass or a model, or contain one."""
         return self._single or self._fields.has_nested_structures

@@ -40,6 +40,8 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     is kept; 0 means the default. ``card`` is the A2A card that it brought along, as protobuf. ``title`` and
     ``hints`` are what an imported tool reports of itself, such as ``{"destructive": True}``. ``order`` has the
     names of its parameters as they are declared, unless that is the alphabetical order in which the directory has them.
+    ``takes_call``: it has a parameter annotated ``Call``, so it may save a value for a conversation.
+    ``is_imported``: a server outside of the mesh has named its parameters.
     """
 
     name: Word
@@ -55,14 +57,16 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     title: Annotated[str, Meta(max_length=TITLE_CHARS_MAX)] = ""
     hints: dict[str, bool] = msgspec.field(default_factory=dict)
     order: tuple[str, ...] = ()
+    takes_call: bool = False
+    is_imported: bool = False
 
-    def described(self, function: Callable[..., Any], parameters: Any) -> Capability:
+    def described(self, function: Callable[..., Any], parameters: Any, *, takes_call: bool = False) -> Capability:
         """Return a copy with the description and schemas of ``function``."""
         names = [*parameters.schema.get("properties", ())]
         return msgspec.structs.replace(
             self, streams=inspect.isasyncgenfunction(function), arguments=parameters.schema, result=parameters.result,
             description=(inspect.getdoc(function) or "")[:DESCRIPTION_CHARS_MAX],
-            order=() if names == sorted(names) else tuple(names),
+            order=() if names == sorted(names) else tuple(names), takes_call=takes_call,
         )  # fmt: skip
 
 

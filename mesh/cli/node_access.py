@@ -43,19 +43,21 @@ class ControlAccess:
 
     async def offers(self) -> dict[str, Offer]:
         found = await self._ask("agents", namespace=self._namespace)
-        active = (each for each in found if not each["stale"] and each["state"] == "active")
-        agents = [each for each in active if self._agent in ("", each["name"])]
+        named = (each for each in found if self._agent in ("", each["name"]))
+        active = [each for each in named if not each["stale"] and each["state"] == "active"]
+        ready = {each["name"] for each in active if each["ready"]}
+        agents = [each for each in active if each["ready"] or each["name"] not in ready]  # as in ``NodeAccess``
         return all_offers(_described(agents, "capabilities"), _described(agents, "tasks"))
 
-    async def call(self, name: str, arguments: Any) -> Marked:
-        fields = {"capability": name, "timeout": CALL_S, **self._fields(arguments)}
+    async def call(self, offer: Offer, arguments: Any) -> Marked:
+        fields = {"capability": offer.name, "timeout": CALL_S, **self._fields(offer, arguments)}
         try:
             return Marked(*await self._ask("marked-call", **fields))
         except UnknownRequest:  # a node of 457a18f
             return Marked(await self._ask("call", **fields), None)
 
-    async def stream(self, name: str, arguments: Any) -> AsyncGenerator[Marked, None]:
-        fields = {"capability": name, **self._fields(arguments)}
+    async def stream(self, offer: Offer, arguments: Any) -> AsyncGenerator[Marked, None]:
+        fields = {"capability": offer.name, **self._fields(offer, arguments)}
         try:
             async with aclosing(self._stream("marked-call-stream", **fields)) as items:
                 async for item in items:
@@ -65,12 +67,13 @@ class ControlAccess:
                 async for item in items:
                     yield Marked(item, None)
 
-    async def submit(self, name: str, arguments: Any) -> str:
+    async def submit(self, offer: Offer, arguments: Any) -> str:
         do = "task-submit-2" if self._agent else "task-submit"
-        return str((await self._ask(do, name=name, **self._fields(arguments)))["id"])
+        return str((await self._ask(do, name=offer.name, **self._fields(offer, arguments)))["id"])
 
-    def _fields(self, arguments: Any) -> dict[str, Any]:
-        return {"arguments": arguments, "namespace": self._namespace, "agent": self._agent or None}
+    def _fields(self, offer: Offer, arguments: Any) -> dict[str, Any]:
+        where = {"namespace": self._namespace, "agent": self._agent or None}
+        return {"arguments": arguments, "version": offer.only_version, **where}
 
     async def events(self, id: str, after: int = 0) -> AsyncGenerator[Event, None]:
         async with aclosing(self._stream("task-watch", id=id, after=after)) as events:

@@ -28,6 +28,7 @@ from mesh.gateway.a2a.handler import Handler
 from mesh.gateway.a2a.push import Push
 from mesh.gateway.a2a.push_targets import PushTargets
 from mesh.gateway.a2a.request_info import TARGET, VERSION, ContextBuilder, RequestInfo, Target, version_of
+from mesh.gateway.a2a.sdk_repairs import is_legacy_message_stream, prepare, with_final
 from mesh.gateway.a2a.tasks import Tasks
 from mesh.gateway.base.mesh_access import Offer
 from mesh.gateway.http.callers import Caller
@@ -154,7 +155,7 @@ def _watched(route: Any) -> Any:
         return Mount(route.path, routes=[_watched(each) for each in route.routes])
 
     async def answer(request: Any) -> Any:
-        await request.body()
+        await prepare(request)
         answering, leaving = asyncio.create_task(route.endpoint(request)), asyncio.create_task(request.receive())
         try:
             await asyncio.wait((answering, leaving), return_when=asyncio.FIRST_COMPLETED)
@@ -165,6 +166,8 @@ def _watched(route: Any) -> Any:
         response = Response(status_code=499) if answering.cancelled() else answering.result()
         if isinstance(response, EventSourceResponse):
             response.ping_interval = PING_S
+            if is_legacy_message_stream(request):
+                response.body_iterator = with_final(response.body_iterator)
         return response
 
     return Route(route.path, answer, methods=route.methods)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import aclosing, asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from dataclasses import replace
 from typing import Any
@@ -15,9 +15,11 @@ from a2a.extensions.common import HTTP_EXTENSION_HEADER
 from a2a.server.request_handlers.grpc_handler import GrpcHandler, GrpcServerCallContextBuilder
 from a2a.types.a2a_pb2_grpc import add_A2AServiceServicer_to_server
 from a2a.utils.constants import VERSION_HEADER
+from a2a.utils.errors import InvalidParamsError
 from cryptography.x509 import load_pem_x509_certificate
 
 from mesh.gateway.a2a.request_info import LEGACY, VERSION, RequestInfo, without_patch
+from mesh.gateway.a2a.sdk_repairs import check_legacy_bytes
 from mesh.gateway.http.admission import Admission, Refused
 from mesh.gateway.http.callers import Caller
 from mesh.gateway.http.tls import CLIENT, Tls, name_in
@@ -106,6 +108,29 @@ class _ContextBuilder(GrpcServerCallContextBuilder):
         return replace(self._info(caller), is_legacy=self._is_legacy).context(_headers(context), extensions)
 
 
+class _LegacyHandler(CompatGrpcHandler):
+    """The SDK's service of A2A 0.3, with the repairs of ``sdk_repairs``."""
+
+    async def SendMessage(self, request: Any, context: Any) -> Any:
+        await self._check(request, context)
+        return await super().SendMessage(request, context)
+
+    async def SendStreamingMessage(self, request: Any, context: Any) -> AsyncIterator[Any]:
+        await self._check(request, context)
+        async with aclosing(super().SendStreamingMessage(request, context)) as events:
+            async for each in events:
+                if each.status_update.status.state == a2a_v0_3_pb2.TASK_STATE_INPUT_REQUIRED:
+                    each.status_update.final = True
+                yield each
+
+    async def _check(self, request: Any, context: Any) -> None:
+        try:
+            for part in request.request.content:
+                check_legacy_bytes(part.file.file_with_bytes)
+        except InvalidParamsError as wrong:
+            await self.abort_context(wrong, context)
+
+
 def _credentials(tls: Tls) -> Any:
     """Return credentials that use the current files of ``tls`` for each new connection."""
 
@@ -126,7 +151,7 @@ async def serving_grpc(
         options=[("grpc.max_receive_message_length", admission.limits.body_bytes_max), ("grpc.so_reuseport", 0)],
     )  # fmt: skip
     add_A2AServiceServicer_to_server(GrpcHandler(handler, _ContextBuilder(info)), server)
-    legacy = CompatGrpcHandler(handler, _ContextBuilder(info, is_legacy=True))
+    legacy = _LegacyHandler(handler, _ContextBuilder(info, is_legacy=True))
     a2a_v0_3_pb2_grpc.add_A2AServiceServicer_to_server(legacy, server)
     try:
         port = server.add_insecure_port(address) if tls is None else server.add_secure_port(address, _credentials(tls))

@@ -12,6 +12,7 @@ from a2a.utils.errors import InternalError, InvalidParamsError, UnsupportedOpera
 from a2a.utils.task import apply_history_length, validate_history_length
 
 from mesh.agents.conversation import Conversation
+from mesh.agents.results import Marked
 from mesh.core.node import CoreNode
 from mesh.gateway.a2a.conversations import Conversations
 from mesh.gateway.a2a.listing import listed
@@ -111,11 +112,10 @@ class Handler(RequestHandler):
         elif offer.streams:
             access, context_id = info_of(context).access, _context_id(params, context)
             arguments = arguments_for(offer, params, context, context_id)
-            async with self._turn(offer, context, context_id) as conversation:
-                items = access.stream(offer.name, arguments, conversation)
-                async with aclosing(self._streams.run(access.scope, context_id, items, offer.result)) as events:
-                    async for event in events:
-                        yield event
+            items = self._items(offer, arguments, context, context_id)
+            async with aclosing(self._streams.run(access.scope, context_id, items, offer.result)) as events:
+                async for event in events:
+                    yield event
         else:
             yield await self._call(offer, params, context)
 
@@ -129,17 +129,26 @@ class Handler(RequestHandler):
         info, context_id = info_of(context), _context_id(params, context)
         arguments = arguments_for(offer, params, context, context_id)
         with a2a_errors():
-            async with self._turn(offer, context, context_id) as conversation:
-                if offer.streams:
-                    async with aclosing(info.access.stream(offer.name, arguments, conversation)) as items:
-                        parts = _joined([with_parts(*item, offer.result) async for item in items])
-                else:
-                    answer = await info.access.call(offer.name, arguments, conversation)
-                    parts = to_reply(with_parts(*answer, offer.result))
+            if offer.streams:
+                async with aclosing(self._items(offer, arguments, context, context_id)) as items:
+                    parts = _joined([with_parts(*item, offer.result) async for item in items])
+            else:
+                async with self._turn(offer, context, context_id) as conversation:
+                    answer = await info.access.call(offer, arguments, conversation)
+                parts = to_reply(with_parts(*answer, offer.result))
         return Message(
             message_id=info.name_for("answer", params.message.message_id), context_id=context_id, role=Role.ROLE_AGENT,
             parts=[to_a2a(each) for each in parts],
         )  # fmt: skip
+
+    async def _items(self, offer: Offer, arguments: Any, context: Any, context_id: str) -> AsyncGenerator[Marked, None]:
+        """Yield the items of a capability. They end when the conversation has what the turn saves."""
+        async with (
+            self._turn(offer, context, context_id) as conversation,
+            aclosing(info_of(context).access.stream(offer, arguments, conversation)) as items,
+        ):
+            async for item in items:
+                yield item
 
     def _turn(self, offer: Offer, context: Any, context_id: str) -> AbstractAsyncContextManager[Conversation]:
         info = info_of(context)

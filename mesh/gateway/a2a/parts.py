@@ -15,15 +15,15 @@ from typing import Any
 
 import msgpack
 from a2a.types import Part as A2APart
+from a2a.utils.errors import InvalidParamsError
 from google.protobuf.json_format import ParseDict
 from google.protobuf.struct_pb2 import Struct, Value
 
 from mesh.gateway.base.numbers import SAFE_MAX, may_be_rounded
-from mesh.gateway.base.values import to_json
+from mesh.gateway.base.values import NOTHING, to_json
 from mesh.messaging.content.part import Part
 
 EXACT = "gossamer.exact"  # data and metadata as MessagePack
-NOTHING = "gossamer.null"  # data that is null: a ``Part`` has none
 
 
 def to_a2a(part: Part) -> Any:
@@ -59,6 +59,16 @@ def from_a2a(part: Any) -> Part:
         return Part(text="", **fields)
     fields[kind] = data if kind == "data" else getattr(part, kind)
     return Part(**fields)
+
+
+def parts_of(message: Any) -> list[Part]:
+    """The parts of a client's message. Raises ``InvalidParamsError`` for one whose content the SDK has skipped."""
+    if any(each.WhichOneof("content") is None for each in message.parts):
+        raise InvalidParamsError(
+            'a part of the message has none of "text", "raw", "url" and "data". In A2A 1.0 a file is '
+            '{"raw": BASE64, "filename": NAME} or {"url": URL}; the key "file" belongs to A2A 0.3'
+        )
+    return [*map(from_a2a, message.parts)]
 
 
 def doubtful_in(parts: Iterable[Any]) -> set[float]:

@@ -16,12 +16,13 @@ from a2a.utils.constants import VERSION_HEADER
 from a2a.utils.errors import InternalError, InvalidParamsError, UnsupportedOperationError, VersionNotSupportedError
 
 from mesh.core.node import CoreNode
-from mesh.gateway.a2a.parts import doubtful_in, from_a2a
+from mesh.gateway.a2a.parts import doubtful_in, parts_of
 from mesh.gateway.a2a.raw import ENVELOPE, MESSAGE, envelope_of
+from mesh.gateway.a2a.sdk_repairs import check_request
 from mesh.gateway.base.external_functions import as_word
 from mesh.gateway.base.mesh_access import NodeAccess, NoSkill, Offer, the_one
 from mesh.gateway.base.numbers import Rounded, with_integers
-from mesh.gateway.base.values import NoParameter, to_arguments
+from mesh.gateway.base.values import NoParameter
 from mesh.gateway.http.callers import ANYONE, Caller
 from mesh.gateway.http.proxies import public_url
 from mesh.gateway.http.request_checks import CALLER
@@ -117,6 +118,7 @@ class ContextBuilder(ServerCallContextBuilder):
         scope, headers, version = request.scope, dict(request.headers), version_of(request)
         if version not in ("", VERSION, LEGACY):
             raise VersionNotSupportedError(f"A2A {version!r:.40} is not supported here; use {VERSION} or {LEGACY}")
+        check_request(request)
         if version:
             headers[VERSION_HEADER.lower()] = version  # the SDK looks only there
         is_legacy = version != VERSION
@@ -183,9 +185,8 @@ def arguments_for(offer: Offer, params: Any, context: Any, context_id: str) -> d
         if offer.card and not info_of(context).access.has_older_members(offer.name):
             arguments[ENVELOPE] = envelope_of(params, context)
         return arguments
-    also = {"message_id": message.message_id, "context_id": context_id}
     try:
-        given = to_arguments([from_a2a(each) for each in message.parts], offer.arguments, also)
+        given = offer.arguments_from(parts_of(message), message_id=message.message_id, context_id=context_id)
         return dict(with_integers(given, offer.arguments, doubtful_in(message.parts)))
     except (NoParameter, Rounded) as wrong:
         raise InvalidParamsError(str(wrong)) from None

@@ -20,7 +20,7 @@ from a2a.utils.errors import (
 from mesh.base.errors import BodyInvalid, MeshError, ValueRefused
 from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
-from mesh.gateway.a2a.parts import doubtful_in, from_a2a, from_value
+from mesh.gateway.a2a.parts import doubtful_in, from_value, parts_of
 from mesh.gateway.a2a.questions import next_question
 from mesh.gateway.a2a.raw import ENVELOPE, MESSAGE, envelope_of, packed, unpacked
 from mesh.gateway.a2a.request_info import RequestInfo, info_of
@@ -66,7 +66,7 @@ class Tasks:
             with a2a_errors():
                 try:
                     task = await info.access.create(
-                        offer.name, arguments, key=key, context=context_id, message=to_store(message)
+                        offer, arguments, key=key, context=context_id, message=to_store(message)
                     )
                 except KeyTaken as first:  # the same message with other headers
                     task = await info.access.task(first.task)
@@ -171,8 +171,8 @@ async def _answer(task: TaskHandle, params: Any, context: Any, by: str) -> Begin
     elif asked is next_question(status) and not is_mixed and not was_shown(task, asked.name):
         raise NotAsked(task.id, "the question that you have seen is closed. Get the task to see what it asks now")
     else:
-        parts = params.message.parts
-        value = with_integers(to_answer([*map(from_a2a, parts)], asked.returns), asked.returns, doubtful_in(parts))
+        given = to_answer(parts_of(params.message), asked.returns)
+        value = with_integers(given, asked.returns, doubtful_in(params.message.parts))
     await task.answer(value, by=by, question=asked.name)
     return lambda view: view.seq > before and not (view.takes_answer and view.question == asked.name)
 

@@ -212,7 +212,7 @@ class Imported:
     def _functions(self) -> dict[str, Function]:
         """Return the server's tools as functions. Raises ``TooManyTools``."""
         made, tools = (
-            Agent("tools"),
+            Agent("tools", type=self.agent.type),
             [each for each in self._tools if self._chosen is None or each.name in self._chosen],
         )
         words = as_words([self._prefix + each.name for each in tools])

@@ -14,7 +14,7 @@ from mesh.core.node import CoreNode
 from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, remember
 from mesh.gateway.backends.conversation_state import ConversationState
 from mesh.gateway.base.mesh_access import NodeAccess, Offer, is_answer, the_one, value_of
-from mesh.gateway.base.values import to_answer, to_arguments, to_parts, with_parts
+from mesh.gateway.base.values import to_answer, to_parts, with_parts
 from mesh.messaging.content.part import Part
 from mesh.tasks.errors import UnknownTask
 
@@ -64,10 +64,11 @@ class MeshBackend:
         if (asking := self._asking.pop(key, None)) is not None:
             return await self._answer(*asking, turn, key)
         offer = await self._offer(connection)
-        arguments = to_arguments(turn.parts, offer.arguments, {"context_id": turn.context})
+        arguments = offer.arguments_from(turn.parts, context_id=turn.context)
         if offer.is_task:
-            return await self._follow(await access.create(offer.name, arguments), turn, key, after=0)
+            return await self._follow(await access.create(offer, arguments), turn, key, after=0)
         options: dict[str, Any] = {"namespace": self._namespace, "agent": access.scope.agent, "returns": Marked}
+        options["version"] = offer.only_version
         if turn.context:
             options["conversation"] = conversation = self._conversations.get(key) or Conversation()
             remember(self._conversations, key, conversation)
@@ -146,4 +147,4 @@ def _forward(value: Any, on_part: Callable[[Part], None] | None) -> list[Part]:
 
 def _plain_answer(parts: tuple[Part, ...], returns: Any) -> Any:
     is_file = len(parts) == 1 and parts[0].text is None and parts[0].data is None
-    return parts[0] if is_file else to_answer(parts, returns)
+    return parts[0] if is_file and not returns else to_answer(parts, returns)

@@ -46,7 +46,7 @@ def add_function(
     offer = Capability(
         word, tags=tuple(each[:WORD_CHARS_MAX] for each in tags if each)[:64], idempotent=idempotent,
         description=description[:DESCRIPTION_CHARS_MAX], arguments=parameters.schema, result=parameters.result,
-        title=title, hints=dict(hints or {}),
+        title=title, hints=dict(hints or {}), takes_call=agent.type == "a2a", is_imported=True,
     )  # fmt: skip
     agent.functions[word] = Function(word, call, parameters, TIMEOUT_S, None, offer)
     return word

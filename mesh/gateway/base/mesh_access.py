@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Protocol, cast
@@ -17,7 +17,8 @@ from mesh.agents.results import Marked
 from mesh.core.node import CoreNode
 from mesh.gateway.base.schemas import Schema, any_result
 from mesh.gateway.base.task_owners import VIA, Origin, Scope, origin_in
-from mesh.gateway.base.values import is_raw, with_parts
+from mesh.gateway.base.values import is_raw, to_arguments, with_parts
+from mesh.messaging.content.part import Part
 from mesh.tasks.errors import UnknownTask
 from mesh.tasks.extension import TasksExtension
 
@@ -37,6 +38,7 @@ class Offer:
     """A capability or task, over all of its providers. ``arguments`` and ``result`` are JSON schemas.
 
     ``hidden`` are the agents that have a task with the name of this capability. Only a caller that names them gets it.
+    ``only_version`` is the version that a call has to name, because another one that is running takes other arguments.
     """
 
     name: str
@@ -53,6 +55,13 @@ class Offer:
     hidden: tuple[str, ...] = ()
     title: str = ""
     hints: dict[str, bool] = field(default_factory=dict)  # those on which all of its providers agree
+    only_version: str | None = None
+    takes_call: bool = False  # this and the next: see ``Capability``
+    is_imported: bool = False
+
+    def arguments_from(self, parts: Sequence[Part], **ids: str) -> dict[str, Any]:
+        """Convert a message with these ids to arguments. In an imported tool such names mean something else."""
+        return to_arguments(parts, self.arguments, {} if self.is_imported else ids)
 
 
 class Identity(Protocol):
@@ -101,13 +110,13 @@ class MeshAccess(Protocol):
     async def offers(self) -> dict[str, Offer]:
         """Return the capabilities and tasks that can be called now, by name."""
 
-    async def call(self, name: str, arguments: Any) -> Marked:
+    async def call(self, offer: Offer, arguments: Any) -> Marked:
         """Call a capability, and return its result."""
 
-    def stream(self, name: str, arguments: Any) -> AsyncGenerator[Marked, None]:
+    def stream(self, offer: Offer, arguments: Any) -> AsyncGenerator[Marked, None]:
         """Call a capability, and yield its items."""
 
-    async def submit(self, name: str, arguments: Any) -> str:
+    async def submit(self, offer: Offer, arguments: Any) -> str:
         """Submit a task, and return its id."""
 
     def events(self, id: str, after: int = 0) -> AsyncGenerator[Event, None]:
@@ -170,39 +179,44 @@ class NodeAccess:
         return not own or not own.isdisjoint(agent.callers)
 
     def _available(self) -> list[AgentRecord]:
-        return [each for each in self.agents() if not each.stale and each.state == "active"]
+        """A copy of an agent that is not ready counts only if no copy is: a new version may still warm up."""
+        active = [each for each in self.agents() if not each.stale and each.state == "active"]
+        ready = {each.name for each in active if each.ready}
+        return [each for each in active if each.ready or each.name not in ready]
 
-    async def call(self, name: str, arguments: Any, conversation: Conversation | None = None) -> Marked:
-        return cast(Marked, await self._call(name, arguments, timeout=CALL_S, conversation=conversation))
+    async def call(self, offer: Offer, arguments: Any, conversation: Conversation | None = None) -> Marked:
+        return cast(Marked, await self._call(offer, arguments, timeout=CALL_S, conversation=conversation))
 
     async def stream(
-        self, name: str, arguments: Any, conversation: Conversation | None = None
+        self, offer: Offer, arguments: Any, conversation: Conversation | None = None
     ) -> AsyncGenerator[Marked, None]:
-        async with aclosing(self._call(name, arguments, stream=True, conversation=conversation)) as items:
+        async with aclosing(self._call(offer, arguments, stream=True, conversation=conversation)) as items:
             async for item in items:
                 yield item
 
-    def _call(self, name: str, arguments: Any, **options: Any) -> Any:
+    def _call(self, offer: Offer, arguments: Any, **options: Any) -> Any:
         return AgentsExtension.of(self._node).call(
-            name, arguments, namespace=self.scope.namespace, agent=self.scope.agent or None, returns=Marked, **options
-        )
+            offer.name, arguments, version=offer.only_version, namespace=self.scope.namespace,
+            agent=self.scope.agent or None, returns=Marked, **options,
+        )  # fmt: skip
 
-    async def submit(self, name: str, arguments: Any) -> str:
-        return (await self.create(name, arguments)).id
+    async def submit(self, offer: Offer, arguments: Any) -> str:
+        return (await self.create(offer, arguments)).id
 
     async def create(
-        self, name: str, arguments: Any, *, key: str | None = None, context: str = "", message: bytes = b""
+        self, offer: Offer, arguments: Any, *, key: str | None = None, context: str = "", message: bytes = b""
     ) -> TaskHandle:
         """Submit a task, and record its owner. ``context`` and ``message`` are stored with it; see ``Origin``."""
-        scope, about = self.scope, None
+        scope, name, about = self.scope, offer.name, None
         if scope.caller is not None:
             result = self._offered_result(name)
             stored = result if len(msgspec.msgpack.encode(result)) <= SCHEMA_BYTES_MAX else None
             origin = Origin(scope.caller, scope.namespace, context, message, scope.agent, not scope.is_known, stored)
             about = msgspec.to_builtins(origin, builtin_types=(bytes,))
         return await self._engine.submit(
-            name, arguments, key=key, namespace=scope.namespace, about=about, by=scope.by, agent=self._agent_for(name)
-        )
+            name, arguments, key=key, namespace=scope.namespace, about=about, by=scope.by, agent=self._agent_for(name),
+            version=offer.only_version,
+        )  # fmt: skip
 
     async def result_schema(self, task: TaskHandle) -> dict[str, Any]:
         """Return the schema of a task's result, or an empty one if it is not known."""
@@ -286,14 +300,15 @@ def offers_of(described: Iterable[Described], *, is_task: bool = False) -> dict[
     Any of them may answer, so the schema of the result allows the type of each.
     """
     found: dict[str, Offer] = {}
-    results: dict[str, dict[tuple[str, str], Schema]] = {}  # copies of one agent may spell a schema differently
+    kinds: dict[str, dict[tuple[str, str], Capability]] = {}  # copies of one agent may spell a schema differently
     for agent, tags, each in described:
-        results.setdefault(each.name, {}).setdefault((agent, each.version), each.result)
+        kinds.setdefault(each.name, {}).setdefault((agent, each.version), each)
         known = found.get(each.name)
         if known is None or _order(known.version) < _order(each.version):
             offer = Offer(
                 each.name, each.version, each.description, (*tags, *each.tags), each.streams, is_task,
-                _in_order(each), each.result, card=each.card, title=each.title,
+                _in_order(each), each.result, card=each.card, title=each.title, takes_call=each.takes_call,
+                is_imported=each.is_imported,
             )  # fmt: skip
         else:
             offer = known
@@ -302,12 +317,23 @@ def offers_of(described: Iterable[Described], *, is_task: bool = False) -> dict[
         hints = dict(each.hints.items() & known.hints.items()) if known else each.hints
         agents = agents if agent in agents else (*agents, agent)
         found[each.name] = replace(offer, agents=agents, idempotent=idempotent, hints=hints)
-    for name, schemas in results.items():
-        first = next(iter(schemas.values()))
-        if any(each != first for each in schemas.values()):
-            distinct = {repr(each): each for each in schemas.values()}
+    for name, functions in kinds.items():
+        if _has_changed(found[name], functions):
+            found[name] = replace(found[name], only_version=found[name].version)
+        schemas = [each.result for each in functions.values()]
+        if any(each != schemas[0] for each in schemas):
+            distinct = {repr(each): each for each in schemas}
             found[name] = replace(found[name], result=any_result([distinct[key] for key in sorted(distinct)]))
     return dict(sorted(found.items()))
+
+
+def _has_changed(offer: Offer, functions: Mapping[tuple[str, str], Capability]) -> bool:
+    """Whether an agent with the offered version also runs one that is called differently. Keys: agent and version."""
+    return any(
+        (each.arguments, each.streams) != (offer.arguments, offer.streams)
+        for (agent, version), each in functions.items()
+        if version != offer.version and (agent, offer.version) in functions
+    )
 
 
 def _in_order(function: Capability) -> dict[str, Any]:

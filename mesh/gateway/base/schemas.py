@@ -54,6 +54,12 @@ def is_part(schema: Schema) -> bool:
     return schema.get("title") == Part.__name__ and {*schema.get("properties", ())} == {*Part.__struct_fields__}
 
 
+def is_bytes(schema: Any, root: Schema) -> bool:
+    """Whether a schema accepts bytes, and no text. JSON has both as strings."""
+    strings = [each for each in options_of(schema, root) if takes(each, "string", root)]
+    return bool(strings) and all(each.get("contentEncoding") == "base64" for each in strings)
+
+
 def is_untyped(schema: Schema) -> bool:
     return _CONSTRAINING.isdisjoint(schema)
 

@@ -17,7 +17,7 @@ import msgspec
 
 from mesh.agents.large_values import VALUE_BYTES_MAX, pack
 from mesh.agents.values.plain import plain
-from mesh.gateway.base.schemas import Schema, is_part, is_untyped, items_of, options_of, takes
+from mesh.gateway.base.schemas import Schema, is_bytes, is_part, is_untyped, items_of, options_of, takes
 from mesh.messaging.content.part import Part, is_parts
 from mesh.transport.errors import ValueRefused
 
@@ -25,6 +25,7 @@ REQUEST_BYTES_MAX = 2 * VALUE_BYTES_MAX  # holds the largest value as JSON, wher
 PART_FIELDS = frozenset(Part.__struct_fields__)
 RAW = "$a2a"  # the key of a value that carries an event of an ``AgentExecutor``
 DECLARED = "gossamer.result"  # in the metadata of a last part: its data is the declared result, and files came with it
+NOTHING = "gossamer.null"  # in the metadata of an empty text: it stands for data that is null, which a ``Part`` lacks
 TEXT, PARTS = "text", "parts"  # parameters of these names are meant for the content of a message
 SIMILAR = 0.8  # from this likeness on, a key counts as a misspelt name; "dryRun" and "dry_run" have 0.92
 KEYS_MAX = 100  # of a data part are compared in that way, which is slow
@@ -124,6 +125,11 @@ def parts_in(value: Any) -> list[Part]:
     return [Part(text=each) if isinstance(each, str) else each for each in items]
 
 
+def is_file(part: Part) -> bool:
+    """Whether a part is a file. A text is one if it has a file name."""
+    return part.raw is not None or part.url is not None or bool(part.filename)
+
+
 def as_parts(value: Any) -> list[Part] | None:
     """Read a value whose type is known to allow ``Part`` or a list of them. None if it is something else."""
     found = value if isinstance(value, list | tuple) else [value]
@@ -155,17 +161,39 @@ def to_arguments(parts: Sequence[Part], schema: Schema, also: Mapping[str, str])
 
 
 def to_answer(parts: Sequence[Part], returns: Any) -> Any:
-    """Convert parts to an answer: data unchanged, and text as text or as the type that the question expects."""
+    """Convert parts to an answer of the type that the question expects. ``returns`` is its schema, or None."""
+    if _is_null(parts):
+        return None
+    schema = returns if isinstance(returns, dict) else {}
+    if len(parts) == 1 and is_bytes(schema, schema) and (content := _bytes_of(parts[0])) is not None:
+        return content
+    value, options = _as_value(parts, schema), options_of(schema, schema)
+    has_other_types = any(not _takes_parts(each, schema) and each.get("type") != "null" for each in options)
+    if not _takes_parts(schema, schema) or (has_other_types and not any(map(is_file, parts))):
+        return value
+    found = as_parts(value) or list(parts)  # data may have the fields of parts
+    return found[0] if len(found) == 1 and any(map(is_part, options)) else found
+
+
+def _as_value(parts: Sequence[Part], schema: Schema) -> Any:
+    """Data unchanged, and text as text or, if the schema accepts none, as JSON."""
     if len(parts) == 1 and parts[0].data is not None:
         return parts[0].data
     if any(each.text is None for each in parts):
         return list(parts)
     text = "\n".join(each.text or "" for each in parts)
-    wanted = returns.get("type") if isinstance(returns, dict) else None
-    if wanted not in (None, "string"):
+    if not takes(schema, "string", schema):
         with suppress(ValueError):
             return json.loads(text)
     return text
+
+
+def _is_null(parts: Sequence[Part]) -> bool:
+    return len(parts) == 1 and parts[0].text == "" and bool(parts[0].metadata.get(NOTHING))
+
+
+def _bytes_of(part: Part) -> bytes | None:
+    return part.raw if part.text is None else part.text.encode()
 
 
 def _only_part(parts: Sequence[Part]) -> dict[str, Any]:
@@ -217,18 +245,28 @@ def _has_arguments(data: Mapping[Any, Any], own: list[str], schema: Schema) -> b
 def _assign(rest: list[Part], own: list[str], free: Mapping[str, Any], schema: Schema) -> dict[str, Any]:
     """Text goes with the files if it fits there, unless a parameter for text is required or comes first.
 
-    Nothing moves on to an optional parameter because the one before it was given by name.
+    Nothing moves on to an optional parameter because the one before it was given by name. A text with a file name is
+    a file, unless no parameter takes it as one, or a required parameter would have no text without it.
     """
     properties, required = schema.get("properties", {}), schema.get("required", ())
-    texts = [each.text for each in rest if each.text is not None]
-    others = [each for each in rest if each.text is None]
-    whole = _as_files(rest, free, schema)
-    for_text = [name for name in own if takes(properties[name], "string", schema)]
+    open_to_any = [name for name in free if name in (*required, own[0])]
+    takers = {name: each for name, each in free.items() if name in open_to_any or not is_bytes(each, schema)}
+    whole = _as_files(rest, takers, schema)
+    if _is_null(rest) and open_to_any and not any(_takes_parts(each, schema) for each in free.values()):
+        return {open_to_any[0]: None}
+    for_text = [
+        name for name in own if takes(properties[name], "string", schema) and not is_bytes(properties[name], schema)
+    ]
     meant = [name for name in for_text if name in required or name == TEXT] or for_text[:1]
     name = next((name for name in meant if name in free), None)
+    others = [each for each in rest if each.text is None or is_file(each)]
+    if _as_files(others, takers, schema) is None or (name in required and others == rest):
+        others = [each for each in rest if each.text is None]
+    apart = {*map(id, others)}
+    texts = [each.text for each in rest if each.text is not None and id(each) not in apart]
     if texts and name is not None:
         is_first = whole is None or name in required or min((name, *whole), key=[*free].index) == name
-        files = _as_files(others, {key: each for key, each in free.items() if key != name}, schema)
+        files = _as_files(others, {key: each for key, each in takers.items() if key != name}, schema)
         if is_first and files is not None:
             return {name: "\n".join(texts), **files}
     if whole is not None:
@@ -237,10 +275,10 @@ def _assign(rest: list[Part], own: list[str], free: Mapping[str, Any], schema: S
         if not properties or (len(free) < len(own) and not any(texts)):
             return {}  # any text calls a function without parameters, and an empty one beside data is ignored
         raise _refusal("the function has no parameter left for the text of the message", schema)
-    name, data = next(iter(free), None), others[0].data
+    name, data = next(iter(open_to_any), None), others[0].data
     is_object = isinstance(data, dict)
     is_alone = len(rest) == 1 and data is not None
-    if is_alone and name and name in (*required, own[0]) and (not is_object or takes(free[name], "object", schema)):
+    if is_alone and name and (not is_object or takes(free[name], "object", schema)):
         return {name: data}
     raise _refusal(_unknown_key(data, schema) if is_object else "the function takes no such message", schema)
 
@@ -260,11 +298,17 @@ def _takes_parts(wanted: Any, schema: Schema) -> bool:
 
 
 def _as_files(parts: list[Part], free: Mapping[str, Any], schema: Schema) -> dict[str, Any] | None:
-    """Give one part to each parameter of the type ``Part``, and the rest to a list. None if some are left over."""
+    """Give one part to each parameter of the type ``Part``, and the rest to a list, or else one to each for ``bytes``.
+
+    Returns None if some are left over.
+    """
     given: dict[str, Any] = {}
     for name, wanted in free.items():
         if parts and any(map(is_part, items_of(wanted, schema))):
             given[name], parts = parts, []
         elif parts and any(map(is_part, options_of(wanted, schema))):
             given[name], *parts = parts
+    for name, wanted in free.items():
+        if parts and name not in given and is_bytes(wanted, schema) and (content := _bytes_of(parts[0])) is not None:
+            given[name], parts = content, parts[1:]
     return None if parts else given

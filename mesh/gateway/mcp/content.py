@@ -15,7 +15,7 @@ from referencing import Registry
 from mesh.gateway.backends.base import describe
 from mesh.gateway.base.numbers import with_integers
 from mesh.gateway.base.schemas import Schema, as_field, for_clients, is_part, items_of, options_of
-from mesh.gateway.base.values import DECLARED, parts_in, to_json, to_parts
+from mesh.gateway.base.values import DECLARED, is_file, parts_in, to_json, to_parts
 from mesh.messaging.content.part import Part
 
 # A tool takes and returns an object, so any other value is wrapped in such a field.
@@ -101,6 +101,20 @@ def to_result(value: Any, result: Schema, streams: bool = False) -> types.CallTo
     return types.CallToolResult(content=content, structured_content=structured)
 
 
+def to_task_result(value: Any, result: Schema) -> types.CallToolResult:
+    """Convert the result of a task. Its tool has no output schema, since a call may return a question instead.
+
+    So wrapped data is marked in the metadata. A text or None is only content, since a node of release 457a18f that
+    imports the tool would return the wrapper in its place.
+    """
+    content = to_contents(value)
+    if value is None or isinstance(value, str) or parts_in(value) or output_schema(result, False) is None:
+        return types.CallToolResult(content=content)
+    if isinstance(data := to_json(value), dict) and not _is_wrapped(result, False):
+        return types.CallToolResult(content=content, structured_content=data)
+    return types.CallToolResult(content=content, structured_content={WRAPPED: data}, _meta={DECLARED: WRAPPED})
+
+
 def _misfit(value: Any, schema: Schema) -> str | None:
     with suppress(Exception):  # an imported server may have any schema; if it cannot be read, the client decides
         validator = validator_for(schema, Draft202012Validator)(schema, registry=Registry())  # which fetches nothing
@@ -131,10 +145,6 @@ def _label(part: Part) -> str:
     return as_text(part.data) if part.text is None else part.text
 
 
-def is_file(part: Part) -> bool:
-    return part.raw is not None or part.url is not None or bool(part.filename)
-
-
 def failure(text: str) -> types.CallToolResult:
     """A result that is marked as an error, which the model can read."""
     return types.CallToolResult(content=[types.TextContent(text=text)], is_error=True)
@@ -149,7 +159,7 @@ def reason(failed: Exception) -> str:
 def to_content(part: Part) -> Any:
     """A part as content of a message."""
     kind, _, _ = part.media_type.partition("/")
-    uri = str(part.metadata.get(URI, ""))
+    uri = str(part.metadata.get(URI, "")) or (part.filename and f"attachment:{part.filename}")
     if part.text is not None and uri:
         text = types.TextResourceContents(uri=uri, text=part.text, mime_type=part.media_type or None)
         return types.EmbeddedResource(resource=text)
@@ -161,8 +171,7 @@ def to_content(part: Part) -> Any:
             return types.ImageContent(data=data, mime_type=part.media_type)
         if kind == "audio":
             return types.AudioContent(data=data, mime_type=part.media_type)
-        where = uri or f"attachment:{part.filename or 'file'}"
-        held = types.BlobResourceContents(uri=where, blob=data, mime_type=part.media_type or None)
+        held = types.BlobResourceContents(uri=uri or "attachment:file", blob=data, mime_type=part.media_type or None)
         return types.EmbeddedResource(resource=held)
     if part.url is not None:
         name = part.filename or part.url
@@ -210,7 +219,11 @@ def from_result(result: types.CallToolResult, schema: dict[str, Any] | None) -> 
     if data is None or (data == {} and schema is None and has_more):
         is_text = not has_files or (len(parts) == 1 and parts[0].text is not None)
         return "\n".join(each.text or "" for each in parts) if is_text else parts
-    if is_wrapper(schema or {}) and isinstance(data, dict) and {*data} == {WRAPPED}:
+    if (
+        (is_wrapper(schema or {}) or DECLARED in (result.meta or {}))
+        and isinstance(data, dict)
+        and {*data} == {WRAPPED}
+    ):
         data = data[WRAPPED]
     if not has_more:
         return data

@@ -106,7 +106,7 @@ class ToolServer:
             if offer.streams:
                 value = await _collect(ctx, access, offer, arguments)
             else:
-                value = with_parts(*await access.call(offer.name, arguments), offer.result)
+                value = with_parts(*await access.call(offer, arguments), offer.result)
         # Checking a large result against its schema takes seconds.
         return cast(Result, await threads.call(to_result, (value, offer.result, offer.streams), {}))
 
@@ -148,7 +148,7 @@ async def _collect(ctx: Any, access: ToolAccess, offer: Offer, arguments: Any) -
     """Collect the items of a stream, and report each as progress when it arrives. They count as one result."""
     items: list[Any] = []
     size = 0
-    async with aclosing(access.stream(offer.name, arguments)) as stream:
+    async with aclosing(access.stream(offer, arguments)) as stream:
         async for item in stream:
             size += len(pack(item.value, "an item"))
             check_bytes(size, "the items of the stream")

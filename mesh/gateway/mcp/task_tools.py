@@ -20,16 +20,16 @@ from mesh.gateway.base.mesh_access import Event, Offer, is_answer, value_of
 from mesh.gateway.base.numbers import with_integers
 from mesh.gateway.base.schemas import Schema, for_clients
 from mesh.gateway.base.stopping import Stopping
-from mesh.gateway.base.values import check_size, is_raw, parts_in, result_refusal
+from mesh.gateway.base.values import check_size, is_file, is_raw, parts_in, result_refusal
 from mesh.gateway.mcp.content import (
     MESSAGE_CHARS_MAX,
     as_progress,
     as_text,
     failure,
-    is_file,
     reason,
     to_content,
     to_contents,
+    to_task_result,
 )
 from mesh.gateway.mcp.forms import FIELD, Form, form_for
 from mesh.gateway.mcp.names import ANSWER, ToolNames
@@ -120,7 +120,7 @@ class TaskCall:
     async def run(self, offer: Offer, arguments: Any) -> Result:
         """Submit a task, and wait for its result or its question."""
         with anyio.CancelScope(shield=True):  # without its id, the task of a cancelled call could not be canceled
-            self._id = await self.access.submit(offer.name, arguments)
+            self._id = await self.access.submit(offer, arguments)
         log.info("the call of %r is the task %s", offer.name, self._id)
         return await self._wait(offer.result)
 
@@ -231,7 +231,7 @@ class TaskCall:
         elif refusal := result_refusal(last.value, self._id):
             ended = failure(refusal)
         else:
-            ended = types.CallToolResult(content=to_contents(value_of(last, result)))
+            ended = to_task_result(value_of(last, result), result)
         ended.content += files.content(self._id)
         return ended
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass
 from typing import Any, Literal
 
@@ -19,16 +20,18 @@ from a2a.utils.errors import InvalidParamsError
 from google.protobuf.json_format import MessageToDict, ParseDict
 from jsonschema import Draft202012Validator
 
-from mesh import Part
+from mesh import Agent, Part
 from mesh.agents.parameters import Parameters, schema_of
 from mesh.agents.records import Capability
 from mesh.agents.values.plain import plain
 from mesh.gateway.a2a.parts import EXACT, from_a2a, to_a2a
 from mesh.gateway.a2a.replies import ReplyBuilder
 from mesh.gateway.a2a.request_info import arguments_for
+from mesh.gateway.base.external_functions import add_function
 from mesh.gateway.base.mesh_access import offers_of
-from mesh.gateway.base.values import to_arguments
-from mesh.gateway.mcp.content import from_arguments, output_schema, to_result
+from mesh.gateway.base.values import to_answer, to_arguments
+from mesh.gateway.mcp.content import from_arguments, from_result, output_schema, to_content, to_result, to_task_result
+from mesh.tasks.values import answer_schema, check_answer
 from tests.mesh.gateway.test_parts import is_same, json, values
 
 ID = 1234567890123456789
@@ -55,6 +58,10 @@ def relay(text: str = "", parts: list[Part] | None = None, dry_run: bool = False
 def search(words: str = "", lang: str = "en") -> None: ...
 def say(lang: str = "en", text: str = "") -> None: ...
 def buy(line: Line) -> None: ...
+def read(text: str, files: list[Part] | None = None) -> None: ...
+def store(content: bytes, name: str = "") -> None: ...
+def sign(text: str, key: bytes | None = None) -> None: ...
+def clear(note: str | None) -> None: ...
 
 
 def called(function: Any, parts: list[Any]) -> dict[str, Any]:
@@ -113,6 +120,92 @@ def test_a_message_has_one_reading_or_is_refused(function: Any, sent: list[Any],
             called(function, from_json(sent))
     else:
         assert is_same(called(function, from_json(sent)), wanted)
+
+
+TEXT, NULL = Part(text="test"), from_a2a(from_json([None])[0])
+CSV, PNG = Part(text="1,2", filename="a.csv"), Part(raw=b"PNG")
+
+
+@pytest.mark.parametrize(
+    ("function", "sent", "wanted"),
+    [
+        (read, [TEXT, CSV, PNG], {"text": "test", "files": [CSV, PNG]}),
+        (read, [CSV, PNG], {"text": "1,2", "files": [PNG]}),
+        (relay, [CSV], {"parts": [CSV]}),
+        (mail, [TEXT, CSV], {"body": "test\n1,2"}),
+        (store, [TEXT], {"content": b"test"}),
+        (store, [PNG], {"content": b"PNG"}),
+        (store, [TEXT, CSV], {"content": b"1,2", "name": "test"}),
+        (store, [Part(data={"content": "UE5H"})], {"content": b"PNG"}),
+        (store, [PNG, PNG], "no such message"),
+        (sign, [TEXT, PNG], "no such message"),
+        (sign, [TEXT, Part(data={"text": "a"})], "left for the text"),
+        (clear, [NULL], {"note": None}),
+        (read, [TEXT, None], "none of"),
+    ],
+)
+def test_files_bytes_and_null_arrive_as_what_they_are(function: Any, sent: list[Any], wanted: Any) -> None:
+    parts = [OutsidePart() if each is None else to_a2a(each) for each in sent]
+    if isinstance(wanted, str):
+        with pytest.raises(InvalidParamsError, match=wanted):
+            called(function, parts)
+    else:
+        assert called(function, parts) == wanted
+
+
+@pytest.mark.parametrize(
+    ("returns", "sent", "wanted"),
+    [
+        *((kind, [each], each) for kind in (Part, Part | None) for each in (PNG, CSV, TEXT, Part(data=[1]))),
+        *((list[Part], each, each) for each in ([PNG], [TEXT], [TEXT, PNG])),
+        (Part, [Part(data={"url": "/a"})], Part(url="/a")),
+        (Part | str, [TEXT], "test"),
+        (Part | str, [CSV], CSV),
+        (bytes, [TEXT], b"test"),
+        (bytes | None, [PNG], b"PNG"),
+        (str | None, [NULL], None),
+        (str | None, [Part(text="")], ""),
+        (str | None, [Part(text="5")], "5"),
+        (int | None, [Part(text="5")], 5),
+        (Any, [PNG], [PNG]),
+    ],
+)
+def test_an_answer_has_the_type_of_its_question(returns: Any, sent: list[Part], wanted: Any) -> None:
+    answer = to_answer(sent, schema := answer_schema(returns))
+    check_answer(schema, answer)
+    assert answer == wanted
+
+
+def test_an_imported_tool_does_not_get_the_ids_of_the_message() -> None:
+    def delete(message_id: str, context_id: str = "") -> None: ...
+
+    agent, parameters = Agent("mail"), Parameters(delete)
+    add_function(agent, "imported", asyncio.sleep, schema=parameters.schema)
+    agent.capability("own")(delete)
+    offers = offers_of(("mail", (), each.offer) for each in agent.functions.values())
+    request = SendMessageRequest(message=Message(message_id="m", parts=from_json(["MAIL-17"])))
+    assert arguments_for(offers["imported"], request, None, "c") == {"message_id": "MAIL-17"}
+    request.message.ClearField("parts")
+    assert arguments_for(offers["own"], request, None, "c") == {"message_id": "m", "context_id": "c"}
+
+
+def test_a_text_keeps_its_file_name_over_mcp() -> None:
+    assert (to_content(CSV).resource.uri, to_content(CSV).resource.text) == ("attachment:a.csv", "1,2")
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "structured"),
+    [
+        (Line, {"count": 1}, {"count": 1}),
+        (dict[str, int], {"result": 1}, {"result": 1}),
+        (list[int], [1], {"result": [1]}),
+        (Line | None, {"count": 1}, {"result": {"count": 1}}),
+        (str, "a", None),
+    ],
+)
+def test_a_task_has_structured_content_that_an_import_reads(annotation: Any, value: Any, structured: Any) -> None:
+    result = to_task_result(value, schema_of(annotation))
+    assert result.structured_content == structured and from_result(result, None) == value
 
 
 @pytest.mark.parametrize("data", [{"city": "Oslo"}, {"text": "rain?", "city": "Oslo"}])
