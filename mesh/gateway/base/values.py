@@ -192,8 +192,9 @@ def _is_null(parts: Sequence[Part]) -> bool:
     return len(parts) == 1 and parts[0].text == "" and bool(parts[0].metadata.get(NOTHING))
 
 
-def _bytes_of(part: Part) -> bytes | None:
-    return part.raw if part.text is None else part.text.encode()
+def _bytes_of(part: Part) -> bytes | str | None:
+    """The content of a file. Any other text is base64, as the schema says, and the function's node decodes it."""
+    return part.raw if part.text is None else part.text.encode() if part.filename else part.text
 
 
 def _only_part(parts: Sequence[Part]) -> dict[str, Any]:
