@@ -23,6 +23,8 @@ class Call:
       continue if this node fails.
     - ``observed``: the messages that the caller passed to ``Conversation.observe`` since the last turn.
     - ``interrupted``: whether the caller cancelled the last turn before it ended.
+
+    Internal: ``is_parts``.
     """
 
     sender: NodeId
@@ -32,6 +34,7 @@ class Call:
     observed: Sequence[Any] = ()
     interrupted: bool = False
     is_new: bool = field(default=False, repr=False)  # whether this turn saved something
+    is_parts: bool | None = field(default=None, repr=False)  # whether the arguments were parts, if that is known
 
     def save(self, value: Any) -> None:
         """Keep ``value`` (at most 64 KiB as MessagePack) for the next turn of this conversation."""

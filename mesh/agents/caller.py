@@ -32,6 +32,7 @@ from mesh.base.errors import (
     UnknownMember,
 )
 from mesh.core.extension import Context
+from mesh.messaging.content.part import is_parts
 from mesh.transport.identity import NodeId
 
 ASKED_MAX = 8  # providers that one call asks, refusals included
@@ -247,6 +248,8 @@ class Caller:
         peer, replace = self._context.peers.get(provider), msgspec.structs.replace
         is_current = peer is not None and peer.version >= SINCE_VERSION
         ask = Ask(plain(arguments), is_external=selector.is_external, transfer=transfer.id if is_current else 0)
+        if not selector.is_external:  # else they are plain values already
+            ask = replace(ask, is_parts=is_parts(arguments))
         if (conversation := selector.conversation) is not None:
             conversation.id = conversation.id or f"{self._rng.getrandbits(128):032x}"
             conversation.sent = len(conversation.observed)

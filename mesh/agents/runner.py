@@ -201,6 +201,7 @@ class Runner:
             except MeshError as failed:
                 raise NotRun(f"the agent {self.agent.name!r} could not fetch the arguments: {failed}") from None
         call = Call(request.sender, request.deadline, ask.conversation, ask.saved, ask.observed, ask.interrupted)
+        call.is_parts = ask.is_parts
         return ask, call, function.parameters.read(arguments, call)
 
     def _begin(self, function: Function) -> None:

@@ -25,7 +25,7 @@ class Ask(msgspec.Struct, array_like=True, frozen=True):
     """The body of a call. ``is_external``: a client or a command makes it, and not the agents of the sender.
 
     ``transfer``: the number under which the caller takes large results, or 0. ``is_large``: the provider has to fetch
-    the arguments under that number. See ``large_values``.
+    the arguments under that number. See ``large_values``. For ``is_parts``, see ``Marked``.
     """
 
     arguments: Any
@@ -36,6 +36,7 @@ class Ask(msgspec.Struct, array_like=True, frozen=True):
     is_external: bool = False
     transfer: int = 0
     is_large: bool = False
+    is_parts: bool | None = None
 
 
 class Answer(msgspec.Struct, array_like=True, frozen=True):
