@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from ssl import SSLContext
 from typing import Any
@@ -20,7 +20,6 @@ from a2a.types import (
     GetTaskRequest,
     Role,
     SendMessageRequest,
-    TaskState,
 )
 from a2a.utils.constants import AGENT_CARD_WELL_KNOWN_PATH
 from a2a.utils.errors import A2AError
@@ -30,17 +29,18 @@ from jwt.exceptions import InvalidKeyError
 
 from mesh.base.loggers import escaping_logger
 from mesh.gateway.a2a.cards import BINDINGS
+from mesh.gateway.a2a.exchange import exchange, keep_error_data
 from mesh.gateway.a2a.parts import to_a2a
 from mesh.gateway.a2a.replies import ReplyBuilder
 from mesh.gateway.a2a.request_info import SKILL
 from mesh.gateway.a2a.task_view import CONTROL
 from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, remember
+from mesh.gateway.backends.http_errors import explain_response
 from mesh.gateway.http.outbound import (
     NotAllowed,
     Outbound,
     Token,
     explain_network,
-    explain_status,
     own_machine,
     token_now,
     without_secrets,
@@ -50,7 +50,6 @@ from mesh.transport.identity import NodeId
 ALGORITHMS = ["EdDSA", "ES256", "ES384", "RS256", "PS256"]
 ANSWER_S = 300.0
 CANCEL_S = 5.0  # how long an abandoned turn waits for the agent to cancel its task
-POLL_S, POLL_MAX_S = 0.05, 2.0  # between questions about a task that is not streamed; the pause doubles
 NO_TASK = "00000000-0000-0000-0000-000000000000"
 OUT_OF_USE = (401, 502, 503, 504)  # statuses that concern every request, and not just one method
 
@@ -95,7 +94,8 @@ class A2ABackend:
         timeout: float = ANSWER_S,
     ) -> None:
         self._check = None if keys is None else create_signature_verifier(_provider(keys), ALGORITHMS)
-        self._allow, self._token, self._tls, self._timeout = tuple(allow), token, tls, timeout
+        self._allow = (allow,) if isinstance(allow, str) else tuple(allow)
+        self._token, self._tls, self._timeout = token, tls, timeout
         self._addresses: dict[str, str] = {}
         self._clients: dict[str, tuple[Client, httpx.AsyncClient, Any]] = {}
         self._tasks: dict[tuple[str, str], str] = {}  # tasks that wait for input, by agent and skill, and by context
@@ -116,7 +116,8 @@ class A2ABackend:
             try:
                 card = await self._fetch_card(http, url)
                 config = ClientConfig(httpx_client=http, supported_protocol_bindings=[*BINDINGS])
-                self._clients[name] = await create_client(card, config), http, card
+                keep_error_data(client := await create_client(card, config))
+                self._clients[name] = client, http, card
             except BaseException as failed:
                 await http.aclose()
                 if not isinstance(failed, Exception):
@@ -163,7 +164,7 @@ class A2ABackend:
             case httpx.HTTPStatusError(response=response) if isinstance(failed, A2AClientError) or _is_out_of_use(
                 failed
             ):
-                return explain_status(response.status_code, has_token=bool(self._token))
+                return explain_response(response, response.content, has_token=bool(self._token))
             case httpx.RequestError() as broken:
                 return explain_network(broken)
             case NotAllowed() as refused:
@@ -199,7 +200,7 @@ class A2ABackend:
         if not card.capabilities.streaming and not message.task_id:
             request.configuration.return_immediately = True  # else the task's id comes only at its end
         try:
-            await _exchange(client, request, builder)
+            await exchange(client, request, builder)
         except BaseException as failed:
             is_cancelled = isinstance(failed, asyncio.CancelledError)
             if message.task_id and not is_cancelled and (builder.is_empty or builder.asks):
@@ -259,26 +260,6 @@ class A2ABackend:
         self._clients.clear()
 
 
-async def _exchange(client: Client, request: Any, builder: ReplyBuilder) -> None:
-    """Send ``request``, and pass what follows to ``builder`` until the task has ended or asks something."""
-    async with aclosing(client.send_message(request)) as events:
-        async for event in events:
-            builder.take(getattr(event, event.WhichOneof("payload")))
-    pause, is_polled = POLL_S, builder.is_working
-    while builder.is_working:
-        await asyncio.sleep(pause)
-        pause = min(2 * pause, POLL_MAX_S)
-        builder.take(await client.get_task(GetTaskRequest(id=builder.task_id, history_length=0)))
-    if builder.is_bare and (is_polled or not builder.reply().parts):
-        try:
-            task = await client.get_task(GetTaskRequest(id=builder.task_id))
-        except A2AError as failed:  # an agent need not keep a task that has ended
-            log.info("the task %.100r has no result, and its history cannot be read: %.300r", builder.task_id, failed)
-        else:
-            if task.status.state == TaskState.TASK_STATE_COMPLETED:
-                builder.take(task)
-
-
 def card_urls(url: str) -> list[str]:
     """Where to look for the card, in this order, if ``url`` is that of an agent or of its card."""
     given = urlsplit(url)
@@ -300,7 +281,8 @@ def _provider(keys: Keys) -> Callable[[str | None, str | None], Any]:
     if isinstance(keys, Mapping):
         chosen = dict(keys)
     else:
-        chosen = {str(each): Ed25519PublicKey.from_public_bytes(bytes(NodeId.parse(str(each)))) for each in keys}
+        ids = [str(keys)] if isinstance(keys, str | NodeId) else map(str, keys)
+        chosen = {each: Ed25519PublicKey.from_public_bytes(bytes(NodeId.parse(each))) for each in ids}
 
     def key_of(kid: str | None, _: str | None) -> Any:
         if kid not in chosen:

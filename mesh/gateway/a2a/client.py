@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from ssl import SSLContext
 from typing import Any
@@ -12,18 +12,22 @@ from mesh.agents.agent import Agent
 from mesh.agents.call import Call
 from mesh.core.node import CoreNode
 from mesh.gateway.a2a.backend import A2ABackend, Keys, Position, Unsent
+from mesh.gateway.a2a.parts import NOTHING
 from mesh.gateway.a2a.replies import is_plain
-from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, describe, parts_of, remember
+from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, describe, remember
 from mesh.gateway.backends.conversation_state import ConversationState
 from mesh.gateway.backends.imported import Connection, Failure, Imported, NotSent
 from mesh.gateway.backends.tool_list import Tool
 from mesh.gateway.base.external_functions import TIMEOUT_S
-from mesh.gateway.base.values import as_parts
+from mesh.gateway.base.values import NONE, PART_FIELDS, as_parts
 from mesh.gateway.http.outbound import Token, without_secrets
+from mesh.messaging.content.part import Part
 
+NO_SKILLS = "its card lists no skills, so it has no capability yet. Use node.remote(url, backend=A2ABackend())"
+PART = {"title": "Part", "type": "object", "properties": {name: {} for name in sorted(PART_FIELDS)}}
 TEXT = {
     "type": "object",
-    "properties": {"text": {"type": "string"}, "parts": {"type": "array"}},
+    "properties": {"text": {"type": "string"}, "parts": {"type": "array", "items": PART}},
     "additionalProperties": True,
     "description": "What to tell the agent: text, parts, or any other fields as data.",
 }
@@ -67,10 +71,10 @@ class Outside(Connection):
             card = await self._backend.read_card(self._url)
             if has_failed or card.security_requirements or not card.skills:
                 await self._backend.probe(self._url)
-        self.name = card.name
+        self.name, self.refusals = card.name, [] if card.skills else [NO_SKILLS]
         return [Tool(each.id, each.description or each.name, TEXT, tags=tuple(each.tags)) for each in card.skills]
 
-    async def call(self, tool: Tool, arguments: dict[str, Any], call: Call) -> Any:
+    async def call(self, tool: Tool, arguments: Any, call: Call) -> Any:
         key = str(call.sender), call.conversation  # two callers may choose one id
         saved = ConversationState.of(call.saved)
         state = max(saved, self._states.get(key, saved), key=lambda each: each.turns)
@@ -79,7 +83,8 @@ class Outside(Connection):
         position = Position(state.contexts.get(agent, call.conversation), state.tasks.get(skill, ""))
         try:
             with self._explained():
-                turn = Turn(_parts(arguments), call.conversation)
+                observed = [part for each in call.observed for part in _parts(each, None)]
+                turn = Turn((*observed, *_parts(arguments, call.is_parts)), call.conversation)
                 reply = await self._backend.ask(self._url, turn, tool.name, position)
         finally:
             if call.conversation and (state.turns or position != Position(call.conversation)):
@@ -102,15 +107,32 @@ class Outside(Connection):
             raise (NotSent if isinstance(failed, Unsent) else Failure)(cause) from failed
 
 
-def _parts(arguments: dict[str, Any]) -> Any:
-    """Convert arguments to a message: text and parts unchanged, anything else as data by name."""
-    match arguments:
+def _parts(value: Any, is_parts: bool | None) -> list[Part]:
+    """Convert plain values to a message: text and parts unchanged, anything else as data.
+
+    If ``is_parts`` is None, it is not known whether they were parts. Bytes or a media type then decide.
+    """
+    items = value if isinstance(value, list | tuple) else [value]
+    if is_parts is None:
+        is_parts = any(isinstance(each, dict) and ("media_type" in each or "raw" in each) for each in items)
+    if is_parts and (found := _listed(items)):
+        return found
+    match value:
+        case str(text):
+            return [Part(text=text)]
         case {"text": str(text), **rest} if not rest:
-            return parts_of(text)
-        case {"parts": list(parts), **rest} if not rest and (found := as_parts(parts)) is not None:
-            return tuple(found)
-        case _:
-            return parts_of(arguments)
+            return [Part(text=text)]
+        case {"parts": [*parts], **rest} if found := _listed(parts):
+            texts = [Part(text=str(rest.pop("text")))] if isinstance(rest.get("text"), str) else []
+            return [*texts, *found, *([Part(data=rest)] if rest else [])]
+    return [] if value is None else [Part(data=value)]
+
+
+def _listed(items: Sequence[Any]) -> list[Part] | None:
+    """Read a list of parts, between which texts may stand. None if it is another list."""
+    if all(isinstance(each, str) for each in items):
+        return None
+    return as_parts([Part(text=each) if isinstance(each, str) else each for each in items])
 
 
 def value_of(reply: Reply) -> Any:
@@ -124,6 +146,21 @@ def value_of(reply: Reply) -> Any:
         )
     if reply.asks and not question:
         raise RuntimeError("the agent waits for input (TASK_STATE_INPUT_REQUIRED), but asks no question")
+    values = [*map(_value, reply.parts)]
+    is_text = reply.shape == "items" and values and all(isinstance(each, str) for each in values)
+    if reply.shape in ("list", "items") and not is_text:
+        return list(reply.parts) if any(isinstance(each, Part) for each in values) else values
+    if values == [None] or (not values and reply.shape == "value"):
+        return None
     if not is_plain(reply.parts):
         return list(reply.parts)
     return reply.parts[0].data if reply.parts and reply.parts[0].text is None else reply.text
+
+
+def _value(part: Part) -> Any:
+    """The value that a part stands for, or else the part itself."""
+    if part.text == "" and not part.metadata.keys().isdisjoint((NONE, NOTHING)):
+        return None
+    if part.text is not None and not part.filename:
+        return part.text
+    return part.data if part.data is not None and part == Part(data=part.data) else part

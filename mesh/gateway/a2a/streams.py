@@ -20,9 +20,9 @@ from mesh.agents.results import Marked
 from mesh.base.errors import MeshError, NoHandler, UnknownMember
 from mesh.core.extension import Context, Extension
 from mesh.gateway.a2a.parts import to_a2a
-from mesh.gateway.a2a.task_view import ENDED, OUTPUT, apply_event, status
+from mesh.gateway.a2a.task_view import ENDED, OMITTED, OUTPUT, SHAPE, apply_event, status
 from mesh.gateway.a2a.tasks import a2a_errors
-from mesh.gateway.base.schemas import Schema
+from mesh.gateway.base.schemas import Schema, is_part, is_untyped, options_of
 from mesh.gateway.base.task_owners import Origin, Scope
 from mesh.gateway.base.values import to_reply, with_parts
 from mesh.messaging.content.received import Request
@@ -71,7 +71,7 @@ class _Stream:
             apply_event(self.task, update)
         else:
             self.task.ClearField("artifacts")
-            self.task.metadata["omitted"] = f"output above {OUTPUT_BYTES_MAX} bytes is only streamed"
+            self.task.metadata[OMITTED] = f"output above {OUTPUT_BYTES_MAX} bytes is only streamed"
         return update
 
     def end(self, state: Any, text: str = "") -> None:
@@ -99,13 +99,14 @@ class StreamsExtension(Extension):
         """Yield a new task, each item as a part of its artifact, and its end. ``schema`` is that of an item."""
         id = f"{PREFIX}{str(self.context.id)[:NODE_CHARS]}-{self._rng.getrandbits(80):020x}"
         task = Task(id=id, context_id=context_id, status=status(TaskState.TASK_STATE_WORKING))
+        task.metadata[SHAPE] = _shape(schema)
         origin = Origin(
             scope.caller or "", scope.namespace, context_id, agent=scope.agent, is_anonymous=not scope.is_known
         )
         stream = self._running[id] = _Stream(origin, task)
         try:
             async with aclosing(items):
-                yield Task(id=id, context_id=context_id, status=task.status)
+                yield Task(id=id, context_id=context_id, status=task.status, metadata=task.metadata)
                 while not stream.is_over:
                     try:
                         item = await _next(stream, items)
@@ -149,6 +150,14 @@ class StreamsExtension(Extension):
         if wanted.cancel:
             stream.end(TaskState.TASK_STATE_CANCELED)
         return Found(stream.task.SerializeToString(), was_over)
+
+
+def _shape(item: Schema) -> str:
+    """What the items of a stream are together. Dates and the like are texts in JSON, but no chunks of one text."""
+    options = options_of(item, item)
+    if all(each.get("type") == "string" and each.keys().isdisjoint(("format", "contentEncoding")) for each in options):
+        return "text"
+    return "items" if any(is_untyped(each) or is_part(each) for each in options) else "list"
 
 
 async def _next(stream: _Stream, items: AsyncGenerator[Marked, None]) -> Marked:

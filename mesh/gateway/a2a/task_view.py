@@ -40,6 +40,8 @@ ENDED = frozenset({STATES[each] for each in ("completed", "failed", "canceled", 
 ASKING = frozenset({TaskState.TASK_STATE_INPUT_REQUIRED, TaskState.TASK_STATE_AUTH_REQUIRED})
 BETWEEN_RUNS = frozenset({"pending", "retrying", "recovering", "failed"})  # the function runs again after these
 OUTPUT, RESULT = "output", "result"  # artifacts: the text that it emitted, and its result
+SHAPE = "gossamer.shape"  # in the metadata of the task of a stream: see ``Reply.shape``
+OMITTED = "omitted"  # in the same place: why the task has no artifact
 
 CONTROL = "urn:gossamer:task-control:1"
 """An extension for what A2A cannot express. With it, each event has these fields in its metadata under this name:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Protocol, TypeAlias, TypeVar
 
 from mesh.base.errors import MeshError
@@ -62,6 +62,8 @@ class Reply:
     - ``asks``: the agent waits for input. The next turn in this context answers it.
     - ``needs_auth``: what it waits for is an authorization.
     - ``remark``: what the agent sent beside its result, such as emitted text. It is not in ``parts``.
+
+    Internal: ``shape``.
     """
 
     raw: Any = None
@@ -71,6 +73,9 @@ class Reply:
     asks: bool = False
     needs_auth: bool = False
     remark: str = ""
+    # What another mesh means by the parts. "value": a result, which is None without parts. "text": chunks of one text.
+    # "list": the items of a list. "items": chunks if all are texts, and else items.
+    shape: str = field(default="", repr=False, compare=False)
 
     @classmethod
     def of(cls, parts: Sequence[Part], raw: Any = None, *, asks: bool = False) -> Reply:
@@ -101,8 +106,8 @@ class Reply:
     @classmethod
     def of_task(cls, emitted: Sequence[Part], result: Sequence[Part], raw: Any = None) -> Reply:
         """Create the reply of a task in a mesh: its result and emitted files, or else all that it emitted."""
-        if all(each.text == "" for each in result):
-            return cls.of([*emitted, *result], raw)
+        if not result:
+            return cls.of(emitted, raw)
         files, others = list[Part](), list[Part]()
         for each in emitted:
             (files if each.raw is not None or each.url is not None or each.filename else others).append(each)

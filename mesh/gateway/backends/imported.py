@@ -70,7 +70,7 @@ class Connection(ABC):
         """Return what the server offers now. Raises ``Failure``, or any error of its library."""
 
     @abstractmethod
-    async def call(self, tool: Tool, arguments: dict[str, Any], call: Call) -> Any:
+    async def call(self, tool: Tool, arguments: Any, call: Call) -> Any:
         """Return the result of a tool. After ``SessionLost``, the call is repeated on a new connection."""
 
 
@@ -224,7 +224,7 @@ class Imported:
             )  # fmt: skip
         return made.functions
 
-    async def _call(self, tool: Tool, arguments: dict[str, Any], call: Call) -> Any:
+    async def _call(self, tool: Tool, arguments: Any, call: Call) -> Any:
         try:
             return await self._call_once(tool, arguments, call)
         except SessionLost:
@@ -233,7 +233,7 @@ class Imported:
     def _not_run(self, cause: str) -> NotRun:
         return NotRun(f"the agent {self.agent.name!r} is disconnected: {cause}")
 
-    async def _call_once(self, tool: Tool, arguments: dict[str, Any], call: Call) -> Any:
+    async def _call_once(self, tool: Tool, arguments: Any, call: Call) -> Any:
         while (connection := self._connection) is None:
             if self._is_decided.is_set():
                 raise self._not_run(self.agent.problem)

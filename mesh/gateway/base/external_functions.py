@@ -24,23 +24,22 @@ class Described(Parameters):
         self.schema, self.result = schema, result
 
     def read(self, arguments: Any, call: Call) -> dict[str, Any]:
-        if arguments is None:
-            arguments = {}
-        if not isinstance(arguments, Mapping):
-            arguments = {next(iter(self.schema.get("properties", {})), "text"): arguments}
-        return {"arguments": dict(arguments), "call": call}
+        return {"arguments": {} if arguments is None else arguments, "call": call}
 
 
 def add_function(
-    agent: Agent, name: str, run: Callable[[dict[str, Any], Call], Awaitable[Any]], *, description: str = "",
+    agent: Agent, name: str, run: Callable[[Any, Call], Awaitable[Any]], *, description: str = "",
     schema: dict[str, Any] | None = None, result: dict[str, Any] | None = None, tags: tuple[str, ...] = (),
     idempotent: bool = False, title: str = "", hints: Mapping[str, bool] | None = None,
 ) -> str:  # fmt: skip
-    """Add ``run`` to ``agent`` as the capability ``name``. Returns the name under which it is offered."""
+    """Add ``run`` to ``agent`` as the capability ``name``. Returns the name under which it is offered.
+
+    ``run`` receives the arguments as the caller has given them: by name, or as one value.
+    """
     word = as_word(name)
     parameters = Described(schema or {}, result or {})
 
-    async def call(arguments: dict[str, Any], call: Call) -> Any:
+    async def call(arguments: Any, call: Call) -> Any:
         return await run(arguments, call)
 
     offer = Capability(

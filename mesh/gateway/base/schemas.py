@@ -124,7 +124,7 @@ def of_field(name: str, schema: Schema, *, otherwise: Schema | None = None) -> d
 
     whole = _rewritten(schema, moved)
     field = whole["properties"][name] if isinstance(whole["properties"][name], dict) else {}
-    top = {key: whole[key] for key in ("$defs", "definitions") if key in whole}
+    top = {key: whole[key] for key in ("$schema", "$defs", "definitions") if key in whole}
     return {**(field if otherwise is None else {"anyOf": [field, otherwise]}), **top}
 
 

@@ -28,6 +28,7 @@ DECLARED = "gossamer.result"  # in the metadata of a last part: its data is the 
 TEXT, PARTS = "text", "parts"  # parameters of these names are meant for the content of a message
 SIMILAR = 0.8  # from this likeness on, a key counts as a misspelt name; "dryRun" and "dry_run" have 0.92
 KEYS_MAX = 100  # of a data part are compared in that way, which is slow
+NONE = "gossamer.none"  # in the metadata of an empty text: it stands for None
 
 
 class NoParameter(ValueError):
@@ -113,7 +114,7 @@ def to_parts(value: Any) -> list[Part]:
 
 def to_reply(value: Any) -> list[Part]:
     """Like ``to_parts``, for a message or an artifact, which has at least one part. None becomes an empty text."""
-    return to_parts(value) or [Part(text="")]
+    return to_parts(value) or [Part(text="", metadata={NONE: True})]
 
 
 def parts_in(value: Any) -> list[Part]:

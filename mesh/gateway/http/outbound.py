@@ -127,7 +127,11 @@ def own_machine(url: str) -> tuple[str, ...]:
 
 def token_now(token: Token) -> str:
     """Return the token for a request, without the line end and byte-order mark of the file that it was read from."""
-    text = (token() if callable(token) else token).removeprefix("\ufeff").strip()
+    if not isinstance(given := token() if callable(token) else token, str):
+        raise ValueError(
+            f"the token is a {type(given).__name__}: give a text, or a function such as token=Path(…).read_text"
+        )
+    text = given.removeprefix("\ufeff").strip()
     if not (text.isascii() and text.isprintable()):  # the error of the HTTP library would show it
         raise ValueError("the token has a line break or a character outside of ASCII: give only the token itself")
     return text

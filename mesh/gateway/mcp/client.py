@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -18,18 +19,23 @@ from mcp.shared.message import SessionMessage
 
 from mesh.agents.agent import Agent
 from mesh.agents.call import Call
+from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
-from mesh.gateway.backends.imported import Connection, Failure, Imported, NotSent, cause_of
+from mesh.gateway.backends.imported import Connection, Failure, Imported, NotSent, SessionLost, cause_of
 from mesh.gateway.backends.tool_list import Tool
 from mesh.gateway.base.schemas import of_field
 from mesh.gateway.http.outbound import Token, explain_network, without_secrets
 from mesh.gateway.http.server import beside
-from mesh.gateway.mcp.content import HINTS, WRAPPED, as_text, from_error, from_result, is_wrapper, remarks
+from mesh.gateway.mcp.arguments import for_tool
+from mesh.gateway.mcp.content import HINTS, WRAPPED, as_text, check_result, from_error, from_result, is_wrapper, remarks
+from mesh.gateway.mcp.open_requests import OpenRequests
 from mesh.gateway.mcp.replies import all_tools, reply_in, valid_tools
 from mesh.gateway.mcp.transports import Process, Refusal, Web, is_call
 
 OLDER_TRANSPORT = (400, 404, 405)  # by the specification, a server with that transport answers the handshake so
 LISTEN_AGAIN_S = 5.0  # after a server has ended the stream of its notifications
+
+log = escaping_logger("gossamer.gateway")
 
 
 async def import_mcp(
@@ -81,14 +87,14 @@ class Session(Connection):
     def __init__(self, way: Process | Web) -> None:
         super().__init__()
         self._way, self._version = way, ""
+        self._requests = OpenRequests()
 
     @asynccontextmanager
     async def opened(self, transport: Any, mode: str) -> AsyncIterator[None]:
         """Be connected over ``transport`` during the block."""
-        client = Client(
-            _watched(transport, self._read, self.end), mode=mode, cache=None, message_handler=self._on_message
-        )
-        async with client as self._client, beside(self._listen()):
+        watched = _watched(transport, self._read, self._requests.note_sent, self.end)
+        client = Client(watched, mode=mode, cache=None, message_handler=self._on_message, validate_tool_results=False)
+        async with client as self._client, beside(self._listen()), beside(self._way.watch()):
             self.name = client.server_info.name if client.server_info else ""
             self._version = client.protocol_version
             yield
@@ -98,17 +104,19 @@ class Session(Connection):
         self.has_ended = True
         self.doubt.set()
 
-    def _read(self, item: Any) -> Any:
+    def _read(self, item: Any) -> list[Any]:
         """Return what the SDK receives for an item of the transport. It would ignore a reply that it cannot read."""
         if isinstance(item, Exception) and (reply := reply_in(item)) is not None:
             item = SessionMessage(reply)
-        match getattr(item, "message", None):
+        match message := getattr(item, "message", None):
             case types.JSONRPCResponse(result={"tools": list()} as page) if self._version:
                 page["tools"], refusals = valid_tools(page, self._version)
                 self.refusals += refusals
             case types.JSONRPCError(id=None, error=error):
                 self.remark("", error.message)
-        return item
+        if isinstance(message, types.JSONRPCResponse | types.JSONRPCError):
+            return [item, *map(SessionMessage, self._requests.receive(message))]
+        return [item]
 
     async def _on_message(self, message: Any) -> None:
         if isinstance(message, types.ToolListChangedNotification):
@@ -138,11 +146,14 @@ class Session(Connection):
         except MCPError as failed:
             raise await self.explain(failed) from failed
 
-    async def call(self, tool: Tool, arguments: dict[str, Any], call: Call) -> Any:
+    async def call(self, tool: Tool, arguments: Any, call: Call) -> Any:
         if self.has_ended:
             raise NotSent(await self._way.ended())
+        if call.observed:
+            log.warning("the tool %.100r does not get what its conversation has observed: pass arguments", tool.name)
+        given = for_tool(arguments, tool.source.input_schema)
         try:
-            result = await self._client.call_tool(tool.name, arguments)
+            result = await self._client.call_tool(tool.name, given)
         except MCPError as failed:
             if failed.code != types.CONNECTION_CLOSED:
                 self.doubt.set()  # the tool may have been removed
@@ -153,14 +164,22 @@ class Session(Connection):
             origin = _origin(failed)
             if isinstance(origin, httpx2.ConnectError | httpx2.ConnectTimeout) and is_call(origin.request):
                 raise NotSent(str(failure)) from failed
-            if getattr(origin, "is_call", True):
-                raise failure from failed
-            raise Failure(f"the tool has run, but its result cannot be checked: {failure}") from failed  # no repeat
+            if isinstance(failure, SessionLost) and getattr(origin, "status", 0) == 400 and await self._has_session():
+                raise RuntimeError(str(failure)) from failed  # the error only has that word
+            raise failure from failed
         if result.is_error:
             raise RuntimeError(from_error(result))
+        check_result(result, tool.source.output_schema)
         value = from_result(result, tool.source.output_schema)
         self.remark(tool.name, remarks(result, value))
         return value
+
+    async def _has_session(self) -> bool:
+        try:
+            await self._client.list_tools()
+        except MCPError as failed:
+            return not self.has_ended and not isinstance(await self.explain(failed), SessionLost)
+        return True
 
     async def explain(self, failed: Exception) -> Failure:
         """Return the failure for an error of the SDK."""
@@ -185,32 +204,59 @@ def _origin(failed: BaseException) -> BaseException:
 
 
 @asynccontextmanager
-async def _watched(transport: Any, read: Callable[[Any], Any], on_end: Callable[[], None]) -> AsyncIterator[Any]:
+async def _watched(
+    transport: Any, read: Callable[[Any], list[Any]], on_send: Callable[[Any], None], on_end: Callable[[], None]
+) -> AsyncIterator[Any]:
     async with transport as (incoming, outgoing):
-        yield _Watched(incoming, read, on_end), outgoing
+        yield _Incoming(incoming, read, on_end), _Outgoing(outgoing, on_send)
 
 
-class _Watched:
-    """A stream that passes each item through ``read``, and reports its end: the SDK's client outlives its server."""
+class _Wrapped:
+    """A stream of the SDK."""
 
-    def __init__(self, stream: Any, read: Callable[[Any], Any], on_end: Callable[[], None]) -> None:
-        self._stream, self._read, self._on_end = stream, read, on_end
+    def __init__(self, stream: Any) -> None:
+        self._stream = stream
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._stream, name)
-
-    def __aiter__(self) -> Any:
-        return self
-
-    async def __anext__(self) -> Any:
-        return self._read(await anext(self._stream))
 
     async def __aenter__(self) -> Any:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self._on_end()
         await self._stream.aclose()
+
+
+class _Incoming(_Wrapped):
+    """Replaces each item by those that ``read`` returns, and reports the end: the SDK's client outlives its server."""
+
+    def __init__(self, stream: Any, read: Callable[[Any], list[Any]], on_end: Callable[[], None]) -> None:
+        super().__init__(stream)
+        self._read, self._on_end, self._ready = read, on_end, deque[Any]()
+
+    def __aiter__(self) -> Any:
+        return self
+
+    async def __anext__(self) -> Any:
+        while not self._ready:
+            self._ready += self._read(await anext(self._stream))
+        return self._ready.popleft()
+
+    async def __aexit__(self, *_: object) -> None:
+        self._on_end()
+        await super().__aexit__()
+
+
+class _Outgoing(_Wrapped):
+    """Reports each message before it is sent."""
+
+    def __init__(self, stream: Any, on_send: Callable[[Any], None]) -> None:
+        super().__init__(stream)
+        self._on_send = on_send
+
+    async def send(self, item: Any) -> None:
+        self._on_send(item.message)
+        await self._stream.send(item)
 
 
 def _tool(tool: types.Tool) -> Tool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 from contextlib import suppress
 from typing import Any
 
@@ -177,16 +178,25 @@ def from_content(content: Any) -> Part:
         case types.TextContent(text=text):
             return Part(text=text)
         case types.ImageContent(data=data, mime_type=kind) | types.AudioContent(data=data, mime_type=kind):
-            return Part(raw=base64.b64decode(data), media_type=kind)
+            return Part(raw=_decoded(data), media_type=kind)
         case types.ResourceLink(uri=uri, name=name, mime_type=kind):
             about = {f"mcp.{key}": each for key in ("title", "description") if (each := getattr(content, key))}
             return Part(url=str(uri), media_type=kind or "", filename="" if name == str(uri) else name, metadata=about)
         case types.EmbeddedResource(resource=types.TextResourceContents(text=text, uri=uri, mime_type=kind)):
             return Part(text=text, media_type=kind or "", **_address(str(uri)))
         case types.EmbeddedResource(resource=types.BlobResourceContents(blob=data, uri=uri, mime_type=kind)):
-            return Part(raw=base64.b64decode(data), media_type=kind or "", **_address(str(uri)))
+            return Part(raw=_decoded(data), media_type=kind or "", **_address(str(uri)))
         case other:
             return Part(data=other.model_dump(mode="json", by_alias=True, exclude_none=True))
+
+
+def _decoded(text: str) -> bytes:
+    """Read base64 in either alphabet, with or without padding and line breaks, or a ``data:`` URI that has it."""
+    digits = "".join(re.sub(r"^data:[^,]*;base64,", "", text).split()).rstrip("=")
+    try:
+        return base64.b64decode(digits + "=" * (-len(digits) % 4), altchars=b"-_", validate=True)
+    except ValueError:
+        raise ValueError(f"the tool has run, but has sent a file that is not base64: {text!r:.80}") from None
 
 
 def _address(uri: str) -> dict[str, Any]:
@@ -196,6 +206,18 @@ def _address(uri: str) -> dict[str, Any]:
 def is_wrapper(schema: Schema) -> bool:
     """Whether this schema of a tool's result has only the field in which other values than objects are wrapped."""
     return isinstance(fields := schema.get("properties"), dict) and {*fields} == {WRAPPED}
+
+
+def check_result(result: types.CallToolResult, schema: Schema | None) -> None:
+    """Raise ``ValueError`` if a tool's result does not fit its schema.
+
+    The SDK would also refuse each result of a schema that Python cannot read, such as one with a JavaScript pattern.
+    """
+    if schema is not None:
+        has_data = "structured_content" in result.model_fields_set
+        if misfit := _misfit(result.structured_content, schema) if has_data else "it has no structured content":
+            why = f"the tool has run, but its result does not fit its output schema: {misfit}"
+            raise ValueError(f"{why}. It returned: {_whole(result):.1000}")
 
 
 def from_result(result: types.CallToolResult, schema: dict[str, Any] | None) -> Any:
@@ -227,10 +249,14 @@ def remarks(result: types.CallToolResult, value: Any) -> str:
 
 def from_error(result: types.CallToolResult) -> str:
     """The whole of a result that is marked as an error, as text."""
+    return _whole(result) or "the tool has failed, and gives no reason"
+
+
+def _whole(result: types.CallToolResult) -> str:
     parts, data = [from_content(each) for each in result.content], result.structured_content
     if data not in (None, {}) and _canonical(json.dumps(data)) not in {_canonical(each.text or "") for each in parts}:
         parts.append(Part(data=data))
-    return describe(parts) or "the tool has failed, and gives no reason"
+    return describe(parts)
 
 
 def _own_texts(result: types.CallToolResult) -> list[str]:

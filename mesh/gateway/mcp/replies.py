@@ -87,19 +87,23 @@ def _reply_in_text(line: str) -> types.JSONRPCResponse | types.JSONRPCError | No
             if reply := _as_reply(json.JSONDecoder().raw_decode(line, brace.start())[0]):
                 return reply
     found = REPLY_ID.search(line) if line.startswith("{") else None  # else it may be a log with a shortened reply
-    return _invalid(int(found[1]), line) if found else None
+    return invalid_reply(int(found[1]), line) if found else None
 
 
 def _as_reply(message: Any) -> types.JSONRPCResponse | types.JSONRPCError | None:
-    match message:
-        case {"jsonrpc": _, "id": int() | str() as id} if "method" not in message and not isinstance(id, bool):
-            text = json.dumps(message)
-            with suppress(ValidationError):
-                return (types.JSONRPCError if message.get("error") else types.JSONRPCResponse).model_validate_json(text)
-            return _invalid(id, text)
-    return None
+    if not isinstance(message, dict) or "jsonrpc" not in message or "method" in message:
+        return None
+    id, text = message.get("id"), json.dumps(message)
+    if type(id) not in (int, str):
+        if message.keys().isdisjoint(("result", "error")):
+            return None
+        id, text = None, json.dumps(message | {"id": None})
+    with suppress(ValidationError):
+        return (types.JSONRPCError if message.get("error") else types.JSONRPCResponse).model_validate_json(text)
+    return invalid_reply(id, text)
 
 
-def _invalid(id: int | str, text: str) -> types.JSONRPCError:
+def invalid_reply(id: int | str | None, text: str) -> types.JSONRPCError:
+    """Return the error for a request whose reply was ``text``."""
     error = types.ErrorData(code=types.PARSE_ERROR, message=f"the server's reply is not valid MCP: {text!r:.300}")
     return types.JSONRPCError(jsonrpc="2.0", id=id, error=error)

@@ -53,6 +53,7 @@ class WebServer:
         self.tools: list[dict[str, Any]] = [{"name": "boil", "inputSchema": {"type": "object"}}]
         self.sessions: dict[str, asyncio.Queue[Any]] = {}
         self.token, self.status, self.lost_status, self.calls = "", 0, 404, 0
+        self.refusal: web.Response | None = None  # answers the next call at ``/mcp``
         self.boiled = asyncio.Event()  # calls wait for it
         self.boiled.set()
 
@@ -83,6 +84,9 @@ class WebServer:
             return web.Response(status=self.lost_status if session else 400, text="No valid session")
         if "id" not in asked:
             return web.Response(status=202)
+        if asked["method"] == "tools/call" and (refusal := self.refusal) is not None:
+            self.refusal = None
+            return refusal
         return web.json_response(await self._answer(asked), headers={"mcp-session-id": session})
 
     async def _events(self, request: web.Request) -> web.StreamResponse:
@@ -98,7 +102,9 @@ class WebServer:
         if asked["method"] == "tools/call":
             self.calls += 1
             await self.boiled.wait()
-        hot = {"content": [{"type": "text", "text": "hot"}]}
+        hot = {
+            "content": [{"type": "text", "text": "hot" * asked.get("params", {}).get("arguments", {}).get("times", 1)}]
+        }
         result = {"initialize": HELLO, "tools/list": {"tools": self.tools}, "tools/call": hot}[asked["method"]]
         return {"jsonrpc": "2.0", "id": asked["id"], "result": result}
 

@@ -104,7 +104,9 @@ async def test_versions_and_addresses(shop: Shop) -> None:
         (f"{url}?A2A-Version=1.0", {}),
         (f"{url}/agents/shop/", CURRENT),
     ):
-        assert (await shop.ask("SendMessage", where, headers, message=note))["message"]["parts"] == [{"text": ""}]
+        assert (await shop.ask("SendMessage", where, headers, message=note))["message"]["parts"] == [
+            {"text": "", "metadata": {"gossamer.none": True}}
+        ]
     for headers in ({"A2A-Version": "1.1"}, {"A2A-Version": "0.3"}, {}):
         assert await shop.ask("SendMessage", url, headers, message=note) == VERSION
     assert await shop.ask("GetExtendedAgentCard") == UNSUPPORTED

@@ -18,8 +18,9 @@ from mcp import Client, MCPError
 
 from mesh import HandlerFailed, Node, Part
 from mesh.agents.records import Capability
-from mesh.gateway.a2a.backend import _exchange, card_urls
+from mesh.gateway.a2a.backend import card_urls
 from mesh.gateway.a2a.client import value_of
+from mesh.gateway.a2a.exchange import exchange
 from mesh.gateway.a2a.replies import ReplyBuilder
 from mesh.gateway.backends.imported import Failure
 from mesh.gateway.base.external_functions import as_words
@@ -77,7 +78,7 @@ class Scripted:
 
     async def reply(self) -> Any:
         builder = ReplyBuilder(None, is_mesh=True)
-        await _exchange(self, None, builder)  # type: ignore[arg-type]
+        await exchange(self, None, builder)  # type: ignore[arg-type]
         return builder.reply()
 
 
@@ -94,7 +95,8 @@ NAMED = [{"text": "A", "filename": "a.md"}, {"text": "B", "filename": "b.md"}]
         ([task("COMPLETED", has=["Hello, ", "you"])], "Hello, you", ""),
         ([chunk("4", "output"), chunk("2", "output"), chunk("42", "result"), DONE], "42", ""),
         ([chunk("step 1", "output"), chunk(ROWS, "result"), DONE], {"rows": 2}, "step 1"),
-        ([chunk("42", "output"), chunk("", "result"), DONE], "42", ""),
+        ([chunk("42", "output"), chunk("", "result"), DONE], "", "42"),
+        ([chunk("42", "output"), DONE], "42", ""),
         ([chunk(CHART, "output-3"), chunk("42", "result"), DONE], [Part(**CHART), Part(text="42")], ""),
         ([{"message": message("12", "34")}], "12\n34", ""),
         ([task("INPUT_REQUIRED", "Approve?", has=["draft"])], "draft\nApprove?", ""),
@@ -102,9 +104,9 @@ NAMED = [{"text": "A", "filename": "a.md"}, {"text": "B", "filename": "b.md"}]
         ([status("WORKING", "one"), status("WORKING", "two"), DONE], "one\ntwo", ""),
         ([status("WORKING", "busy"), status("COMPLETED", "answer")], "answer", ""),
         ([status("WORKING", "busy"), chunk("answer"), DONE], "answer", ""),
-        ([status("WORKING", "progress of a mesh", id="t-3"), DONE], "", ""),
+        ([status("WORKING", "progress of a mesh", id="t-3"), DONE], None, ""),
         ([task("COMPLETED", history=TURNS)], "answer", ""),
-        ([task("COMPLETED", history=TURNS[:3])], "", ""),
+        ([task("COMPLETED", history=TURNS[:3])], None, ""),
         ([task("COMPLETED", "answer", has=[CHART])], [Part(**CHART), Part(text="answer")], ""),
         ([task("COMPLETED", CHART, has=["answer"])], [Part(text="answer"), Part(**CHART)], ""),
         ([task("COMPLETED", has=NAMED)], [Part(**each) for each in NAMED], ""),
@@ -132,6 +134,8 @@ async def test_an_answer_that_only_the_stored_task_has(events: list[Any]) -> Non
         ([status("INPUT_REQUIRED")], "INPUT_REQUIRED"),
         ([status("FAILED", "no", ROWS)], 'no\n{"rows": 2}'),
         ([status("WORKING", "no quota"), status("FAILED")], "FAILED.*no quota"),
+        ([chunk("no "), chunk("quota"), status("FAILED")], "FAILED\n.*no quota"),
+        ([task("FAILED", "sorry", has=[ROWS])], 'sorry\n.*{"rows": 2}'),
         ([], "said nothing"),
     ],
 )

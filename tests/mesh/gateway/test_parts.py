@@ -140,7 +140,7 @@ LOOKALIKES = [{"url": "/s/1"}, {"text": "a"}, {"data": [1], "metadata": {"next":
         (Any, FILE, [FILE]),
         (Any, [TEXT, FILE], [TEXT, FILE]),
         (Any, [TEXT, LINK], [TEXT, LINK]),
-        (None, None, [Part(text="")]),
+        (None, None, [Part(text="", metadata={"gossamer.none": True})]),
     ],
 )
 def test_the_type_says_what_a_result_is(annotation: Any, value: Any, wanted: list[Part]) -> None:
