@@ -12,7 +12,6 @@ from mesh.agents.agent import Agent
 from mesh.agents.call import Call
 from mesh.core.node import CoreNode
 from mesh.gateway.a2a.backend import A2ABackend, Keys, Position, Unsent
-from mesh.gateway.a2a.parts import NOTHING
 from mesh.gateway.a2a.replies import is_plain
 from mesh.gateway.backends.base import NoEndpoint, Reply, Turn, describe, remember
 from mesh.gateway.backends.conversation_state import ConversationState
@@ -159,7 +158,7 @@ def value_of(reply: Reply) -> Any:
 
 def _value(part: Part) -> Any:
     """The value that a part stands for, or else the part itself."""
-    if part.text == "" and not part.metadata.keys().isdisjoint((NONE, NOTHING)):
+    if part.text == "" and NONE in part.metadata:
         return None
     if part.text is not None and not part.filename:
         return part.text
