@@ -23,19 +23,19 @@ from mesh.tasks.status import Status
 def viewed(story: str, stands_for: dict[str, Any]) -> tuple[Any, Any]:
     """The stored task, and what a client assembles from its updates. Any word without a meaning here is emitted."""
     status = Status("t", events=[])
-    status.apply(entries.Submitted("f", "default", entries.NONE, 0, ""))
+    status.apply(entries.Submitted("f", "default", entries.NOTHING, 0, ""))
     for at, word in enumerate(["crash", *story.split()], 1):
         started, stored = entries.Started(0, epoch=at, node="n"), Raw(entries.encode(stands_for.get(word, word)))
         for entry in {
             "crash": [started],
             "move": [entries.Released("it stops"), started],
             "retry": [entries.AttemptFailed("no", 0, 0), entries.StateChanged("processing")],
-            "step": [entries.StepCompleted(f"s{at}", entries.NONE)],
+            "step": [entries.StepCompleted(f"s{at}", entries.NOTHING)],
             "checkpoint": [entries.Checkpoint(stored)],
             "progress": [entries.Progress(at / 100)],
             "ask": [
                 entries.Asked(f"q{at}", stored, None),
-                entries.Answered(id=f"a{at}", name=f"q{at}", stored=entries.NONE, by="ada"),
+                entries.Answered(id=f"a{at}", name=f"q{at}", stored=entries.NOTHING, by="ada"),
             ],
         }.get(word, [entries.Progress(stored=stored)]):
             status.apply(entry)
