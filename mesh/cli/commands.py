@@ -17,6 +17,7 @@ gossamer = Group(
     no_args_is_help=True,
     lazy={
         "demo": Lazy("mesh.cli.demo", "demo", "Three real nodes here: cut, healed, killed, recovered."),
+        "web": Lazy("mesh.cli.web_commands", "web", "Serve a live page of the mesh, beside a running node."),
         "top": Lazy("mesh.cli.top", "top", "Show nodes, agents and tasks, live."),
         "bench": Lazy("gossamer.bench.cli", "command", "Measure this machine: each figure beside its reference."),
         "gateway": Lazy(
@@ -26,7 +27,7 @@ gossamer = Group(
         "sim": Lazy("sim.tools.cli", "group", "Run the same nodes in a simulated world that obeys a seed."),
     },
     sections={
-        "A node": ("up", "leave", "retire", "id", "secret"),
+        "A node": ("up", "web", "leave", "retire", "id", "secret"),
         "What it sees": ("members", "status", "doctor"),
         "Shared state": (
             "get", "put", "incr", "decr", "add", "remove", "edit", "delete", "dump", "digest", "watch", "drop-space"

@@ -21,6 +21,7 @@ from mesh.cli.output import complain
 from mesh.cli.program import file_of
 from mesh.cli.stopping import handle_signals, stop_timeout_s
 from mesh.cli.values import show_lines
+from mesh.cli.web_commands import PREFIX as WEB
 from mesh.control.data_directories import folder_name, state_folder
 from mesh.control.errors import Misused
 
@@ -137,7 +138,8 @@ def members_of(
         for node in (*node_names(name, role), *former):
             verb = ["up"] if node in former else ["run", str(file_of(Path(role.file), path.parent))]
             own = [] if data is None or DATA_VARIABLE in role.env else [f"--data={data / folder_name(node)}"]
-            command = [sys.executable, "-u", "-m", "mesh.cli", *verb, *options, *own, "--", node]
+            shared = [each for each in options if node == nodes.staying[0] or not each.startswith(WEB)]  # one page
+            command = [sys.executable, "-u", "-m", "mesh.cli", *verb, *shared, *own, "--", node]
             color = COLORS[at % len(COLORS)]
             yield Member(node, once if node in former else role, command, environment, color, own_grace_s)
 

@@ -15,10 +15,12 @@ from typing import Any
 import click
 
 from mesh.base.escaping import escape
+from mesh.cli import demo_web
 from mesh.cli.demo_failover import failover
 from mesh.cli.demo_nodes import Cluster, NodeProcess, eventually
 from mesh.cli.group import Command
 from mesh.cli.output import Output, complain
+from mesh.cli.web_commands import ADDRESS
 from mesh.control.errors import ControlError
 
 WAIT_S = 60.0  # time limit of a condition: it usually takes under a second, but 7 s on a busy machine
@@ -316,14 +318,18 @@ async def play(out: Output) -> None:
 
 @click.command(cls=Command)
 @click.option("--json", "as_json", is_flag=True, help="Print each step as JSON, one a line.")
-def demo(as_json: bool) -> int:
+@click.option(
+    "--web", metavar="[HOST:PORT]", is_flag=False, flag_value=ADDRESS,
+    help=f"Keep five nodes running instead, with a page on which you watch and break them. Default: {ADDRESS}.",
+)  # fmt: skip
+def demo(as_json: bool, web: str | None) -> int:
     """Three real nodes on this machine: cut, healed, killed, recovered; then a task that outlives its process.
 
     Exit 0 only if every step held.
     """
     out = Output(json=as_json)
     try:
-        asyncio.run(play(out))
+        asyncio.run(play(out) if web is None else demo_web.play(web, out))
     except ControlError as failed:
         if as_json:
             out.value({"event": "done", "ok": False, "text": failed.text})

@@ -87,14 +87,14 @@ class NodeProcess:
         self._connection: Conversation | None = None
         self._reading: asyncio.Task[None] | None = None
 
-    async def start(self) -> dict[str, Any]:
-        """Start the process, and return its ready event. Raises ``Unanswered`` if the process ends instead."""
+    async def start(self, *options: str) -> dict[str, Any]:
+        """Start the process with further ``options``, and return its ready event. Raises ``Unanswered`` if it ends."""
         command = ["up"] if self.program is None else ["run", str(self.program)]
         with (self._cluster.folder / f"{self.name}.err").open("ab") as errors:
             self._process = await asyncio.create_subprocess_exec(
                 sys.executable, "-m", "mesh.cli", *command, self.name, "--json", "--chaos",
                 "--mesh", self._cluster.mesh, "--secret-file", str(self._cluster.secret_file),
-                "--listen", "127.0.0.1:0", "--data", str(self.data), *self._options,
+                "--listen", "127.0.0.1:0", "--data", str(self.data), *self._options, *options,
                 stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, stderr=errors,
                 env=self._cluster.environment, start_new_session=True,
             )  # fmt: skip
@@ -134,6 +134,11 @@ class NodeProcess:
         """How this node sees the members: name -> state."""
         return {each["name"]: each["state"] for each in await self.ask("members")}
 
+    def send_signal(self, number: int) -> None:
+        """Send a signal to the process, if it runs."""
+        if self._process is not None and self._process.returncode is None:
+            self._process.send_signal(number)
+
     async def kill(self) -> int:
         """``kill -9``. The return code: minus the signal that ended it."""
         assert self._process is not None
@@ -144,8 +149,7 @@ class NodeProcess:
         """Stop the process with SIGTERM. Returns its return code, which is -9 if it had to be killed."""
         if self._process is None:
             return 0
-        if self._process.returncode is None:
-            self._process.send_signal(signal.SIGTERM)
+        self.send_signal(signal.SIGTERM)
         try:
             async with asyncio.timeout(LEAVE_WAIT_S):
                 return await self._ended()

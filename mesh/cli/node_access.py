@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import os
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing
 from copy import copy
@@ -17,10 +15,8 @@ from mesh.agents.directory import SPACE
 from mesh.agents.records import Capability
 from mesh.agents.results import Marked
 from mesh.cli.task_details import open_questions
-from mesh.control import data_directories
-from mesh.control.connection import ANSWER_BYTES_MAX, LENGTH, REQUEST_BYTES_MAX, pack, result, unknown_to_node, unpack
-from mesh.control.errors import ControlError, NoNode, Unanswered, UnknownRequest
-from mesh.control.version import own_version
+from mesh.control.async_client import AsyncClient
+from mesh.control.errors import UnknownRequest
 from mesh.gateway.base.mesh_access import CALL_S, Described, Event, Offer, all_offers
 from mesh.gateway.base.values import with_parts
 from mesh.gateway.mcp.tool_access import Question, TaskInfo
@@ -33,7 +29,8 @@ class ControlAccess:
     """Implements ``ToolAccess`` over the control socket. Each request uses its own connection."""
 
     def __init__(self, data: Path, namespace: str = "default", agent: str = "") -> None:
-        self._data, self._namespace, self._agent = data, namespace, agent
+        client = AsyncClient(data)
+        self._ask, self._stream, self._namespace, self._agent = client.ask, client.stream, namespace, agent
         self._shown: dict[str, str] = {}  # by task. This process has one client, so it needs no notes in the mesh
 
     def for_agent(self, agent: str) -> Self:
@@ -102,44 +99,6 @@ class ControlAccess:
 
     def changes(self) -> AsyncIterator[Any]:
         return self._stream("watch", space=SPACE)
-
-    async def _ask(self, do: str, **fields: Any) -> Any:
-        async with aclosing(self._answers(do, fields)) as answers:
-            return result(await anext(answers))
-
-    async def _stream(self, do: str, **fields: Any) -> AsyncGenerator[Any, None]:
-        async with aclosing(self._answers(do, fields)) as answers:
-            async for message in answers:
-                match message:
-                    case {"started": _}:
-                        pass
-                    case {"item": item}:
-                        yield item
-                    case {"end": _}:
-                        return
-                    case other:
-                        result(other)
-
-    async def _answers(self, do: str, fields: dict[str, Any]) -> AsyncGenerator[Any, None]:
-        """Send one request, and yield its answers. Raises ``ControlError``."""
-        try:
-            reader, writer = await asyncio.open_unix_connection(os.fspath(data_directories.socket_of(self._data)))
-        except OSError:
-            raise NoNode(f"no node runs with the data directory {self._data}", "start one: gossamer up") from None
-        try:
-            writer.write(pack({"do": do, **fields}, REQUEST_BYTES_MAX))
-            while True:
-                size = LENGTH.unpack(await reader.readexactly(LENGTH.size))[0]
-                if size > ANSWER_BYTES_MAX:
-                    raise Unanswered("the node's answer is too large", "is it of another version?")
-                answer = unpack(await reader.readexactly(size))
-                if do != "status" and (what := unknown_to_node(answer)):
-                    raise UnknownRequest(what, (await self._ask("status")).get("version"), own_version())
-                yield answer
-        except (asyncio.IncompleteReadError, ConnectionError):
-            raise ControlError("the node went away while it was asked", "start it again: gossamer up") from None
-        finally:
-            writer.close()
 
 
 def _question(fields: dict[str, Any]) -> Question:

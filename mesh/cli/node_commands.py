@@ -14,6 +14,7 @@ import click
 from mesh.cli.gateway_commands import gateway_options
 from mesh.cli.options import GRACE_S, GRACE_VARIABLE, PathName, Seconds, client_of, command, node_options
 from mesh.cli.output import Output, complain
+from mesh.cli.web_commands import web_options
 
 if TYPE_CHECKING:
     from mesh import Agent
@@ -43,6 +44,7 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 )  # fmt: skip
 @click.option("--json", "as_json", is_flag=True, help="Print events as JSON, one per line. The first is ready.")
 @click.option("--chaos", is_flag=True, help="Let commands cut links on purpose, for demos and tests.")
+@web_options()
 @gateway_options
 def up(
     name: str | None, mesh: str, secret_file: Path | None, is_open: bool, listen: str | None, join: tuple[str, ...],
@@ -66,12 +68,13 @@ def up(
     from mesh.cli.gateways import Gateways
     from mesh.cli.logs import show_logs
     from mesh.cli.up import UpOptions, main
+    from mesh.cli.web import WebOptions
 
     show_logs(log_level)
     options = UpOptions(
         name=name, mesh=mesh, secret_file=secret_file, open=is_open, listen=listen, join=join,
         discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, agents=agents,
-        grace_s=grace, gateways=Gateways(**gateways), crew=NodeSettings.take(),
+        grace_s=grace, web=WebOptions.take(gateways), gateways=Gateways(**gateways), crew=NodeSettings.take(),
     )  # fmt: skip
     if options.crew is not None and name in options.crew.leaving:
         from mesh.cli.crew_hand_over import run as hand_over

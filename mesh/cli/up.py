@@ -30,6 +30,7 @@ from mesh.cli.gateways import Gateways, prepare
 from mesh.cli.output import EventLines, complain
 from mesh.cli.stopping import LINGER_S, exit_soon, handle_signals
 from mesh.cli.values import show
+from mesh.cli.web import OwnNode, WebOptions, open_page
 from mesh.control import data_directories
 from mesh.control.errors import ControlError, Misused
 from mesh.control.server import ControlServer
@@ -80,6 +81,7 @@ class UpOptions:
     grace_s: float = DEFAULT.grace_s
     agents: tuple[Agent, ...] = ()
     gateways: Gateways = field(default_factory=Gateways)
+    web: WebOptions = field(default_factory=WebOptions)
     beside: str | None = None  # the node that this one serves: it is named after it, not after the host
     crew: NodeSettings | None = None
 
@@ -217,15 +219,18 @@ async def stop_node(node: Node, options: UpOptions, lines: EventLines) -> None:
 
 async def run(options: UpOptions, lines: EventLines) -> None:
     """Run a node until a signal or ``gossamer leave`` arrives, then leave the mesh."""
-    async with contextlib.AsyncExitStack() as starting:
+    own = OwnNode()
+    async with open_page(options.web, own) as page, contextlib.AsyncExitStack() as starting:
         if options.crew is not None:
             others = await starting.enter_async_context(turn_to_start(options.crew))
             options = replace(options, join=(*options.join, *others))
-        await _run(options, lines, starting)
+        await _run(options, lines, starting, own, page)
 
 
-async def _run(options: UpOptions, lines: EventLines, starting: contextlib.AsyncExitStack) -> None:
-    """``starting`` is closed when the node answers commands."""
+async def _run(
+    options: UpOptions, lines: EventLines, starting: contextlib.AsyncExitStack, own: OwnNode, page: str | None
+) -> None:
+    """``starting`` is closed when the node answers commands. ``page`` is the URL of the page, which uses ``own``."""
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(surface)
     logging.getLogger("gossamer.facts").disabled = True  # ``EventPrinter`` shows them
@@ -257,15 +262,18 @@ async def _run(options: UpOptions, lines: EventLines, starting: contextlib.Async
         await starting.aclose()
         link = data_directories.announce(data)
         urls = await gateways.enter_async_context(open_gateways(node))
+        own.data = data
         reached_at = next(each.addresses for each in node.members() if each.id == node.id)
         lines.event(
             {"event": "ready", "id": str(node.id), "name": node.name, "mesh": node.mesh_name,
-             "addresses": list(node.addresses), "data": str(data), **urls},
+             "addresses": list(node.addresses), "data": str(data), **urls, **({"web": page} if page else {})},
             f"ready: {escape(node.name)} ({node.id.short}) of the mesh {escape(node.mesh_name)}, "
             f"at {', '.join(reached_at)}",
         )  # fmt: skip
         for kind, url in urls.items():
             lines.say(f"{kind.upper()} clients: {url}")
+        if page:
+            lines.say(f"page: {page}")
         if sys.stdout.isatty():
             lines.say(HINT)
         if options.secret_file is None and not options.open and options.listen is None:
@@ -281,6 +289,7 @@ async def _run(options: UpOptions, lines: EventLines, starting: contextlib.Async
         over_ctrl_c = "\r" if sys.stdout.isatty() else ""
         lines.say(f"{over_ctrl_c}stopping; its state stays in {escape(str(data))}")
     finally:
+        own.data = None
         if link is not None:
             link.unlink(missing_ok=True)
         await gateways.aclose()

@@ -1,0 +1,78 @@
+"""The requests that the page may send to its node. All others, such as ``admission`` with the keys, are refused."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import aclosing, suppress
+from pathlib import Path
+from typing import Any, TypeAlias
+
+from mesh.control.async_client import AsyncClient
+from mesh.control.connection import TASK_WAIT_S
+from mesh.control.errors import Unanswered
+from mesh.gateway.http.admission import Refused
+
+READS = frozenset((
+    "status", "topology", "findings", "metrics-history", "task-list", "task-show", "questions", "trace", "agents",
+    "pools", "agent-metrics", "spaces", "space-content", "space-value",
+))  # fmt: skip
+SIGNED = frozenset(("task-answer", "task-wish", "task-resolve"))  # the task records who did it
+WRITES = SIGNED | {"task-submit-2", "call", "call-stream"}  # a call may have any effect
+
+ITEMS_MAX, STREAM_S = 200, 30.0  # of a stream that the page tries; then it is cancelled
+UNNAMED = "web page"
+
+Action: TypeAlias = Callable[[dict[str, Any]], Awaitable[Any]]
+
+
+class Api:
+    """Passes requests on to the node whose data directory ``locate`` returns. ``locate`` may raise ``NoNode``.
+
+    ``actions`` are further requests that this process answers itself.
+    """
+
+    def __init__(
+        self, locate: Callable[[], Path], *, may_write: bool = False, actions: Mapping[str, Action] | None = None
+    ) -> None:
+        self._locate, self._may_write, self._actions = locate, may_write, actions or {}
+
+    async def answer(self, name: str, fields: dict[str, Any], caller: str) -> Any:
+        """The answer to a request of the page. Raises ``Refused`` and ``ControlError``."""
+        if name == "session":
+            return {"may_write": self._may_write, "caller": caller, "actions": sorted(self._actions)}
+        if name in self._actions:
+            return await self._actions[name](fields)
+        if name not in READS | WRITES:
+            raise Refused(404, "the page has no such request")
+        if name in WRITES and not self._may_write:
+            raise Refused(403, "this page is read-only: start it with --web-write")
+        if "do" in fields:
+            raise Refused(400, "the name of a request belongs in its path: leave out the field 'do'")
+        if name in SIGNED:
+            fields = {**fields, "by": caller[:256] or UNNAMED}
+        return await (self._items(name, fields) if name == "call-stream" else self.ask(name, fields))
+
+    async def ask(self, name: str, fields: dict[str, Any], wait_s: float = TASK_WAIT_S) -> Any:
+        """Send any request to the node. Raises ``ControlError``."""
+        try:
+            async with asyncio.timeout(wait_s):
+                return await AsyncClient(self._locate()).ask(name, **fields)
+        except TimeoutError:
+            raise Unanswered("the node does not answer", "it may hang or be overloaded; try again") from None
+
+    async def _items(self, name: str, fields: dict[str, Any]) -> dict[str, Any]:
+        items: list[Any] = []
+        client = AsyncClient(self._locate())
+        with suppress(TimeoutError):
+            async with (
+                asyncio.timeout(STREAM_S),
+                aclosing(client.stream(name, **fields)) as stream,
+            ):
+                async for item in stream:
+                    if len(items) == ITEMS_MAX:
+                        break
+                    items.append(item)
+                else:
+                    return {"items": items, "is_cut": False}
+        return {"items": items, "is_cut": True}

@@ -1,0 +1,125 @@
+// Requests to the server, and the hooks that repeat them while the page is visible.
+
+import { createContext, useEffect, useState } from "./preact.js";
+
+const TOKEN = "gossamer.token";
+const IDLE_FACTOR = 10; // the pause after a request is at least this many times its duration,
+const PAUSE_MAX_MS = 30_000; // up to this
+const SKEW_MIN_MS = 3000; // the header Date has whole seconds
+
+/** Reports "changed" after a write, and "unauthorized" if a token is needed. */
+export const events = new EventTarget();
+
+/** What the server answers to "session". */
+export const Session = createContext({ may_write: false, actions: [] });
+
+let skewMs = 0;
+
+/** The time in milliseconds by the server's clock. */
+export const now = () => Date.now() + skewMs;
+
+export class Failure extends Error {
+  constructor(status, text, remedy) {
+    super(text);
+    this.status = status;
+    this.remedy = remedy;
+  }
+
+  /** Whether the server or its node is away, as opposed to refusing one request. */
+  get isOutage() {
+    return this.status === 0 || this.status >= 502;
+  }
+}
+
+export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
+
+export function setToken(token) {
+  if (token) sessionStorage.setItem(TOKEN, token);
+  else sessionStorage.removeItem(TOKEN);
+  location.reload();
+}
+
+function withLargeIntegers(_, value) {
+  const isTagged = typeof value?.$int === "string" && /^-?\d+$/.test(value.$int) && Object.keys(value).length === 1;
+  return isTagged ? BigInt(value.$int) : value;
+}
+
+/** The answer to one request. Throws a Failure. */
+export async function ask(name, fields = {}, signal) {
+  const headers = { "Content-Type": "application/json" };
+  if (hasToken()) headers.Authorization = `Bearer ${sessionStorage.getItem(TOKEN)}`;
+  let response, text;
+  try {
+    response = await fetch(`api/${name}`, { method: "POST", headers, body: JSON.stringify(fields), signal });
+    text = await response.text();
+  } catch {
+    throw new Failure(0, "the server of this page does not answer", "check that it still runs");
+  }
+  const skew = Date.parse(response.headers.get("Date")) - Date.now();
+  skewMs = Math.abs(skew) > SKEW_MIN_MS ? skew : 0;
+  if (response.status === 401) events.dispatchEvent(new Event("unauthorized"));
+  let value;
+  try {
+    value = JSON.parse(text, withLargeIntegers);
+  } catch {
+    throw new Failure(response.status, `the server answered with status ${response.status}`, "see its output");
+  }
+  if (!response.ok) throw new Failure(response.status, value.error, value.remedy);
+  return value;
+}
+
+/**
+ * The latest `data` and `error` of a request that is repeated about every `everyMs`, and less often if it is slow.
+ * A hidden page sends nothing. The former data stays during an error, and while `isLoading` other fields.
+ */
+export function useLive(name, fields = {}, everyMs = 2000) {
+  const key = JSON.stringify([name, fields]);
+  const [state, setState] = useState({});
+  useEffect(() => {
+    let timer, running;
+    const stop = () => {
+      clearTimeout(timer);
+      running?.abort();
+    };
+    async function load() {
+      stop();
+      if (document.hidden) return;
+      const { signal } = (running = new AbortController());
+      const began = performance.now();
+      const outcome = await ask(name, fields, signal).then(
+        (data) => ({ data, error: undefined }),
+        (error) => ({ error }),
+      );
+      if (signal.aborted) return;
+      setState((former) => ({ ...former, ...outcome, key }));
+      const rest = Math.min(IDLE_FACTOR * (performance.now() - began), PAUSE_MAX_MS, 5 * everyMs);
+      timer = setTimeout(load, Math.max(everyMs, rest));
+    }
+    load();
+    events.addEventListener("changed", load);
+    document.addEventListener("visibilitychange", load);
+    return () => {
+      stop();
+      events.removeEventListener("changed", load);
+      document.removeEventListener("visibilitychange", load);
+    };
+  }, [key, everyMs]);
+  return { ...state, isLoading: state.key !== key };
+}
+
+/** A request that a person sends: `run(name, fields)` returns whether it succeeded, and refreshes all views. */
+export function useAction() {
+  const [state, setState] = useState({});
+  async function run(name, fields) {
+    setState({ isBusy: true });
+    const began = performance.now();
+    const outcome = await ask(name, fields).then(
+      (data) => ({ data, isDone: true, tookMs: performance.now() - began }),
+      (error) => ({ error }),
+    );
+    setState(outcome);
+    events.dispatchEvent(new Event("changed"));
+    return !outcome.error;
+  }
+  return { ...state, run };
+}

@@ -1,0 +1,133 @@
+// The frame of the page: navigation, sign-in, theme, and whether the node answers.
+
+import { Agents, Offer } from "./agents.js";
+import { Session, events, hasToken, setToken, useLive } from "./api.js";
+import { Mesh } from "./mesh.js";
+import { Empty, Guard, Live, Notice } from "./parts.js";
+import { html, render, useEffect, useLayoutEffect, useRef, useState } from "./preact.js";
+import { Inbox } from "./questions.js";
+import { link, useRoute } from "./route.js";
+import { Space, Spaces } from "./state.js";
+import { Task } from "./task.js";
+import { Tasks } from "./tasks.js";
+import { Trace } from "./trace.js";
+
+const THEME = "gossamer.theme";
+const THEMES = ["auto", "light", "dark"];
+const COUNTED_MAX = 99; // tasks in the badge of the inbox
+
+// Each view with its section, and the parts of its address that name its subject.
+const VIEWS = new Map([
+  ["mesh", [Mesh, "mesh"]],
+  ["tasks", [Tasks, "tasks"]],
+  ["task", [Task, "tasks", "id"]],
+  ["trace", [Trace, "tasks", "id"]],
+  ["inbox", [Inbox, "inbox"]],
+  ["agents", [Agents, "agents"]],
+  ["offer", [Offer, "agents", "namespace", "agent", "kind", "name"]],
+  ["state", [Spaces, "state"]],
+  ["space", [Space, "state", "name"]],
+]);
+
+const SECTIONS = [
+  ["mesh", "Mesh", "M10 5a2 2 0 1 0 4 0 2 2 0 1 0-4 0M3 18a2 2 0 1 0 4 0 2 2 0 1 0-4 0M17 18a2 2 0 1 0 4 0 2 2 0 1 0-4 0M11 7l-5 9M13 7l5 9M7 18h10"],
+  ["tasks", "Tasks", "M4 6h9M8 12h9M12 18h8"],
+  ["inbox", "Inbox", "M4 13l2.5-8h11l2.5 8v6H4zM4 13h5l1 2.5h4l1-2.5h5"],
+  ["agents", "Agents", "M7 7h10v10H7zM10 3v4M14 3v4M10 17v4M14 17v4M3 10h4M3 14h4M17 10h4M17 14h4"],
+  ["state", "State", "M5 6a7 3 0 1 0 14 0 7 3 0 1 0-14 0v12a7 3 0 0 0 14 0V6M5 12a7 3 0 0 0 14 0"],
+];
+
+function ThemeButton() {
+  const [theme, setTheme] = useState(localStorage.getItem(THEME) ?? "auto");
+  useLayoutEffect(() => {
+    document.documentElement.dataset.theme = theme;
+    localStorage.setItem(THEME, theme);
+  }, [theme]);
+  const next = THEMES[(THEMES.indexOf(theme) + 1) % THEMES.length];
+  return html`<button class="quiet" id="theme" onClick=${() => setTheme(next)}>Theme: ${theme}</button>`;
+}
+
+function InboxCount() {
+  const { data } = useLive("task-list", { state: "waiting_input", limit: COUNTED_MAX }, 10_000);
+  return data?.tasks.length > 0 && html`<span class="count">${data.tasks.length}${data.has_more && "+"}</span>`;
+}
+
+function Frame({ session }) {
+  const { view, query } = useRoute();
+  const status = useLive("status", {}, 3000);
+  const main = useRef(null);
+  const [View, section, ...subject] = VIEWS.get(view) ?? [];
+  const key = JSON.stringify([view, subject.map((each) => query[each])]);
+  const firstKey = useRef(key);
+  useLayoutEffect(() => {
+    if (key === firstKey.current) return;
+    firstKey.current = null;
+    main.current.focus();
+    scrollTo(0, 0);
+  }, [key]);
+  return html`<button class="skip" onClick=${() => main.current.focus()}>Skip to content</button>
+    <aside class="side">
+      <a class="brand" href=${link("mesh")}>
+        <img src="icon.svg" alt="" width="30" height="30" />
+        <span><b>gossamer</b><small><bdi>${status.data?.mesh}</bdi></small></span>
+      </a>
+      <nav aria-label="Views">
+        ${SECTIONS.map(
+          ([name, title, icon]) => html`<a href=${link(name)} aria-current=${name === section ? "page" : null}>
+            <svg viewBox="0 0 24 24" aria-hidden="true"><path d=${icon} /></svg>
+            ${title}${name === "inbox" && html`<${InboxCount} />`}
+          </a>`,
+        )}
+      </nav>
+      <footer>
+        <p class="pulse ${status.error ? "bad" : "good"}">
+          ${status.error ? "Not connected" : html`Live from <bdi>${status.data?.name}</bdi>`}
+        </p>
+        <p class="wide">
+          ${[session.caller, session.may_write ? "may write" : "read-only", status.data?.version].filter(Boolean).join(" · ")}
+        </p>
+        <${ThemeButton} />
+        ${hasToken() && html`<button class="quiet" onClick=${() => setToken("")}>Sign out</button>`}
+      </footer>
+    </aside>
+    <main ref=${main} tabindex="-1" class=${status.error ? "outdated" : null}>
+      ${status.error &&
+      html`<${Notice} tone="bad">
+        <b>Not connected:</b> ${status.error.message}. What you see may be out of date. The page keeps trying.
+      <//>`}
+      <${Guard} key=${key}>
+        ${View ? html`<${View} query=${query} />` : html`<${Empty} title="There is no such view">Choose one in the menu.<//>`}
+      <//>
+    </main>`;
+}
+
+function SignIn() {
+  function submit(event) {
+    event.preventDefault();
+    setToken(event.target.elements.token.value.trim());
+  }
+  return html`<form class="card sign-in" onSubmit=${submit}>
+    <img src="icon.svg" alt="" width="44" height="44" />
+    <h1>Sign in to gossamer</h1>
+    ${hasToken() && html`<${Notice} tone="bad">This token was not accepted.<//>`}
+    <label>Token <input name="token" type="password" required autofocus pattern="[ -~]+" /></label>
+    <p class="hint">One from the file of <code>--web-tokens</code>. It is kept until you close this tab.</p>
+    <button class="primary">Sign in</button>
+  </form>`;
+}
+
+function Connected() {
+  const session = useLive("session", {}, 10_000);
+  if (session.error?.status === 403 && hasToken()) return html`<${SignIn} />`;
+  return html`<${Live} of=${session}>
+    ${(data) => html`<${Session.Provider} value=${data}><${Frame} session=${data} /><//>`}
+  <//>`;
+}
+
+function App() {
+  const [needsToken, setNeedsToken] = useState(false);
+  useEffect(() => events.addEventListener("unauthorized", () => setNeedsToken(true)), []);
+  return needsToken ? html`<${SignIn} />` : html`<${Connected} />`;
+}
+
+render(html`<${App} />`, document.body.appendChild(document.createElement("div")));

@@ -1,0 +1,150 @@
+// The view Mesh: members and links, the findings of `gossamer doctor`, and charts.
+
+import { Session, useLive } from "./api.js";
+import { Charts } from "./charts.js";
+import { Faults } from "./demo.js";
+import { bytes, count, duration, names, percent, roughly, sum } from "./format.js";
+import { Graph } from "./graph.js";
+import { Badge, Card, Facts, Heading, Live, LongTable, Missing, Notice, Search, Tiles, toneOf } from "./parts.js";
+import { html, useContext, useMemo, useState } from "./preact.js";
+import { link } from "./route.js";
+
+const FINDINGS_FIRST = 4;
+const URGENCY = ["unreachable", "crashed", "suspect", "alive", "left", "retired"];
+const LEVELS = ["bad", "note", "ok"];
+
+const linksOf = (topology, id) => topology.links.filter((each) => each.ends.includes(id));
+const latest = (history, id, name) => history?.members.find((each) => each.id === id)?.series[name]?.at(-1);
+
+function Summary({ topology, history }) {
+  const members = topology.members.filter((each) => !["left", "retired"].includes(each.condition));
+  const alive = members.filter((each) => each.condition === "alive").length;
+  const times = topology.links.map((each) => each.rtt_ms).sort((one, other) => one - other);
+  const total = (name) => {
+    const values = members.map((each) => latest(history, each.id, name)).filter((each) => each != null);
+    return count(values.length ? sum(values) : null);
+  };
+  return html`<${Tiles} items=${[
+    ["Members alive", `${count(alive)} of ${count(members.length)}`, alive < members.length ? "bad" : ""],
+    ["Links", count(times.length)],
+    ["Median round trip", duration(times[times.length >> 1])],
+    ["Tasks running", total("tasks_running")],
+    ["Tasks waiting", total("tasks_waiting")],
+  ]} />`;
+}
+
+function Trouble({ members }) {
+  const named = (condition) => members.filter((each) => each.condition === condition).map((each) => each.name);
+  const [beyond, crashed] = [named("unreachable"), named("crashed")];
+  return html`${beyond.length > 0 &&
+    html`<${Notice} tone="bad">
+      <b>Cut off: <bdi>${names(beyond)}</bdi>.</b> The network is cut, or ${beyond.length > 1 ? "they are" : "it is"}
+      ${" "}frozen or without power. This page shows only this side.
+    <//>`}
+    ${crashed.length > 0 &&
+    html`<${Notice} tone="bad">
+      <b>Crashed: <bdi>${names(crashed)}</bdi>.</b> Start a crashed node again. If it is lost for good, use
+      ${" "}<code>gossamer retire</code>.
+    <//>`}`;
+}
+
+function Doctor() {
+  const findings = useLive("findings", {}, 2000);
+  const [isWhole, setWhole] = useState(false);
+  return html`<${Card} title="Doctor" id="doctor">
+    <${Live} of=${findings}>
+      ${(all) => html`<ul class="findings">
+          ${all
+            .toSorted((one, other) => LEVELS.indexOf(one.level) - LEVELS.indexOf(other.level))
+            .slice(0, isWhole ? undefined : FINDINGS_FIRST)
+            .map(
+              (each) => html`<li class=${each.level === "note" ? "warn" : toneOf(each.level)}>
+                <span class="level">${each.level}</span>
+                <p>${each.text}${each.remedy && html`<small>→ ${each.remedy}</small>`}</p>
+              </li>`,
+            )}
+        </ul>
+        ${!isWhole && all.length > FINDINGS_FIRST &&
+        html`<footer class="more"><button onClick=${() => setWhole(true)}>Show all ${all.length}</button></footer>`}`}
+    <//>
+  <//>`;
+}
+
+function Member({ topology, member }) {
+  const nameOf = (id) => topology.members.find((each) => each.id === id).name;
+  const links = linksOf(topology, member.id).map((each) => ({ ...each, id: each.ends.find((id) => id !== member.id) }));
+  return html`<${Card} title=${member.name} id="member" aside=${html`<a href=${link("mesh")}>Close</a>`}>
+    <${Facts} items=${[
+      ["State", html`<${Badge} state=${member.condition} /> for ${roughly(1000 * member.for_s)}`],
+      ["Disk", member.status === "full" ? "full" : member.has_disk ? "yes" : "none: its state ends with it"],
+      ["Addresses", html`<code>${member.addresses.join(" ")}</code>`],
+      ["Id", html`<code>${member.id}</code>`],
+    ]} />
+    ${links.length > 0 &&
+    html`<${LongTable} first=${6} rows=${links} keyOf=${(each) => each.id} columns=${[
+      ["Link to", (each) => html`<a href=${link("mesh", { node: each.id })}>${nameOf(each.id)}</a>`],
+      ["Round trip", (each) => duration(each.rtt_ms), "number"],
+    ]} />`}
+  <//>`;
+}
+
+function Members({ topology, history }) {
+  const [search, setSearch] = useState("");
+  const rows = topology.members
+    .filter((each) => `${each.name} ${each.condition} ${each.addresses}`.toLowerCase().includes(search.toLowerCase()))
+    .sort((one, other) => URGENCY.indexOf(one.condition) - URGENCY.indexOf(other.condition));
+  const links = (each) =>
+    each.reports ? linksOf(topology, each.id).length : each.condition === "alive" ? "does not report" : "–";
+  return html`<${Card} title="Members" id="members"
+    aside=${html`<${Search} label="Filter members" value=${search} onSearch=${setSearch} />`}>
+    <${LongTable} rows=${rows} keyOf=${(each) => each.id} columns=${[
+      ["Name", (each) => html`<a href=${link("mesh", { node: each.id })} onClick=${() => scrollTo(0, 0)}>${each.name}</a>`],
+      ["State", (each) => html`<${Badge} state=${(each.condition === "alive" && each.status) || each.condition} />`],
+      ["For", (each) => roughly(1000 * each.for_s), "wide tight"],
+      ["Address", (each) => html`<code>${each.addresses[0]}</code>`, "wide"],
+      ["Links", links, "wide number"],
+      ["Round trip", (each) => (each.id === topology.id ? "this node" : duration(each.rtt_ms)), "number"],
+      ["Processor", (each) => percent(latest(history, each.id, "cpu")), "wide number"],
+      ["Memory", (each) => bytes(latest(history, each.id, "memory_bytes")), "wide number"],
+    ]} />
+  <//>`;
+}
+
+function History({ history, member }) {
+  const charts = useMemo(() => {
+    const members = history.data?.members.filter((each) => !member || each.id === member.id);
+    return members && html`<${Charts} members=${members} stepMs=${1000 * history.data.step_s} />`;
+  }, [history.data, member?.id]);
+  return html`<${Card} title="Last hour" id="history" aside=${html`<bdi>${member?.name ?? "all members"}</bdi>`}>
+    <${Live} of=${history}>
+      ${({ missing }) => html`${charts}<${Missing} members=${missing}>The charts leave out their whole hour.<//>`}
+    <//>
+  <//>`;
+}
+
+export function Mesh({ query }) {
+  const topology = useLive("topology", {}, 1000);
+  const isLarge = topology.data?.members.length > 20;
+  const history = useLive("metrics-history", {}, isLarge ? 30_000 : 5000);
+  const { actions } = useContext(Session);
+  return html`<${Heading} title="Mesh" />
+    <${Live} of=${topology}>
+      ${(data) => {
+        const member = data.members.find((each) => each.id === query.node);
+        return html`<${Summary} topology=${data} history=${history.data} />
+          <div class="columns">
+            <${Card} id="graph">
+              <${Graph} topology=${data} chosen=${member?.id} />
+              <${Trouble} members=${data.members} />
+            <//>
+            <div class="stack">
+              ${member && html`<${Member} topology=${data} member=${member} />`}
+              ${actions.includes("demo") && html`<${Faults} />`}
+              <${Doctor} />
+            </div>
+          </div>
+          <${History} history=${history} member=${member} />
+          <${Members} topology=${data} history=${history.data} />`;
+      }}
+    <//>`;
+}

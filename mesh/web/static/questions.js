@@ -1,0 +1,65 @@
+// The view Inbox: the open questions of all tasks, each with a form for its answer.
+
+import { Session, useAction, useLive } from "./api.js";
+import { SchemaForm } from "./form.js";
+import { Card, Empty, Guard, Heading, Live, Missing, More, Notice, Problem, ReadOnly, Value, When } from "./parts.js";
+import { html, useContext, useRef, useState } from "./preact.js";
+import { link } from "./route.js";
+
+const FIRST = 20;
+
+export function Question({ task, question, aside, onAnswered }) {
+  const action = useAction();
+  async function answer(value) {
+    if (await action.run("task-answer", { id: task.id, question: question.name, value })) onAnswered?.(question);
+  }
+  return html`<div class="question">
+    <${Card} title=${question.text} aside=${aside}>
+      <div class="body">
+        ${question.data != null && html`<${Value} value=${question.data} />`}
+        ${useContext(Session).may_write
+          ? html`<${Guard}>
+              <${SchemaForm} schema=${question.schema} label="Answer" submit="Answer" onSubmit=${answer}
+                isBusy=${action.isBusy || action.isDone} />
+            <//>`
+          : html`<${ReadOnly}>answer<//>`}
+        <${Problem} error=${action.error} />
+      </div>
+    <//>
+  </div>`;
+}
+
+/** `tasks` in the order in which this view first saw them, so that a new one does not move a form that is in use. */
+function useSteadyOrder(tasks) {
+  const ids = useRef([]);
+  const byId = new Map(tasks.map((each) => [each.id, each]));
+  ids.current = [...new Set([...ids.current.filter((id) => byId.has(id)), ...byId.keys()])];
+  return ids.current.map((id) => byId.get(id));
+}
+
+export function Inbox() {
+  const [limit, setLimit] = useState(FIRST);
+  const [answered, setAnswered] = useState(null);
+  const inbox = useLive("questions", { limit }, 3000);
+  const tasks = useSteadyOrder(inbox.data?.tasks ?? []);
+  function cards(task) {
+    const aside = html`<a href=${link("task", { id: task.id })}>${task.name}</a> · submitted <${When} ms=${task.at_ms} />`;
+    if (task.error) return html`<${Notice} key=${task.id} tone="bad">${aside}: ${task.error}<//>`;
+    return task.questions.map(
+      (question) => html`<${Question} key=${task.id + question.name} task=${task} question=${question} aside=${aside}
+        onAnswered=${() => setAnswered({ task, question })} />`,
+    );
+  }
+  return html`<${Heading} title="Inbox" />
+    ${answered &&
+    html`<${Notice} tone="good">
+      Answered: <bdi>${answered.question.text}</bdi> <a href=${link("task", { id: answered.task.id })}>Show the task</a>
+    <//>`}
+    <${Live} of=${inbox}>
+      ${({ silent, has_more }) => html`<${Missing} members=${silent}>Tasks that only they keep are not listed.<//>
+        <div class="stack inbox">${tasks.flatMap(cards)}</div>
+        ${!tasks.length &&
+        html`<${Card}><${Empty} title="No open questions">A task that calls <code>ctx.ask</code> appears here.<//><//>`}
+        ${has_more && html`<${More} shown=${limit} onMore=${setLimit} />`}`}
+    <//>`;
+}

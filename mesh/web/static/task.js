@@ -1,0 +1,159 @@
+// One task: its state, what a person can do with it, and what it has done.
+
+import { Session, now, useAction, useLive } from "./api.js";
+import { duration, moment, percent } from "./format.js";
+import { SchemaForm } from "./form.js";
+import { Badge, Card, Facts, Heading, Live, LongTable, Notice, Problem, ReadOnly, Tabs, Value, When, toneOf } from "./parts.js";
+import { html, useContext, useState } from "./preact.js";
+import { Question } from "./questions.js";
+import { link } from "./route.js";
+import { ENDED, Progress } from "./tasks.js";
+import { TraceTree } from "./trace.js";
+import { Waterfall } from "./waterfall.js";
+
+const taskLink = (id, text) => html`<a href=${link("task", { id })}>${text ?? html`<code>${id}</code>`}</a>`;
+
+function Commands({ task, action }) {
+  const { may_write } = useContext(Session);
+  const [isAsking, setAsking] = useState(false);
+  const isOpen = !ENDED.includes(task.state);
+  const button = (text, onClick, kind) => html`<button class=${kind} disabled=${!may_write || action.isBusy}
+    title=${may_write ? null : "Needs --web-write"} onClick=${onClick}>${text}</button>`;
+  const command = (want) => () => {
+    setAsking(false);
+    action.run("task-wish", { id: task.id, want });
+  };
+  if (!isOpen) return task.state === "failed" && button("Retry", command("retry"), "primary");
+  if (isAsking) {
+    return html`${button("Yes, cancel it", command("cancel"), "danger")}${button("Keep it", () => setAsking(false))}`;
+  }
+  return html`${task.state === "paused" ? button("Resume", command("resume"), "primary") : button("Pause", command("pause"))}
+    ${button("Cancel…", () => setAsking(true))}`;
+}
+
+function Unresolved({ task, step }) {
+  const action = useAction();
+  const resolve = (fields) => action.run("task-resolve", { id: task.id, step, ...fields });
+  return html`<${Card} title="Did “${step}” have its effect?">
+    <div class="body">
+      <p>This step began and has no result. Check its effect yourself, then choose.</p>
+      ${useContext(Session).may_write
+        ? html`<${SchemaForm} label="Its result" submit="It had its effect" isBusy=${action.isBusy}
+            onSubmit=${(result) => resolve({ result })}>
+            <button type="button" disabled=${action.isBusy} onClick=${() => resolve({ run_again: true })}>
+              It had none: run it again
+            </button>
+          <//>`
+        : html`<${ReadOnly}>resolve it<//>`}
+      <${Problem} error=${action.error} />
+    </div>
+  <//>`;
+}
+
+function noteOf({ kind, outcome, text }) {
+  if (kind === "submitted" || !text) return "";
+  return kind === "question" && outcome === "completed" ? `answered by ${text}` : text;
+}
+
+function timelineRows(task) {
+  let owner = "";
+  return task.timeline.map((line) => {
+    const isOpen = line.outcome === "open";
+    const isMove = line.kind === "started" && owner !== "" && owner !== line.node;
+    const name = isMove ? `from ${owner} to ${line.node}` : line.kind === "ended" ? line.outcome : line.name;
+    if (line.kind === "started") owner = line.node;
+    return {
+      kind: isMove ? "moved" : line.kind,
+      name: name || (line.kind === "started" ? `on ${line.node}` : ""),
+      node: line.node,
+      tone: isMove || (isOpen && line.kind === "question") ? "warn" : toneOf(line.outcome),
+      start: line.at_ms,
+      length: isOpen && line.at_ms ? Math.max(0, now() - line.at_ms) : line.duration_ms,
+      isOpen,
+      isDivider: isMove,
+      note: noteOf(line),
+      details: () => html`<${Facts} items=${[
+          ["Began", line.at_ms && moment(line.at_ms)],
+          ["Outcome", line.outcome && html`<${Badge} state=${line.outcome} />`],
+          ["Node", line.node],
+          ["Child", line.task && taskLink(line.task)],
+        ]} />
+        ${(line.traceback || line.text) && html`<${Value} value=${line.traceback || line.text} />`}`,
+    };
+  });
+}
+
+/** The descendants in one list, each below its parent. */
+const flattened = (children, depth = 0) =>
+  children.flatMap((child) => [{ ...child, depth }, ...flattened(child.children ?? [], depth + 1)]);
+
+const Children = ({ task }) =>
+  html`<${Card} title="Children" id="children">
+    <${LongTable} rows=${flattened(task.children)} keyOf=${(child) => child.id} columns=${[
+      ["State", (child) => html`<${Badge} state=${child.state ?? "unknown"} />`, "tight"],
+      ["Name", (child) => html`<span style=${{ paddingLeft: `${16 * child.depth}px` }}>${taskLink(child.id, child.name)}</span>`],
+      ["Task", (child) => html`${child.task} ${child.detached && html`<span class="tag">detached</span>`}`],
+      ["Id", (child) => html`<code>${child.id}</code>`, "wide tight"],
+    ]} />
+  <//>`;
+
+function Outcome({ task }) {
+  if (task.state === "completed") {
+    return html`<${Card} title="Result" id="result"><div class="body"><${Value} value=${task.result} /></div><//>`;
+  }
+  const last = task.timeline.findLast((line) => line.traceback);
+  return task.error && html`<${Card} title="Error" id="error">
+    <div class="body">
+      <p class="error">${task.error}</p>
+      ${last && html`<${Value} value=${last.traceback} />`}
+    </div>
+  <//>`;
+}
+
+function Details({ task, query }) {
+  const action = useAction();
+  const isOpen = !ENDED.includes(task.state);
+  const isTrace = query.tab === "trace";
+  const tabs = html`<${Tabs} kind="segments" label="History" items=${[
+    ["Timeline", link("task", { id: query.id }), !isTrace],
+    ["Trace", link("task", { id: query.id, tab: "trace" }), isTrace],
+  ]} />`;
+  return html`<${Heading} title=${task.name} badge=${task.state} above=${{ href: link("tasks"), text: "Tasks" }}>
+      <${Commands} task=${task} action=${action} />
+    <//>
+    <${Problem} error=${action.error} />
+    ${isOpen && task.reason && !task.questions.length && html`<${Notice}>${task.reason}<//>`}
+    ${task.provisional &&
+    html`<${Notice}>Only a minority of the task's keepers has this state. It may change when the others are reached.<//>`}
+    <${Card} id="task">
+      <${Facts} items=${[
+        ["Id", html`<code>${task.id}</code>`],
+        ["Submitted", html`<${When} ms=${task.submitted_ms} />${task.by && html` by <bdi>${task.by}</bdi>`}`],
+        ["Took", task.ended_ms && duration(Math.max(0, task.ended_ms - task.submitted_ms))],
+        ["Progress", isOpen && (task.progress > 0 || task.text) &&
+          html`<${Progress} share=${task.progress} /> ${percent(task.progress)} <bdi>${task.text}</bdi>`],
+        ["Node", task.node],
+        ["Failed attempts", task.attempts.length],
+        ["Namespace", task.namespace !== "default" && task.namespace],
+        ["Version", task.version],
+        ["Agent", task.agent],
+        ["Parent", task.parent && taskLink(task.parent)],
+      ]} />
+    <//>
+    ${task.questions.map((each) => html`<${Question} key=${each.name} task=${task} question=${each} />`)}
+    ${task.unresolved.map((step) => html`<${Unresolved} key=${step} task=${task} step=${step} />`)}
+    <${Card} title="History" id="history" aside=${tabs}>
+      ${isTrace ? html`<${TraceTree} id=${task.id} />` : html`<${Waterfall} rows=${timelineRows(task)} />`}
+    <//>
+    <div class="halves">
+      <${Card} title="Arguments" id="arguments"><div class="body"><${Value} value=${task.arguments} /></div><//>
+      <${Outcome} task=${task} />
+    </div>
+    ${task.children.length > 0 && html`<${Children} task=${task} />`}`;
+}
+
+export function Task({ query }) {
+  const task = useLive("task-show", { id: query.id, history: true }, 1500);
+  return html`${!task.data && html`<${Heading} title="Task" above=${{ href: link("tasks"), text: "Tasks" }} />`}
+    <${Live} of=${task}>${(data) => html`<${Details} task=${data} query=${query} />`}<//>`;
+}

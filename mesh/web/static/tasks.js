@@ -1,0 +1,99 @@
+// The view Tasks: a list with filters.
+
+import { now, useLive } from "./api.js";
+import { counted, duration, percent } from "./format.js";
+import { Badge, Card, Empty, Heading, Live, Missing, More, Table, Tabs, When } from "./parts.js";
+import { html, useMemo, useState } from "./preact.js";
+import { go, link } from "./route.js";
+
+export const ENDED = ["completed", "failed", "canceled", "rejected"];
+
+const FIRST = 50;
+const GROUPS = [["", "All"], ["open", "Open"], ["failed", "Failed"], ["completed", "Completed"]];
+const STATES = ["pending", "processing", "waiting_input", "scheduled", "paused", "retrying", "recovering", ...ENDED];
+const SINCE = new Map([["15m", 9e5], ["1h", 36e5], ["1d", 864e5], ["7d", 6048e5]]);
+
+export const Progress = ({ share }) =>
+  html`<progress max="1" value=${share} aria-label="Progress" title=${percent(share)} />`;
+
+function Detail({ task }) {
+  if (task.error) return html`<span class="error">${task.error}</span>`;
+  if (task.question) return task.question;
+  return !ENDED.includes(task.state) && html`${task.progress > 0 && html`<${Progress} share=${task.progress} />`} ${task.text}`;
+}
+
+const COLUMNS = [
+  ["State", (task) => html`<${Badge} state=${task.state} />`, "tight"],
+  [
+    "Task",
+    (task) => html`<a href=${link("task", { id: task.id })}>${task.name}</a>
+      ${task.namespace !== "default" && html` <span class="tag">${task.namespace}</span>`}
+      ${task.parent && html` <span class="tag">child</span>`}`,
+  ],
+  ["Id", (task) => html`<code>${task.id.slice(0, 10)}</code>`, "wide tight"],
+  ["Detail", (task) => html`<${Detail} task=${task} />`, "wide rest"],
+  ["Node", (task) => task.node, "wide"],
+  ["Submitted", (task) => html`<${When} ms=${task.at_ms} />`, "number"],
+  ["Took", (task) => duration(task.ended_ms && Math.max(0, task.ended_ms - task.at_ms)), "wide number"],
+];
+
+function Filters({ query, tasks }) {
+  const change = (event) => go("tasks", { ...query, [event.target.name]: event.target.value.trim() });
+  const text = (name, label) => html`<input key=${query[name]} name=${name} aria-label=${label} placeholder=${label}
+      list="known-${name}" defaultValue=${query[name] ?? ""} onChange=${change} type="search" />
+    <datalist id="known-${name}">
+      ${[...new Set(tasks.map((each) => each[name]))].sort().map((each) => html`<option value=${each} />`)}
+    </datalist>`;
+  return html`<div class="filters">
+    <${Tabs} kind="segments" label="State"
+      items=${GROUPS.map(([state, title]) => [title, link("tasks", { ...query, state }), state === (query.state ?? "")])} />
+    <select name="state" aria-label="State" value=${STATES.includes(query.state) ? query.state : ""} onChange=${change}>
+      <option value="">Any state</option>
+      ${STATES.map((each) => html`<option value=${each}>${each.replace("_", " ")}</option>`)}
+    </select>
+    <select name="since" aria-label="Submitted" value=${query.since ?? ""} onChange=${change}>
+      <option value="">Any time</option>
+      ${[...SINCE.keys()].map((each) => html`<option value=${each}>Last ${each}</option>`)}
+    </select>
+    ${text("name", "Exact name")} ${text("namespace", "Namespace")}
+  </div>`;
+}
+
+function GoTo() {
+  function submit(event) {
+    event.preventDefault();
+    const id = event.target.elements.wanted.value.trim();
+    go(/^[0-9a-f]{32}$/.test(id) ? "trace" : "task", { id });
+  }
+  return html`<form class="inline" onSubmit=${submit}>
+    <input name="wanted" required aria-label="Id of a task or a trace" placeholder="Id of a task or a trace" />
+    <button>Open</button>
+  </form>`;
+}
+
+export function Tasks({ query }) {
+  const [limit, setLimit] = useState(FIRST);
+  const minute = Math.floor(now() / 60_000);
+  const since_ms = useMemo(() => SINCE.has(query.since) ? Math.round(now() - SINCE.get(query.since)) : null, [query.since, minute]);
+  const { name, namespace, state } = query;
+  const list = useLive("task-list", {
+    name, namespace, since_ms, limit, ...(state === "open" ? { is_open: true } : { state }),
+  });
+  return html`<${Heading} title="Tasks"><${GoTo} /><//>
+    <${Filters} query=${query} tasks=${list.data?.tasks ?? []} />
+    <${Card} id="tasks">
+      <${Live} of=${list}>
+        ${({ tasks, silent, has_more }) => html`<div aria-busy=${list.isLoading}>
+          <${Missing} members=${silent}>Tasks that only they keep are not listed.<//>
+          ${tasks.length
+            ? html`<${Table} columns=${COLUMNS} rows=${tasks} keyOf=${(task) => task.id} />`
+            : name || namespace || state || since_ms
+              ? html`<${Empty} title="No task matches"><a href=${link("tasks")}>Clear the filters</a><//>`
+              : html`<${Empty} title="No tasks yet">Submit one with <code>gossamer task submit</code>.<//>`}
+          ${has_more
+            ? html`<${More} shown=${limit} onMore=${setLimit} />`
+            : tasks.length > 0 && html`<footer class="more">${counted(tasks.length, "task")}</footer>`}
+        </div>`}
+      <//>
+    <//>`;
+}
