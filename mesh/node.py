@@ -22,6 +22,7 @@ from mesh.control.extension import ClientsExtension
 from mesh.core.node import CoreNode
 from mesh.gateway.extension import GatewayExtension
 from mesh.keepers.extension import KeepersExtension
+from mesh.metrics.extension import MetricsExtension
 from mesh.records.extension import RecordsExtension
 from mesh.tasks.extension import TasksExtension
 from mesh.work import Work
@@ -73,6 +74,7 @@ class Node(CoreNode, Work):
         AgentsExtension,
         TasksExtension,
         ClientsExtension,
+        MetricsExtension,
     )
 
     def __enter__(self) -> BlockingNode:
@@ -88,6 +90,10 @@ class Node(CoreNode, Work):
         from mesh.core.blocking import end
 
         end(self._blocking)
+
+    def metrics(self) -> str:
+        """The current metrics of this node in the text format of Prometheus, as ``/metrics`` serves them."""
+        return self._use(MetricsExtension, "node.metrics()").text()
 
     # -- agents -------------------------------------------------------------------------------------------------------
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from random import Random
-from typing import Any, Literal, Protocol, TypeVar
+from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
 from gossamer.root import MeshError
 
@@ -238,6 +238,13 @@ class Thread(enum.Enum):
 Elsewhere = Literal["", "thread", "loop", "closed loop", "process"]  # where a caller is that may not call
 
 
+class Usage(NamedTuple):
+    """The processor time and the resident memory of a process."""
+
+    cpu_s: float
+    memory_bytes: int
+
+
 class Env(Protocol):
     """A node's interface to the outside: clocks, random numbers, the network, the disk and threads.
 
@@ -271,6 +278,9 @@ class Env(Protocol):
 
     def busy(self) -> int:
         """Return the CPU time of the node's thread in nanoseconds. It stops while the process is suspended."""
+
+    def usage(self) -> Usage:
+        """Return what the node's whole process uses."""
 
     def call_at(self, when_ns: int, callback: Callable[[], None]) -> Timer:
         """Call ``callback`` once, when ``mono() >= when_ns``."""

@@ -24,7 +24,7 @@ from .errors import HandshakeCut, KeyCopied, Selfie, WrongMesh, WrongSecret, Wro
 from .halfopen import HalfOpen
 from .handshake import BOOT_BYTES, CLIENT_VERSION, Proven
 from .identity import Identity, Mesh, NodeId
-from .link import EstablishedLink
+from .link import EstablishedLink, Traffic
 from .opening import Opening, Refusal
 from .reconnect import Schedule
 from .repeated_refusals import Audit
@@ -70,6 +70,7 @@ class Dialer:
         )  # fmt: skip
         self._links: dict[NodeId, EstablishedLink] = {}
         self.links: Final[Mapping[NodeId, EstablishedLink]] = MappingProxyType(self._links)  # the present one of each
+        self.traffic = Traffic()  # of all links, also those of clients
         self._since: dict[NodeId, int] = {}  # when each link came up
         self._rounds = Rounds(
             env, self._config, on_conduit=self._dialed, on_attempt_failed=self._attempt_failed,
@@ -104,6 +105,7 @@ class Dialer:
             def on_link(link: EstablishedLink) -> None:
                 leave()
                 if link.is_client and self.on_client is not None:
+                    link.traffic = self.traffic
                     self.on_client(link)
                 else:
                     self._up(link, None)
@@ -191,6 +193,10 @@ class Dialer:
         self._half_open.clear()
         for link in list(self._links.values()):
             link.close("left")
+
+    def handshakes_fill(self) -> tuple[int, int]:
+        """Incoming connections in their handshake, and the limit."""
+        return len(self._half_open), self._config.half_open_max
 
     def explain(self) -> list[dict[str, Any]]:
         """Every candidate: where it is said to be, what came of it, when it is tried again."""
@@ -314,6 +320,7 @@ class Dialer:
 
     def _up(self, link: EstablishedLink, attempt: Attempt | None) -> None:
         peer, now = link.peer, self._env.mono()
+        link.traffic = self.traffic
         if attempt is not None:
             self._rounds.free(attempt)
         other = self._committed.get(peer)

@@ -180,6 +180,11 @@ class Lanes:
         """Bytes waiting in ``lane``."""
         return self._flows[lane].queued
 
+    @property
+    def unread(self) -> int:
+        """Bytes that came in and are not consumed, in the lane that has most."""
+        return max(flow.held for flow in self._flows)
+
     def take(self) -> bytes | None:
         """The next conduit message: credit due, then frames up to ``message_bytes``; a bigger frame goes alone."""
         if not self._due and self._waiting < 2:

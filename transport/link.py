@@ -9,6 +9,7 @@ backlog sets the pace, so that what is urgent waits behind 64 KiB at the most.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from .base import MILLISECOND, Conduit, Env, Lane, Timer
 from .errors import PeerFault
@@ -24,12 +25,20 @@ def ignore(*_: object) -> None:
     """Where callbacks go before an owner is there, and after the end."""
 
 
+@dataclass(slots=True)
+class Traffic:
+    """Bytes that links have sent and received."""
+
+    sent: int = 0
+    received: int = 0
+
+
 class EstablishedLink:
     """``transport.base.Link`` over a conduit. Made by an ``Opening`` only."""
 
     __slots__ = ("_closing", "_conduit", "_env", "_flush_timer", "_is_blocked", "_is_open", "_lanes", "_on_end",
                  "_quiet_at", "boot", "dialed", "fault", "is_client", "on_close", "on_frame", "on_writable", "peer",
-                 "remote", "rtt_ns")  # fmt: skip
+                 "remote", "rtt_ns", "traffic")  # fmt: skip
 
     def __init__(
         self, env: Env, conduit: Conduit, proven: Proven, *, dialed: bool, rtt_ns: int, lanes: LanesConfig,
@@ -47,6 +56,7 @@ class EstablishedLink:
         self.on_writable: Callable[[Lane], None] = ignore
         self.on_close: Callable[[str], None] = ignore
         self.fault: PeerFault | None = None  # the rule the peer broke, when the cause is "banned"
+        self.traffic = Traffic()  # the dialer replaces it by that of all its links
         self._is_open, self._is_blocked = True, False
         self._closing: str | None = None
         self._flush_timer: Timer | None = None
@@ -66,6 +76,7 @@ class EstablishedLink:
                 message = self._lanes.alone(lane, frame)
                 if message is not None:  # nearly every frame of a quiet link
                     self._conduit.send(message)
+                    self.traffic.sent += len(message)
                     self._quiet_at = now + QUIET_NS + QUIET_SENDS * (self._env.mono() - now)
                     return True
         if not self._lanes.offer(lane, frame, urgent):
@@ -104,6 +115,11 @@ class EstablishedLink:
     def queued(self, lane: Lane) -> int:
         """Bytes that wait in ``lane``: for people and for the choice of a peer, not a promise."""
         return self._lanes.queued(lane)
+
+    @property
+    def unread(self) -> int:
+        """Bytes that came in and are not consumed, in the lane that has most."""
+        return self._lanes.unread
 
     def consumed(self, lane: Lane, size: int) -> None:
         """See ``base.Link``."""
@@ -158,6 +174,7 @@ class EstablishedLink:
             if message is None:
                 break
             conduit.send(message)
+            self.traffic.sent += len(message)
             poured = True
         return poured
 
@@ -171,6 +188,7 @@ class EstablishedLink:
     def _on_message(self, message: bytes) -> None:
         if not self._is_open:
             return
+        self.traffic.received += len(message)
         try:
             frames = self._lanes.receive(message)
         except PeerFault as fault:

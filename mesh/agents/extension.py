@@ -6,6 +6,7 @@ import builtins
 from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any
 
+from mesh.agents.metrics import AgentMetrics
 from mesh.agents.quota_service import QuotaExtension
 from mesh.base.durations import to_seconds
 from mesh.core.extension import Context, Extension
@@ -32,7 +33,7 @@ class AgentsExtension(Extension):
 
     def open(self, context: Context) -> None:
         super().open(context)
-        self._calls = context.metrics.counter("agent_calls_total", "Calls of agents that this node has made.")
+        self._metrics = AgentMetrics(context.metrics, lambda: self._host.runners.values() if self._host else ())
 
     def start(self) -> None:
         for each in self._added:
@@ -50,7 +51,7 @@ class AgentsExtension(Extension):
         if self._host is None:
             from mesh.agents.host import Host
 
-            self._host = Host(self.context, self.task_runner)
+            self._host = Host(self.context, self.task_runner, self._metrics)
         return self._host
 
     def add(self, agent: Agent) -> Agent:
@@ -72,7 +73,7 @@ class AgentsExtension(Extension):
     ) -> Any:  # fmt: skip
         """``selected``: the fields of a ``Selector``."""
         caller, selector, timeout = self.host.caller, _selector(capability, **selected), to_seconds(timeout)
-        self._calls.add()
+        self._metrics.calls_made.add()
         if stream:
             return caller.stream(selector, arguments, returns)
         return caller.call(selector, arguments, timeout=timeout, retries=retries, key=key, returns=returns)

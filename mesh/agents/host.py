@@ -13,6 +13,7 @@ from crdt.core.value import VALUE_BYTES_MAX
 from mesh.agents.agent import Agent, Function
 from mesh.agents.caller import Caller
 from mesh.agents.directory import SPACE, Directory
+from mesh.agents.metrics import AgentMetrics
 from mesh.agents.runner import Runner
 from mesh.agents.wire import DRAIN, LOAD, handler_name
 from mesh.core.extension import Context
@@ -35,10 +36,11 @@ class TaskRunner(Protocol):
 class Host:
     """The agents of one node, created at first use. ``tasks`` returns what runs their tasks."""
 
-    def __init__(self, context: Context, tasks: Callable[[], TaskRunner]) -> None:
+    def __init__(self, context: Context, tasks: Callable[[], TaskRunner], metrics: AgentMetrics) -> None:
+        self._context = context
         spawn = self._spawn = context.spawn
         node = self._node = context.node
-        self._task_runner = tasks
+        self._task_runner, self._metrics = tasks, metrics
         self.directory = Directory(node.id, context.space(SPACE), node.members, context.clock)
         self.caller = Caller(context, self.directory)
         self.runners: dict[Agent, Runner] = {}
@@ -54,7 +56,7 @@ class Host:
             return
         if any((each.namespace, each.name) == (agent.namespace, agent.name) for each in self.runners):
             raise ValueError(f"this node has an agent {agent.name!r} in the namespace {agent.namespace!r} already")
-        runner = self.runners[agent] = Runner(self._node, agent, self.publish, self.directory.on_node)
+        runner = self.runners[agent] = Runner(self._context, agent, self.publish, self.directory.on_node)
         self._serve(agent)
         self._task_runner().add(runner)
         self._tasks.append(self._spawn(runner.run(), f"agent {agent.name}"))
@@ -73,8 +75,9 @@ class Host:
         for handler in self._handlers.pop(agent, ()):
             self._node.off(handler)
         runner, named = self.runners[agent], partial(handler_name, agent.namespace, agent.name)
+        metrics_of = partial(self._metrics.functions.of, agent.namespace, agent.name)
         self._handlers[agent] = [
-            self._node.on(named(each.name), timeout=each.timeout)(runner.handler(each))
+            self._node.on(named(each.name), timeout=each.timeout)(runner.handler(each, metrics_of(each.name)))
             for each in agent.functions.values()
         ]
 

@@ -15,6 +15,7 @@ from mesh.agents import threads
 from mesh.agents.agent import HERE, Agent, Function, Loop, Work
 from mesh.agents.call import Call, NotRun
 from mesh.agents.large_values import fetch_arguments, fits_message, send_result
+from mesh.agents.metrics import CallMetrics
 from mesh.agents.parameters import ArgumentsRefused
 from mesh.agents.provider_choice import LIMIT_USUAL
 from mesh.agents.records import Entry, may_call
@@ -24,7 +25,7 @@ from mesh.agents.waiting import HOLDER
 from mesh.agents.wire import FULL, INVALID, OK, SENT, Answer, Ask, as_body, handler_name
 from mesh.base.errors import AnotherThread, MeshError
 from mesh.base.loggers import escaping_logger
-from mesh.core.node import CoreNode
+from mesh.core.extension import Context
 from mesh.messaging.content.received import Request
 from mesh.transport.identity import NodeId
 
@@ -45,9 +46,9 @@ class Runner:
     """
 
     def __init__(
-        self, node: CoreNode, agent: Agent, changed: Callable[[], None], agents_of: Callable[[NodeId], list[Entry]]
+        self, context: Context, agent: Agent, changed: Callable[[], None], agents_of: Callable[[NodeId], list[Entry]]
     ) -> None:
-        self._node = node
+        self._node, self._clock = context.node, context.clock
         self.agent, self._changed, self._agents_of = agent, changed, agents_of
         self.state: Literal["active", "draining", "maintenance"] = "active"
         self._is_warm, self._is_healthy = not agent.warmups, True
@@ -71,13 +72,17 @@ class Runner:
             agent.max_concurrency, agent.callers, offers, tuple(each.offer for each in agent.tasks), agent.problem,
         )  # fmt: skip
 
+    @property
+    def is_available(self) -> bool:
+        """Whether it accepts calls and tasks, as far as it has slots."""
+        is_ready = self._is_warm and self._is_healthy and self._started.is_set()
+        return is_ready and self.state == "active" and not self.agent.problem
+
     # -- slots, which calls and tasks share ----------------------------------------------------------------------------
 
     def free_slots(self, name: str, limit: int | None, usual: int) -> int:
         """Return how many tasks ``name`` may start now. ``usual`` is the limit if neither it nor the agent has one."""
-        if self.state != "active" or not (self._is_warm and self._is_healthy and self._started.is_set()):
-            return 0
-        if self.agent.problem:
+        if not self.is_available:
             return 0
         free = (usual if self.agent.max_concurrency is None else self.agent.max_concurrency) - self.running
         return max(0, free if limit is None else min(free, limit - self._running[name]))
@@ -105,9 +110,9 @@ class Runner:
 
     # -- calls -------------------------------------------------------------------------------------------------------
 
-    def handler(self, function: Function) -> Callable[[Request[Any]], Any]:
+    def handler(self, function: Function, metrics: CallMetrics) -> Callable[[Request[Any]], Any]:
         """Return the request handler for ``function``."""
-        return partial(self._stream if function.is_stream else self._answer, function)
+        return partial(self._stream if function.is_stream else self._answer, function, metrics)
 
     async def _refusal(self, function: Function, request: Request[Any]) -> str | None:
         """Return the reason to refuse a call now, or None."""
@@ -128,10 +133,12 @@ class Runner:
             return f"{function.name!r} has as many calls as it takes"
         return None
 
-    async def _answer(self, function: Function, request: Request[Any]) -> list[Any]:
+    async def _answer(self, function: Function, metrics: CallMetrics, request: Request[Any]) -> list[Any]:
         if (refusal := await self._refusal(function, request)) is not None:
+            metrics.refusals += 1
             return as_body(Answer(FULL, refusal, self.running))
         self._begin(function)
+        began, has_failed = self._clock(), True
         thread_ends: list[asyncio.Future[None]] = []
         try:
             try:
@@ -142,25 +149,31 @@ class Runner:
             saved = [plain(call.saved)] if call.is_new else None
             answer = as_body(Answer(OK, value, self.running, saved, is_parts))
             # The answer under a key is stored for repeats, so it has to contain the result.
-            if not ask.transfer or request.key or fits_message(answer):
-                return answer
-            await send_result(self._node, request.sender, ask.transfer, value)
-            return as_body(Answer(SENT, None, self.running, saved, is_parts))
+            if ask.transfer and not request.key and not fits_message(answer):
+                await send_result(self._node, request.sender, ask.transfer, value)
+                answer = as_body(Answer(SENT, None, self.running, saved, is_parts))
+            has_failed = False
+            return answer
         except NotRun as refused:
             if request.key:  # a refusal would be stored as the answer
                 raise
             return as_body(Answer(FULL, str(refused), self.running))
         finally:
+            metrics.record(self._clock() - began, has_failed)
             if thread_ends and not thread_ends[0].done():  # the caller gave up, and the thread still uses the slot
                 thread_ends[0].add_done_callback(lambda _: self._end(function))
             else:
                 self._end(function)
 
-    async def _stream(self, function: Function, request: Request[Any]) -> AsyncGenerator[Any, None]:
+    async def _stream(
+        self, function: Function, metrics: CallMetrics, request: Request[Any]
+    ) -> AsyncGenerator[Any, None]:
         if (refusal := await self._refusal(function, request)) is not None:
+            metrics.refusals += 1
             yield as_body(Answer(FULL, refusal, self.running))
             return
         self._begin(function)
+        began, has_failed = self._clock(), True
         try:
             try:
                 ask, call, given = await self._read(function, request)
@@ -170,6 +183,7 @@ class Runner:
             except NotRun as failed:
                 yield as_body(Answer(FULL, str(failed), self.running))
                 return
+            has_failed = False  # a reader may stop at any item
             yield as_body(Answer(OK, bool(ask.transfer) or None, self.running))
             async with aclosing(function.call(**given)) as items:
                 async for item in items:
@@ -184,8 +198,13 @@ class Runner:
             if call.conversation and call.is_new:
                 yield [None, plain(call.saved)]
         except SystemExit as error:
+            has_failed = True
             raise threads.as_runtime_error(error) from error
+        except Exception:
+            has_failed = True
+            raise
         finally:
+            metrics.record(self._clock() - began, has_failed)
             self._end(function)
 
     async def _read(self, function: Function, request: Request[Any]) -> tuple[Ask, Call, dict[str, Any]]:

@@ -11,9 +11,10 @@ from mesh.base.errors import Busy, Closed
 from mesh.base.loggers import escaping_logger
 from mesh.control import requests
 from mesh.control.error_values import EXPECTED, to_value
-from mesh.control.session import Channel, Kind, Lost, Session
+from mesh.control.session import QUEUED_BYTES_MAX, Channel, Kind, Lost, Session
 from mesh.core.control_request import ControlRequest, ControlStream, ControlUpload, NotSo
 from mesh.core.extension import Context, Extension
+from mesh.core.metrics import Count, Fill
 from mesh.transport.base import Link
 
 CLIENTS_MAX = 512  # half of the usual limit of open files; a further client is sent away, and tries another member
@@ -26,13 +27,20 @@ log = escaping_logger("gossamer.clients")
 class ClientServer:
     """The sessions of all clients of one member."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, refused: Count) -> None:
         self._context, self._node = context, context.node
         self._sessions: dict[Session, None] = {}
         self._delaying: dict[asyncio.Task[Any], None] = {}  # the requests that a stop waits for
         self._is_leaving = False
-        context.metrics.gauge("clients", "Clients that are connected to this node.", lambda: len(self._sessions))
-        self._refused = context.metrics.counter("clients_refused_total", "Clients beyond the limit of this node.")
+        self._refused = refused
+
+    def fills(self) -> dict[str, Fill]:
+        """The clients, and the most requests and unsent bytes of one of them, each with its limit."""
+        return {
+            "clients": (len(self._sessions), CLIENTS_MAX),
+            "client_requests": (max((len(each.channels) for each in self._sessions), default=0), REQUESTS_MAX),
+            "client_replies": (max((each.queued_bytes for each in self._sessions), default=0), QUEUED_BYTES_MAX),
+        }
 
     def accept(self, link: Link) -> None:
         """A client has proven the secret."""

@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from mesh.core.extension import Context, Extension
+from mesh.core.metrics import EMPTY, Fill, Unit
 from mesh.transport.base import Link
 
 if TYPE_CHECKING:
     from mesh.control.client_server import ClientServer
+
+QUEUES: dict[str, tuple[Unit, str]] = {
+    "clients": ("items", "Connected clients. At the limit a client has to use another member."),
+    "client_requests": ("items", "Open requests of one client. At the limit further ones raise `Busy`."),
+    "client_replies": ("bytes", "Replies that one client has not read. At the limit its connection is closed."),
+}
 
 
 class ClientsExtension(Extension):
@@ -20,6 +28,14 @@ class ClientsExtension(Extension):
     def open(self, context: Context) -> None:
         super().open(context)
         context.accept_clients(self._accept)
+        metrics = context.metrics
+        metrics.gauge("clients", "Clients that are connected to this node.", lambda: self._fill("clients")[0])
+        self._refused = metrics.counter("clients_refused_total", "Clients beyond the limit of this node.")
+        for name, (unit, description) in QUEUES.items():
+            metrics.queue(name, unit, description, partial(self._fill, name))
+
+    def _fill(self, queue: str) -> Fill:
+        return self._server.fills()[queue] if self._server else EMPTY
 
     def _accept(self, link: Link) -> None:
         if self._context is None:
@@ -28,7 +44,7 @@ class ClientsExtension(Extension):
         if self._server is None:
             from mesh.control.client_server import ClientServer
 
-            self._server = ClientServer(self._context)
+            self._server = ClientServer(self._context, self._refused)
         self._server.accept(link)
 
     async def drain(self, grace_s: float) -> None:

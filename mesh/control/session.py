@@ -145,6 +145,11 @@ class Session:
         self._timer = asyncio.get_running_loop().call_later(PING_S, self._ping)
         link.on_frame, link.on_writable, link.on_close = self._on_frame, self._flush, self._end
 
+    @property
+    def queued_bytes(self) -> int:
+        """The size of the messages that the link has not taken."""
+        return self._queued
+
     def open(self, request: bytes) -> Channel:
         """Send an encoded ``ControlRequest``. The caller closes the channel. Raises ``ValueRefused``."""
         self._opened += 1

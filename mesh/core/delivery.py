@@ -57,7 +57,7 @@ class Delivery:
         self.streams = StreamReaders(env, self.out, on_fault=on_fault, first=first)
         self.answers = Answers(env, storage if durable else None, spaces.journal, spaces.commit)
         self.begun = asyncio.Event()  # set once the program can use the node
-        held = Shares(BYTES_MAX, BYTES_LEAST)
+        self.held = held = Shares(BYTES_MAX, BYTES_LEAST)
         self.handlers = Handlers(
             env, registry, self.out, handler_s=config.handler_s, answers=self.answers,
             items_of=self.streams.items_of, held=held, begun=self.begun, drop=drop,

@@ -15,6 +15,7 @@ from mesh.base.errors import Closed
 from mesh.core.config import NodeConfig
 from mesh.core.handles import OWN_SPACES
 from mesh.core.metrics import Metrics
+from mesh.core.node_metrics import declare_metrics, declare_queues
 from mesh.core.runtime import Runtime
 from mesh.messaging.calls.hooks import OWN
 from mesh.messaging.content.handler import RequestHandler
@@ -24,7 +25,7 @@ from mesh.protocol.members import MemberState
 from mesh.protocol.record import PROTOCOL_VERSION, Status
 from mesh.state.space import Space
 from mesh.state.store import Store
-from mesh.transport.base import MILLISECOND, SECOND, Link
+from mesh.transport.base import MILLISECOND, SECOND, Link, Timer
 from mesh.transport.identity import Mesh, NodeId
 from mesh.transport.offload import offloaded
 
@@ -125,6 +126,8 @@ class Context:
     ) -> None:
         self._runtime, self._env = runtime, runtime.env
         self.node, self.config, self.metrics = node, config, Metrics()
+        declare_metrics(self.metrics, runtime)
+        declare_queues(self.metrics, runtime, config)
         self.id = runtime.identity.id
         self.spawn: Spawn = runtime.env.spawn
         self.began = self.clock()
@@ -143,6 +146,10 @@ class Context:
     def now_ms(self) -> int:
         """Wall time of this machine, which may be wrong and may jump."""
         return self._env.now() // MILLISECOND
+
+    def call_later(self, delay_s: float, callback: Callable[[], None]) -> Timer:
+        """Call ``callback`` once, without a task. The extension cancels the timer when it closes."""
+        return self._env.call_at(self._env.mono() + int(delay_s * SECOND), callback)
 
     def rng(self, stream: str) -> Random:
         """The random numbers of that name."""

@@ -71,6 +71,11 @@ class FactReader(Reader[Fact]):
         self._facts.append(fact)
         self._filled.set()
 
+    @property
+    def queued(self) -> int:
+        """The number of unread events."""
+        return len(self._facts)
+
     def _next(self) -> Fact | None:
         if self._lost:
             lost, self._lost = self._lost, 0
@@ -220,6 +225,10 @@ class Membership:
             self._early.append(fact)
         for reader in self._readers or ():
             reader.put(fact)
+
+    def _events_fill(self) -> tuple[int, int]:
+        """The most events that wait for one reader, and their limit."""
+        return max((each.queued for each in self._readers), default=0), self._events_max
 
     def _end_readers(self) -> None:
         """Nothing more happens here: those who wait for it are told."""

@@ -1,10 +1,25 @@
-"""The counters and gauges that extensions declare. ``gossamer status --json`` shows them."""
+"""The registry in which a node and its extensions declare their metrics. ``mesh/metrics`` exports it.
+
+Recording is an addition on the node's loop, without a lock. Whatever a part knows anyway is read only when asked for.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from bisect import bisect_left
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Literal
+from typing import Any, Generic, Literal, TypeAlias, TypeVar
+
+SERIES_MAX = 256  # combinations of labels; further ones are counted together, with ``OTHER`` in each label
+OTHER = "(other)"
+
+Kind: TypeAlias = Literal["counter", "gauge", "histogram"]
+Unit: TypeAlias = Literal["items", "bytes"]
+Labels: TypeAlias = tuple[str, ...]
+Fill: TypeAlias = tuple[float, float]  # what a queue holds, and its limit
+EMPTY: Fill = 0, 1  # a queue that does not exist yet
+
+T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -18,35 +33,111 @@ class Count:
         self.value += amount
 
 
+class Histogram:
+    """``counts[n]`` values were at most ``bounds[n]``, and above the bound before it. The last count has no bound."""
+
+    __slots__ = ("bounds", "counts", "sum")
+
+    def __init__(self, bounds: tuple[float, ...]) -> None:
+        self.bounds, self.counts, self.sum = bounds, [0] * (len(bounds) + 1), 0.0
+
+    def observe(self, value: float) -> None:
+        """Count one value."""
+        self.counts[bisect_left(self.bounds, value)] += 1
+        self.sum += value
+
+    @property
+    def count(self) -> int:
+        """The number of values."""
+        return sum(self.counts)
+
+    def quantile(self, fraction: float) -> float | None:
+        """An estimate within the right bucket, like ``histogram_quantile`` of Prometheus. None without values."""
+        rank, lower = fraction * self.count, 0.0
+        if not rank:
+            return None
+        for upper, count in zip(self.bounds, self.counts, strict=False):
+            if rank <= count:
+                return lower + (upper - lower) * rank / count
+            rank, lower = rank - count, upper
+        return lower
+
+
+class Series(Generic[T]):
+    """What is recorded for each combination of the values of some labels. Text from a peer is never such a value."""
+
+    def __init__(self, create: Callable[[], T]) -> None:
+        self._create = create
+        self.by_labels: dict[Labels, T] = {}
+
+    def of(self, *labels: str) -> T:
+        """The one with these values, which is exported from now on. A frequent caller should keep it."""
+        if labels not in self.by_labels and len(self.by_labels) >= SERIES_MAX:
+            labels = (OTHER,) * len(labels)
+        if labels not in self.by_labels:
+            self.by_labels[labels] = self._create()
+        return self.by_labels[labels]
+
+    def reader(self, get: Callable[[T], float | Histogram]) -> Callable[[], dict[Labels, float | Histogram]]:
+        """What ``Metrics.computed`` needs to export one part of each."""
+        return lambda: {labels: get(each) for labels, each in self.by_labels.items()}
+
+
 @dataclass(frozen=True, slots=True)
 class Metric:
-    """One figure. ``description`` is a sentence for people."""
+    """``description`` is a sentence for people. ``read`` returns numbers or histograms, by the values of ``labels``."""
 
-    kind: Literal["counter", "gauge"]
+    kind: Kind
     description: str
-    read: Callable[[], float]
+    labels: Labels
+    read: Callable[[], Mapping[Labels, Any]]
+
+
+@dataclass(frozen=True, slots=True)
+class Queue:
+    """A queue with a limit. Where there is one for each peer or reader, ``read`` returns the fullest."""
+
+    unit: Unit
+    description: str
+    read: Callable[[], Fill]
 
 
 class Metrics:
-    """The metrics of one run of a node. Names follow Prometheus: ``tasks_submitted_total``, ``blobs_stored_bytes``."""
+    """The metrics of one run of a node. Names follow Prometheus: ``tasks_submitted_total``, ``blobs_stored_bytes``.
+
+    Each declaration raises ``ValueError`` if its name is taken.
+    """
 
     def __init__(self) -> None:
         self.declared: dict[str, Metric] = {}
+        self.queues: dict[str, Queue] = {}
 
     def counter(self, name: str, description: str) -> Count:
-        """Declare a figure that only grows. Raises ``ValueError`` if the name is taken."""
+        """Declare a figure that only grows."""
         count = Count()
-        self._declare(name, Metric("counter", description, lambda: count.value))
+        self.computed("counter", name, description, (), lambda: {(): count.value})
         return count
 
     def gauge(self, name: str, description: str, read: Callable[[], float]) -> None:
-        """Declare a figure that ``read`` computes when it is asked for. Raises ``ValueError`` if the name is taken."""
-        self._declare(name, Metric("gauge", description, read))
+        """Declare a figure that ``read`` computes when it is asked for."""
+        self.computed("gauge", name, description, (), lambda: {(): read()})
+
+    def computed(
+        self, kind: Kind, name: str, description: str, labels: Labels, read: Callable[[], Mapping[Labels, Any]]
+    ) -> None:
+        """Declare a metric of any kind that ``read`` computes, by the values of ``labels``."""
+        _declare(self.declared, name, Metric(kind, description, labels, read))
+
+    def queue(self, name: str, unit: Unit, description: str, read: Callable[[], Fill]) -> None:
+        """Declare a queue. ``description`` names what waits, and what happens at the limit."""
+        _declare(self.queues, name, Queue(unit, description, read))
 
     def values(self) -> dict[str, float]:
-        """The current values, by name."""
-        return {name: each.read() for name, each in sorted(self.declared.items())}
+        """The current values of the counters and gauges without labels, by name."""
+        plain = {name: each for name, each in self.declared.items() if not each.labels and each.kind != "histogram"}
+        return {name: each.read()[()] for name, each in sorted(plain.items())}
 
-    def _declare(self, name: str, metric: Metric) -> None:
-        if self.declared.setdefault(name, metric) is not metric:
-            raise ValueError(f"the metric {name!r} is declared twice: give one of them another name")
+
+def _declare(declared: dict[str, T], name: str, what: T) -> None:
+    if declared.setdefault(name, what) is not what:
+        raise ValueError(f"the metric {name!r} is declared twice: give one of them another name")

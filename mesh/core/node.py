@@ -198,6 +198,12 @@ class CoreNode(SharedState, Messenger, Membership):
         self._context = Context(
             self, runtime, self._config, discovers=self._discover, joins=bool(self._bootstrap), remembers=bool(known)
         )
+        self._context.metrics.queue(
+            "events",
+            "items",
+            "Unread events of one `node.events()`. At the limit the oldest are dropped.",
+            self._events_fill,
+        )
         extensions = [*self._extensions.values()]
         for each in extensions:
             each.open(self._context)

@@ -29,7 +29,7 @@ from mesh.messaging.topics.group import Groups
 from mesh.messaging.topics.topic import Topics
 from mesh.protocol import effects as do
 from mesh.protocol.antientropy import SWEEP
-from mesh.protocol.facts import EventLoopBlocked, Fact, MemberDown, PeerMisbehaved, PeerRefused
+from mesh.protocol.facts import Dropped, EventLoopBlocked, Fact, MemberDown, PeerMisbehaved, PeerRefused
 from mesh.protocol.members import MEMBERS_FEW
 from mesh.protocol.reasons import DropReason
 from mesh.protocol.stack import Stack
@@ -63,7 +63,8 @@ class Runtime:
     __slots__ = (  # and a dict, where injected faults take the place of methods
         "__dict__", "_busy", "_closed", "_drain_ns", "_drop", "_handlers", "_heard", "_heard_ns", "_members_version",
         "_queue", "_quiet_ns", "_recount", "_tell_node", "_timers", "_tunes", "compared", "copies", "delivery",
-        "dialer", "env", "groups", "identity", "mesh", "on_members", "refusing", "serving", "spaces", "stack", "topics",
+        "dialer", "dropped", "env", "event_counts", "groups", "identity", "mesh", "on_members", "refusing",
+        "reported_drops", "serving", "spaces", "stack", "topics",
     )  # fmt: skip
 
     def __init__(
@@ -83,6 +84,9 @@ class Runtime:
     ) -> None:
         self.env, self.identity, self.mesh = env, identity, mesh
         self._tell_node = tell
+        self.dropped = dropped
+        self.event_counts = Counter[str]()  # by name
+        self.reported_drops = Counter[DropReason]()  # some reasons are only reported as events
         self._tunes = config.tune_interpreter
         self._drop = drop = Drops(env, dropped, self.tell)
         self._timers = Timers(env, on_due=self._on_due, on_late=self._on_late)
@@ -243,6 +247,9 @@ class Runtime:
 
     def tell(self, fact: Fact) -> None:
         """Log a fact, and pass it to the node's observers."""
+        self.event_counts[fact.name] += 1
+        if isinstance(fact, Dropped):
+            self.reported_drops[fact.reason] += fact.count
         if events.isEnabledFor(level := LEVELS[fact.level]):
             write(events, level, "%s", fact.line())
         self._tell_node(fact)

@@ -104,6 +104,10 @@ class Batcher(Generic[Q, A]):
         outcomes = await self._outcomes(member, [question], [_encode(question)])
         return outcomes[0]
 
+    def fill(self) -> tuple[int, int]:
+        """Return the most bytes that wait for one member, and their limit."""
+        return max((each.size for each in self._queues.values()), default=0), WAITING_BYTES_MAX
+
     def lag_s(self, member: NodeId) -> float:
         """Return for how many seconds a reply from ``member`` has been outstanding."""
         queue = self._queues.get(member)

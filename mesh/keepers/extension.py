@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from mesh.base.errors import Closed
 from mesh.core.extension import Context, Extension
+from mesh.core.metrics import EMPTY, Fill
 from mesh.messaging.content.received import Request
 
 if TYPE_CHECKING:
@@ -29,6 +30,16 @@ class KeepersExtension(Extension):
         super().open(context)
         for name in ARCHIVES:
             context.serve(f"mesh/{name}", self._handler(name))
+        context.metrics.queue(
+            "blob_requests",
+            "bytes",
+            "Requests about blobs and tasks of format 2 for one keeper. At the limit they fail for that keeper.",
+            self._fill,
+        )
+
+    def _fill(self) -> Fill:
+        archives = self._archives.archives.values() if self._archives else ()
+        return max((each.questions.fill() for each in archives), default=EMPTY)
 
     def start(self) -> None:
         for name in ARCHIVES:

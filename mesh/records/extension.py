@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from mesh.base.errors import Closed
 from mesh.core.extension import Context, Extension
+from mesh.core.metrics import EMPTY
 from mesh.messaging.content.received import Request
 
 if TYPE_CHECKING:
@@ -26,6 +27,30 @@ class RecordsExtension(Extension):
     def open(self, context: Context) -> None:
         super().open(context)
         context.serve(ASK, self._answer)
+        context.metrics.computed(
+            "counter",
+            "tasks_evicted_total",
+            "Finished tasks that this node has removed early.",
+            (),
+            lambda: {(): self._records.repair.retention.evicted if self._records else 0},
+        )
+        context.metrics.gauge(
+            "tasks_finished_bytes",
+            "Disk that finished tasks take on this node.",
+            lambda: self._records.keeper.store.index.size if self._records else 0,
+        )
+        context.metrics.queue(
+            "record_requests",
+            "bytes",
+            "Reads and writes of tasks for one keeper. At the limit they fail for that keeper.",
+            lambda: self._records.batcher.fill() if self._records else EMPTY,
+        )
+        context.metrics.queue(
+            "record_repair",
+            "items",
+            "Records of tasks that wait for a comparison with other keepers. At the limit those have to ask again.",
+            lambda: self._records.repair.fill() if self._records else EMPTY,
+        )
 
     def start(self) -> None:
         if not self.context.store(STORE).is_empty:

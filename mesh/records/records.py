@@ -74,8 +74,8 @@ class Records:
     def __init__(self, node: CoreNode, context: Context, has_old: Callable[[], bool]) -> None:
         self._context, self._rng = context, context.rng("records")
         self.members = Members(context)
-        batcher = Batcher(context, ASK, self._ask, decode_answers)
-        self._client = Client(batcher, self.members)
+        self.batcher = Batcher(context, ASK, self._ask, decode_answers)
+        self._client = Client(self.batcher, self.members)
         self._watches = Watches(self._client)
         self.keeper = Keeper(context, node.store(STORE), self.members, self._watches, has_old)
         self.repair = Repair(context, self._client, self.keeper, self._watches, self.writer)

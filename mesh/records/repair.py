@@ -50,7 +50,7 @@ class Repair:
         self._members, self._store = client.members, keeper.store
         self._reconciler = Reconciler(context, client, keeper)
         self._sealed = SealedRecords(context, client, keeper)
-        self._retention = Retention(context, keeper)
+        self.retention = Retention(context, keeper)
         self._queue: dict[str, tuple[bytes, ...] | None] = {}  # with whom to compare; None: only change its keepers
         self._running: set[str] = set()
         self._workers = 0
@@ -86,6 +86,10 @@ class Repair:
             self._due.pop(key, None)
             self._reconciler.forget(key)
 
+    def fill(self) -> tuple[int, int]:
+        """The records that wait for a comparison, and their limit."""
+        return len(self._queue), HINTS_MAX + len(self._store.open)
+
     def compare(self, key: str, members: Sequence[bytes] = (), is_new: bool = False) -> None:
         """Compare a copy with the others soon, or fetch it from ``members``."""
         if len(self._queue) >= HINTS_MAX + len(self._store.open):
@@ -104,7 +108,7 @@ class Repair:
         for key in self._store.open:
             self.compare(key)
         sealed = self._context.spawn(self._sealed.run(), "sealed records")
-        retention = self._context.spawn(self._retention.run(), "retention of records")
+        retention = self._context.spawn(self.retention.run(), "retention of records")
         self._background, ticks = [sealed, retention], 0
         try:
             while True:

@@ -35,9 +35,7 @@ class Retention:
         self._context, self._keeper, self._store, self._index = context, keeper, keeper.store, keeper.store.index
         self._unreported, self._age_s, self._reported_at = 0, 0, -inf
         self._warned_at = -inf
-        metrics = context.metrics
-        self._evicted = metrics.counter("tasks_evicted_total", "Finished tasks that this node has removed early.")
-        metrics.gauge("tasks_finished_bytes", "Disk that finished tasks take on this node.", lambda: self._index.size)
+        self.evicted = 0
 
     async def run(self) -> None:
         """Continue for as long as the node runs."""
@@ -71,7 +69,7 @@ class Retention:
                     return
                 await self._store.forget(name, entry.until_ms)
                 self._unreported, self._age_s = self._unreported + 1, max(0, age_ms // 1000)
-                self._evicted.add()
+                self.evicted += 1
                 if not count % TURN:
                     await asyncio.sleep(0)
             self._report()

@@ -60,6 +60,7 @@ class Spaces:
         self.unheard = self._quorum.unheard
         self._reports = Reports(services, self._quorum, self._log_of)
         self._confirmations = Confirmations(services, self._quorum, self._reports)
+        self.confirm_fill = self._confirmations.fill
         self._upkeep = Upkeep(services, self._replicas, self._quorum, self._reports, self._decisions)
         self.on_recount: Callable[[], None] = nothing  # whoever else waits for members that may not come back
         self._spaces: dict[str, Space] = {}
@@ -75,6 +76,16 @@ class Spaces:
             SnapshotPart: self._transfers.take, Durable: self._on_report, DurableAsk: self._on_report_wanted,
             ConfirmAsk: self._on_confirm,
         }  # fmt: skip
+
+    def early_fill(self) -> tuple[int, int]:
+        """The bytes of frames that wait for earlier ones, and their limit."""
+        limit = self._services.config.pending_frames_bytes_max
+        return limit - self._services.early.left, limit
+
+    def watch_fill(self) -> tuple[int, int]:
+        """The most events that wait for one watch, and their limit."""
+        queued = (watch.queued for each in self._replicas.values() for watch in each.watches)
+        return max(queued, default=0), self._services.config.watch_events_max
 
     # -- life --------------------------------------------------------------------------------------------------------
 

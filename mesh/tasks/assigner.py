@@ -7,7 +7,7 @@ owner whether it still runs the task, and continues. An agent without a free slo
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
@@ -33,6 +33,7 @@ from mesh.tasks import format_2
 from mesh.tasks.decisions import Assign, Decision, Finish, Owner, Situation, decide
 from mesh.tasks.entries import StateChanged
 from mesh.tasks.history import History
+from mesh.tasks.metrics import TaskMetrics
 from mesh.tasks.queue import Kind, Queue
 from mesh.tasks.slots import AT_ONCE
 from mesh.tasks.status import ENDED, Head, Status, decode_head
@@ -99,8 +100,9 @@ class Assigner:
         store: TaskStore,
         directory: Directory,
         cancel_children: Callable[[Status], Coroutine[Any, Any, None]],
+        metrics: TaskMetrics,
     ) -> None:
-        self._cancel_children = cancel_children
+        self._cancel_children, self._metrics = cancel_children, metrics
         self._node, self._context, self._store, self._directory = node, context, store, directory
         self._records, self._members = store.records, store.records.members
         self._old: Format2Records | None = None
@@ -133,10 +135,10 @@ class Assigner:
         for end in self._ends:
             end()
 
-    def count_delayed(self, namespace: str) -> int:
-        """How many of its tasks wait for their start time."""
+    def delayed(self) -> Counter[str]:
+        """How many of its tasks wait for their start time, by namespace."""
         heads = (each.head for each in self._open.values() if each.is_early)
-        return sum(each.namespace == namespace and each.state not in ENDED for each in heads)
+        return Counter(each.namespace for each in heads if each.state not in ENDED)
 
     async def run(self) -> None:
         """Go on until this is cancelled."""
@@ -411,7 +413,8 @@ class Assigner:
             elif task.header is not None:  # it has changed since, or its head lags behind
                 await journal.finish(None, lambda: False)
                 return
-        await journal.finish(entry, is_as_judged)
+        if await journal.finish(entry, is_as_judged) and entry is not None and head.state not in ENDED:
+            self._metrics.other_ends[entry.state] += 1
 
     # -- agents ------------------------------------------------------------------------------------------------------
 

@@ -24,6 +24,7 @@ from mesh.tasks.entries import Submitted
 from mesh.tasks.errors import KeyTaken
 from mesh.tasks.handle import TaskHandle
 from mesh.tasks.listing import TaskList, list_tasks
+from mesh.tasks.metrics import TaskMetrics
 from mesh.tasks.pending_count import PendingCount
 from mesh.tasks.reasons import Reasons
 from mesh.tasks.schedule import Schedule
@@ -46,26 +47,22 @@ class Engine(Reasons):
         records: Records,
         directory: Directory,
         old: Callable[[], Format2Records],
+        metrics: TaskMetrics,
     ) -> None:
         super().__init__(context.is_present, directory.records, context.now_ms)
-        self._node, self._context = node, context
+        self._node, self._context, self.metrics = node, context, metrics
         self.readers: dict[str, Any] = {}  # of clients: see ``client_requests``
         self.spawn, self.name, self.now_ms = context.spawn, node.name, records.clock.now_ms
         self.is_running = True
         self._rng = context.rng("tasks")
         self.store = TaskStore(node, context, records, directory, old)
         self.worker = Worker(node, context, self)
-        self.assigner = Assigner(node, context, self.store, directory, self.cancel_children)
-        self._pending = PendingCount(node, context, records.members, self.assigner.queue.by_namespace.__getitem__)
-        self._delayed = PendingCount(node, context, records.members, self.assigner.count_delayed, is_delayed=True)
+        self.assigner = Assigner(node, context, self.store, directory, self.cancel_children, metrics)
+        self.pending = PendingCount(node, context, records.members, self.assigner.queue.by_namespace.__getitem__)
+        self.delayed = PendingCount(
+            node, context, records.members, lambda namespace: self.assigner.delayed()[namespace], is_delayed=True
+        )
         self._assigning = context.spawn(self.assigner.run(), "tasks")
-        metrics, queue = context.metrics, self.assigner.queue
-        self._submitted = metrics.counter("tasks_submitted_total", "Tasks that were submitted on this node.")
-        metrics.gauge("tasks_owned", "Tasks that run or wait on this node.", lambda: len(self.worker.runs))
-        metrics.gauge(
-            "tasks_pending", "Tasks that wait for an agent, of those that this node coordinates.",
-            lambda: sum(queue.by_namespace.values()),
-        )  # fmt: skip
         self._schedules: builtins.list[Any] = []
 
     def add(self, runner: Runner) -> None:
@@ -105,8 +102,8 @@ class Engine(Reasons):
     def admit(self, submission: Submission, id: str) -> None:
         """Count a task that is about to be created. Raises ``TasksFull``."""
         if submission.delay_ms or submission.start_ms is not None:
-            self._delayed.check(submission.namespace, id)
-        self._pending.check(submission.namespace, id)
+            self.delayed.check(submission.namespace, id)
+        self.pending.check(submission.namespace, id)
 
     async def create(
         self, submission: Submission, returns: Any = None, *, is_first: bool = False, is_admitted: bool = False
@@ -150,7 +147,7 @@ class Engine(Reasons):
             place=None if plan is None else plan.place,
             is_scheduled=submission.at_ms is not None or (is_first and key is None),
         )
-        self._submitted.add()
+        self.metrics.submitted.add()
         handle: TaskHandle = TaskHandle(self, id, source, copies, returns)
         await handle.read_on()
         if key is not None and not is_new:

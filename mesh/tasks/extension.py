@@ -10,6 +10,7 @@ from mesh.base.errors import Closed
 from mesh.core.extension import Context, Extension
 from mesh.keepers.extension import KeepersExtension
 from mesh.records.extension import RecordsExtension
+from mesh.tasks.metrics import TaskMetrics
 
 if TYPE_CHECKING:
     from mesh.tasks.engine import Engine
@@ -25,6 +26,7 @@ class TasksExtension(Extension):
 
     def open(self, context: Context) -> None:
         super().open(context)
+        self._metrics = TaskMetrics(context.metrics, lambda: self._engine)
         KeepersExtension.of(context.node).on_task = self._on_old_task
         RecordsExtension.of(context.node).on_change = self._on_task
         AgentsExtension.of(context.node).task_runner = lambda: self.engine
@@ -37,7 +39,9 @@ class TasksExtension(Extension):
 
             context, node = self.context, self.context.node
             directory, records = AgentsExtension.of(node).host.directory, RecordsExtension.of(node).records
-            self._engine = Engine(node, context, records, directory, lambda: KeepersExtension.of(node).archives.records)
+            self._engine = Engine(
+                node, context, records, directory, lambda: KeepersExtension.of(node).archives.records, self._metrics
+            )
         return self._engine
 
     def _on_task(self, key: str) -> None:

@@ -160,15 +160,16 @@ class Journal(ABC):
         self.flush()
         return write.done
 
-    async def finish(self, entry: AnyEntry | None, is_due: Callable[[], bool] = lambda: True) -> None:
-        """Open the journal, write one last entry if it is still due then, and close. Raises what ``open`` raises."""
+    async def finish(self, entry: AnyEntry | None, is_due: Callable[[], bool] = lambda: True) -> bool:
+        """Open the journal, write one last entry if it is still due then, and close. Returns whether it was written.
+        Raises what ``open`` raises."""
         try:
             await self.open()
             if is_due():
                 self._is_due = is_due
-                await self._write_last(entry, decision=True)
-            else:
-                await self.update_head()
+                return await self._write_last(entry, decision=True)
+            await self.update_head()
+            return False
         finally:
             self.close()
 
@@ -181,12 +182,17 @@ class Journal(ABC):
     def _is_head_stale(self) -> bool:
         return False
 
-    async def _write_last(self, entry: AnyEntry | None, *, decision: bool) -> None:
+    async def _write_last(self, entry: AnyEntry | None, *, decision: bool) -> bool:
         lost: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
         self.on_lost = lost.set_result
         await asyncio.wait((self.write(entry, decision=decision), lost), return_when=asyncio.FIRST_COMPLETED)
         if lost.done() and (wrong := lost.result()) is not None:
             raise wrong
+        return not lost.done()
+
+    def fill(self) -> tuple[int, int]:
+        """The bytes that no majority has yet, and their limit."""
+        return self.backlog, BACKLOG_BYTES_MAX
 
     def release(self, entry: AnyEntry) -> None:
         """Write one last entry; ``on_lost`` follows when a majority has it."""

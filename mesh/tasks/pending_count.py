@@ -51,6 +51,11 @@ class PendingCount:
             raise TasksFull(namespace, total, is_delayed=self._is_delayed)
         self._own[namespace] += 1
 
+    def fill(self, counts: Counter[str]) -> tuple[int, int]:
+        """The highest of this node's ``counts`` by namespace, and this node's part of the limit."""
+        limit = DELAYED_MAX if self._is_delayed else PENDING_MAX
+        return max(counts.values(), default=0), max(1, limit // max(1, len(self._members.usable)))
+
     async def _ask(self, namespace: str, keeper: NodeId) -> None:
         with suppress(MeshError):
             count = await self._node.request(keeper, self._request, namespace, timeout=ASK_EVERY_S)

@@ -64,6 +64,7 @@ class Run:
     ) -> None:
         self._node, self._context, self._functions, self._offer, self._me = node, context, functions, offer, me
         self._engine = engine
+        self.metrics = engine.metrics.functions.of(offer.namespace, offer.name)  # an agent here has that name
         self._children: Children | None = None
         self.own, self._journal = own, own.journal
         self.attempt: Attempt | None = None
@@ -196,8 +197,11 @@ class Run:
         try:
             written = self._journal.write(entry, decision=True)
         except UnfitValue as wrong:
-            written = self._journal.write(self._failed(wrong), decision=True)
+            entry = self._failed(wrong)
+            written = self._journal.write(entry, decision=True)
         await self._unhurried(written)
+        if isinstance(entry, Ended):
+            self.metrics.ends[entry.state] += 1
 
     # -- attempts ----------------------------------------------------------------------------------------------------
 
@@ -215,9 +219,11 @@ class Run:
         own.request_slot(force=True)
         attempt = self.attempt = Attempt(own, function.timeout, function.stalled, retries=function.retries)
         context = TaskContext(attempt, self.children, restored, is_plain=not threads.is_async(function.call))
+        began = self._context.clock()
         try:
             main = await attempt.run(function.call, function.parameters.read(values.decode(arguments), context))
         finally:
+            self.metrics.processing_time.observe(self._context.clock() - began)
             self.attempt = None
             own.notify()
         if attempt.why == "fenced" or self._journal.is_lost:
@@ -280,6 +286,7 @@ class Run:
         own = self.own
         own.flush_reports()
         await self._unhurried(self._journal.write(failed))
+        self.metrics.retries += 1
         own.give_slot()
 
         def is_wanted() -> bool:

@@ -22,7 +22,6 @@ from mesh.tasks.journal import Journal
 from mesh.tasks.ownership import Ownership
 from mesh.tasks.run import Run
 from mesh.tasks.slots import Slots
-from mesh.tasks.status import Status
 from mesh.tasks.wire import FREE, HELD, OFFER, Free, Offer, Offers, Taken, Waiting
 from mesh.transport.identity import NodeId
 
@@ -59,6 +58,7 @@ class Worker:
         """Run the tasks of this agent too."""
         agent, added = runner.agent, list[Slots]()
         for each in agent.tasks:
+            self._engine.metrics.functions.of(agent.namespace, each.name)  # so that Prometheus sees its first run
             added.append(Slots(runner, each.name, each.limit, self._on_slot))
             self._functions.setdefault((agent.namespace, agent.name, each.name), {})[each.version] = each, added[-1]
 
@@ -111,18 +111,19 @@ class Worker:
         try:
             await run.go(is_granted=is_granted, is_own_offer=is_own)
             if run.bug is not None:
-                await self._fail(self._journal(offer, row and Row(row.header, [])), run.status, run.bug)
+                await self._fail(self._journal(offer, row and Row(row.header, [])), run, run.bug)
         finally:
             del self.runs[offer.id], self._handles[offer.id]
             self._ended.set()
 
-    async def _fail(self, journal: Journal, status: Status, bug: Exception) -> None:
+    async def _fail(self, journal: Journal, run: Run, bug: Exception) -> None:
         """End a task with an internal error. Left to its coordinator, it would look like the death of this node."""
         log.error("the task %s failed through an internal error", journal.status.id, exc_info=bug)
         error = f"internal error: {failures.describe(bug).text}"
         with suppress(MeshError):
-            await self._engine.cancel_children(status)
-            await journal.finish(Ended("failed", self._context.now_ms(), error=error))
+            await self._engine.cancel_children(run.status)
+            if await journal.finish(Ended("failed", self._context.now_ms(), error=error)):
+                run.metrics.ends["failed"] += 1
 
     async def _on_held(self, request: Request[list[str]]) -> list[str]:
         """Which of these tasks run here."""

@@ -8,7 +8,7 @@ from functools import partial
 from random import Random
 from typing import Any, TypeVar
 
-from mesh.transport.base import MILLISECOND, SECOND, Discovery, Elsewhere, Thread
+from mesh.transport.base import MILLISECOND, SECOND, Discovery, Elsewhere, Thread, Usage
 from mesh.transport.identity import Suite
 from mesh.transport.spool import Spool, Spools
 from sim.base.errors import Gone
@@ -78,6 +78,10 @@ class SimEnv:
     def busy(self) -> int:
         """Programs here are paused, and never at work for long."""
         return 0
+
+    def usage(self) -> Usage:
+        """Nothing: the figures of the real process would differ in a replay."""
+        return Usage(0.0, 0)
 
     def call_at(self, when_ns: int, callback: Callable[[], None]) -> Occurrence:
         process, loop = self.process, self._loop

@@ -11,7 +11,9 @@ import contextlib
 import hashlib
 import importlib
 import os
+import resource
 import socket
+import sys
 import threading
 import time
 import weakref
@@ -21,7 +23,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, TypeVar
 
-from ..base import SECOND, Discovery, Elsewhere, Storage, StorageFault, Thread, Timer, Transport
+from ..base import SECOND, Discovery, Elsewhere, Storage, StorageFault, Thread, Timer, Transport, Usage
 from ..errors import Forked, KeyFileUnsafe, Misuse
 from ..file_spool import FileSpool
 from ..identity import ED25519, KEY_BYTES, Suite
@@ -190,6 +192,14 @@ class SystemEnv:
     def busy(self) -> int:
         """Processor time in ns of the calling thread, which is the node's."""
         return time.thread_time_ns()
+
+    def usage(self) -> Usage:
+        """Without ``/proc``, or without a free file descriptor, the memory is the highest value so far."""
+        try:
+            memory = int(Path("/proc/self/statm").read_bytes().split()[1]) * resource.getpagesize()
+        except OSError:
+            memory = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+        return Usage(time.process_time(), memory)
 
     def call_at(self, when_ns: int, callback: Callable[[], None]) -> _Timer:
         """Call once at ``mono() >= when_ns``, never earlier: loops round, cores compare exactly."""

@@ -145,6 +145,14 @@ class Handlers:
 
     # -- at work -----------------------------------------------------------------------------------------------------
 
+    def fill(self) -> tuple[int, int]:
+        """The running handlers, and their limit."""
+        return len(self._running), HANDLERS_MAX
+
+    def peer_fill(self) -> tuple[int, int]:
+        """The most handlers that run for one peer, and their limit."""
+        return max(self._of_peer.values(), default=0), OF_ONE_PEER_MAX
+
     def _is_full(self, peer: NodeId, size: int) -> bool:
         """Whether nothing of so many bytes can be begun for ``peer``."""
         is_crowded = len(self._running) >= HANDLERS_MAX or self._of_peer[peer] >= OF_ONE_PEER_MAX

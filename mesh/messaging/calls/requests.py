@@ -35,8 +35,14 @@ class Direct:
     def __init__(self, out: Outgoing, *, first: int) -> None:
         self._out = out
         self._waiting: dict[int, tuple[NodeId, str, asyncio.Future[Any]]] = {}
-        self._number = first
+        self._first = self._number = first
+        self.messages_sent = 0
         self.handles: Handled = {Reply: self._on_reply}
+
+    @property
+    def requests_sent(self) -> int:
+        """How many requests were begun."""
+        return self._number - self._first
 
     # -- the caller's side -----------------------------------------------------------------------------------------
 
@@ -46,6 +52,7 @@ class Direct:
         """Queue ``body`` for ``peer``; waits only for room on the way. Raises ``NotReached`` and ``Expired``: nothing
         was sent. What has not left this node after ``ttl_s`` never does, here or with those on the way. A low priority
         goes behind topics and repair, and has room of its own."""
+        self.messages_sent += 1
         message, (lane, urgent) = Send(body, about), _how(priority)
         ttl_ns = 0 if ttl_s is None else max(1, int(ttl_s * SECOND))
         if self._out.is_near(peer) and self._out.try_send(peer, message, lane, urgent, ttl_ns):

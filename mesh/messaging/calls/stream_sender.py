@@ -89,6 +89,10 @@ class StreamSenders:
 
     # -- the reader's side -------------------------------------------------------------------------------------------
 
+    def fill(self) -> tuple[int, int]:
+        """The streams that are being sent, and their limit."""
+        return len(self._feeds), FEEDS_MAX
+
     def _on_open(self, peer: NodeId, message: StreamOpen) -> None:
         key, handler = (peer, message.number), self._maker(peer, message)
         is_far = not self._out.is_near(peer)

@@ -29,6 +29,10 @@ class Shares:
         """How much ``node`` may hold at present."""
         return max(self._least, (self._max - self.size + self._held[node]) // 2)
 
+    def fill(self) -> tuple[int, int]:
+        """What the node with most holds, and its share."""
+        return max(((held, self.share(node)) for node, held in self._held.items()), default=(0, self._max // 2))
+
     def has_room(self, node: NodeId, size: int) -> bool:
         """Whether ``node`` may hold so much more."""
         return self._held[node] + size <= self.share(node)

@@ -26,6 +26,10 @@ class DeadLetters:
         self._letters: dict[str, Letter] = {}
         self._bytes = 0
 
+    def fill(self) -> tuple[int, int]:
+        """The number of dead letters, and its limit."""
+        return len(self._letters), self._config.dead_max
+
     def load(self) -> int:
         """Take up what the disk holds; the highest position there. Raises ``StorageFault``."""
         for _, raw in self._storage.scan(DEAD, b""):

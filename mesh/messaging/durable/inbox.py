@@ -80,6 +80,14 @@ class Inbox:
         self._is_closed = False
         self.handles: Handled = {Post: self._on_post}
 
+    def fill(self) -> tuple[int, int]:
+        """The most messages that wait from one sender, and their limit."""
+        return max((len(each.queue) for each in self._senders.values()), default=0), QUEUE_MAX
+
+    def bytes_fill(self) -> tuple[int, int]:
+        """The same in bytes."""
+        return self._held.fill()
+
     def load(self) -> None:
         """Take up the window from disk. Raises ``StorageFault``."""
         rows = []

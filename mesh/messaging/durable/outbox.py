@@ -77,6 +77,15 @@ class Outbox:
         self._is_closed = False
         self.handles: Handled = {Receipt: self._on_receipt}
 
+    @property
+    def accepted(self) -> int:
+        """How many messages were stored for sending since the start."""
+        return self._number
+
+    def fill(self) -> tuple[int, int]:
+        """The most bytes that wait for one receiver, and their limit."""
+        return self._shares.fill()
+
     def load(self) -> None:
         """Take up what the disk holds. Raises ``StorageFault``."""
         for _, raw in self._storage.scan(OUTBOX, b""):

@@ -21,6 +21,10 @@ class Loopback:
         self._bytes = 0
         self._is_full = False
 
+    def fill(self) -> tuple[int, int]:
+        """The bytes that wait, and their limit."""
+        return self._bytes, BYTES_MAX
+
     def try_send(self, message: LinkMessage) -> bool:
         """Queue ``message``. False: there is no room, and ``writable`` will be called."""
         size = _size(message)

@@ -41,7 +41,7 @@ class Outgoing:
         self._me, self._links = identity.id, links
         self.link_soon = LinkOnDemand(env, is_linked=self.is_near, dial=dial)
         self._expiry = ExpiryQueue(env, links, drop)
-        self._loopback = Loopback(env, deliver=partial(deliver, self._me), writable=on_space)
+        self.loopback = Loopback(env, deliver=partial(deliver, self._me), writable=on_space)
         self.relay = Relay(
             env, identity, mesh, links=links, is_member=is_present, deliver=deliver, expiry=self._expiry, drop=drop
         )
@@ -67,8 +67,12 @@ class Outgoing:
         if (link := self._links.get(peer)) is not None:
             return link.try_send(lane, self._expiry.frame(encode(message), ttl_ns), urgent)
         if peer == self._me:
-            return self._loopback.try_send(message)
+            return self.loopback.try_send(message)
         return self.relay.send(peer, message, lane, urgent, ttl_ns)
+
+    def soon_fill(self) -> tuple[int, int]:
+        """The most messages of ``send_soon`` that wait for one peer, and their limit."""
+        return max(map(len, self._soon.values()), default=0), SOON_MAX
 
     def send_soon(self, peer: NodeId, message: LinkMessage) -> bool:
         """Queue a small message without waiting, such as an acknowledgement or the end of a stream. If there is no

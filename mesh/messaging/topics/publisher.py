@@ -53,6 +53,7 @@ class Publisher:
         self._stream, self._outlets, self._sealed, self._drop = stream, outlets, sealed, drop
         self.log = env.entropy(LOG_BYTES)  # a stream without journal: a fresh one at each start
         self._next, self._previous = 1, GENESIS
+        self.published = 0  # messages that were signed
         self._items: list[bytes] = []
         self._bytes = 0
         self._linger_ns = int(config.linger_ms * MILLISECOND)
@@ -71,6 +72,10 @@ class Publisher:
     def pending(self) -> int:
         """Messages taken and not yet signed."""
         return len(self._items)
+
+    def fill(self) -> tuple[int, int]:
+        """The bytes that wait to be signed, and their limit."""
+        return self._bytes, self._pending_max
 
     async def publish(self, item: bytes, on_full: OnFull, urgent: bool) -> None:
         """Take ``item``. Raises ``PublishFull`` if asked to, and ``Closed`` when the node ends meanwhile: not taken."""
@@ -172,6 +177,7 @@ class Publisher:
             items=items,
         )  # fmt: skip
         self._next += len(items)
+        self.published += len(items)
         self._previous = frame.digest
         self._sealed(frame)
 

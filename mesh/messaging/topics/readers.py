@@ -69,6 +69,10 @@ class Readers:
         """Whether there is an open subscription."""
         return bool(self._readers)
 
+    def fill(self) -> tuple[int, int]:
+        """The most bytes that wait for one subscription, and their limit."""
+        return max((each.queued_bytes for each in self._readers), default=0), self._bytes_max
+
     def subscribe(self, pattern: str) -> Subscription:
         """A reader of what matches ``pattern``, from when it is entered."""
         return Subscription(

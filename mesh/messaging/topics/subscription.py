@@ -78,7 +78,7 @@ class Subscription:
     ``dropped`` counts the messages that this reader is known to have missed: the oldest ones if it read too slowly,
     invalid ones, and those lost on the network, whatever their topic. Each matching message is read, queued or counted.
 
-    Internal: ``put``, ``lose``, ``end``.
+    Internal: ``put``, ``lose``, ``end``, ``queued_bytes``.
     """
 
     _ends_with_node = True  # also in the blocking form
@@ -115,6 +115,11 @@ class Subscription:
             self.dropped += oldest.messages
             self._drop(DropReason.READ_TOO_SLOWLY, oldest.messages)
         self._wake()
+
+    @property
+    def queued_bytes(self) -> int:
+        """The size of the unread messages."""
+        return self._bytes
 
     def lose(self, count: int) -> None:
         """Count ``count`` messages as lost on the network, whatever their topic. The node calls this."""

@@ -89,7 +89,14 @@ class Topics:
         self._checked: dict[str, None] = {}  # topics published on before, so that checking them is rare
         self._joined: int | None = None  # monotonic ns of the first link
         self._is_closed = False
+        self.publish_fill, self.subscription_fill = self._publisher.fill, self._readers.fill
+        self.early_fill = self._logs.fill
         self.handles: Handled = {Gone: self._on_gone, Past: self._on_past}
+
+    @property
+    def published(self) -> int:
+        """How many messages this node has published or broadcast."""
+        return self._publisher.published
 
     # -- the application's side --------------------------------------------------------------------------------------
 

@@ -36,6 +36,10 @@ class TopicLogs:
     def __contains__(self, slot: Slot) -> bool:
         return slot in self._logs
 
+    def fill(self) -> tuple[int, int]:
+        """The bytes of frames that wait for earlier ones, and their limit."""
+        return self._aside_bytes, self._aside_bytes_max
+
     def get(self, slot: Slot) -> TopicLog | None:
         """The log of ``slot``, if it is remembered."""
         return self._logs.get(slot)

@@ -56,6 +56,10 @@ class Confirmations:
 
     # -- others ask --------------------------------------------------------------------------------------------------
 
+    def fill(self) -> tuple[int, int]:
+        """The requests of other members that wait for a commit, and their limit."""
+        return self._asks_count, ASKS_MAX
+
     def on_ask(self, peer: NodeId, ask: ConfirmAsk, log: Log | None) -> None:
         """``peer`` wants to know when this is on disk here; ``log`` is that log, if there is one yet."""
         slot = Slot(ask.stream, Origin(ask.origin))

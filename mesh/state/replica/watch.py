@@ -17,7 +17,7 @@ class Watch(Reader[Event]):
     place (key, path and type) is kept until the reader has caught up. The reader then misses intermediate values, but
     never the last one, and the queue is bounded by the number of places. ``coalesced`` counts the skipped events.
 
-    Internal: ``feed``.
+    Internal: ``feed``, ``queued``.
     """
 
     def __init__(self, readers: Readers[Watch], key: str | None, events_max: int) -> None:
@@ -28,6 +28,11 @@ class Watch(Reader[Event]):
         self._number = 0
         self._is_behind = False
         self.coalesced = 0
+
+    @property
+    def queued(self) -> int:
+        """The number of unread events."""
+        return len(self._events)
 
     def feed(self, events: list[Event]) -> None:
         """What changed just now."""

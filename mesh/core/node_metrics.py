@@ -1,0 +1,164 @@
+"""The metrics and queues of a node without extensions."""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import partial
+
+from mesh.core.config import NodeConfig
+from mesh.core.metrics import Fill, Labels, Metrics
+from mesh.core.runtime import Runtime
+from mesh.protocol import facts
+from mesh.protocol.reasons import DropReason
+from mesh.transport.base import Lane
+
+MEMBER_STATES = ("alive", "suspect", "down", "left", "retired")
+EVENTS = tuple(getattr(facts, each).name for each in facts.__all__ if each != "Fact")
+
+
+def declare_metrics(metrics: Metrics, runtime: Runtime) -> None:
+    """Counters begin at 0, also for each value of a label: Prometheus would miss the increase that creates one."""
+    usage, traffic, delivery = runtime.env.usage, runtime.dialer.traffic, runtime.delivery
+    metrics.computed(
+        "counter",
+        "cpu_usage_seconds_total",
+        "Processor time of the node's process, in user and system mode.",
+        (),
+        lambda: {(): usage().cpu_s},
+    )
+    metrics.gauge(
+        "memory_usage_bytes",
+        "Resident memory of the node's process. On macOS it is the highest value so far.",
+        lambda: usage().memory_bytes,
+    )
+    metrics.computed(
+        "counter",
+        "network_io_bytes_total",
+        "Bytes on the links to members and clients, without the headers of WebSocket, TLS and TCP.",
+        ("direction",),
+        lambda: {("in",): traffic.received, ("out",): traffic.sent},
+    )
+    metrics.gauge("links", "Open links to other members.", lambda: len(runtime.dialer.links))
+    metrics.computed(
+        "gauge",
+        "members",
+        "Members that this node knows, itself included: alive, suspect, down, left or retired.",
+        ("state",),
+        partial(_members, runtime),
+    )
+    metrics.computed(
+        "counter",
+        "messages_sent_total",
+        "Messages from this node: direct, durable, published, or request. Requests include calls and the mesh's own.",
+        ("kind",),
+        lambda: {
+            ("direct",): delivery.direct.messages_sent,
+            ("durable",): delivery.outbox.accepted,
+            ("published",): runtime.topics.published,
+            ("request",): delivery.direct.requests_sent,
+        },
+    )
+    metrics.computed(
+        "counter",
+        "messages_dropped_total",
+        "Messages and other items that were not delivered, by the identifiers of `node.dropped`.",
+        ("reason",),
+        lambda: {(each.value,): max(runtime.dropped[each], runtime.reported_drops[each]) for each in DropReason},
+    )
+    metrics.computed(
+        "counter",
+        "events_total",
+        "Events of this node, by name.",
+        ("event",),
+        lambda: {(name,): runtime.event_counts[name] for name in (*EVENTS, *runtime.event_counts)},
+    )
+
+
+def _members(runtime: Runtime) -> dict[Labels, int]:
+    counts = Counter(
+        "retired" if not each.state.is_present and runtime.spaces.is_retired(each.record.node) else each.state.word
+        for each in runtime.stack.swim.table.by_name()
+    )
+    return {(state,): counts[state] for state in MEMBER_STATES}
+
+
+def declare_queues(metrics: Metrics, runtime: Runtime, config: NodeConfig) -> None:
+    """Those of links, messages and spaces."""
+    queue, links, lanes = metrics.queue, runtime.dialer.links, config.dialer.lanes
+    delivery, topics, spaces = runtime.delivery, runtime.topics, runtime.spaces
+
+    def unsent(lane: Lane) -> Fill:
+        limit = lanes.control_bytes_max if lane is Lane.CONTROL else lanes.outbound_bytes_max
+        return max((each.queued(lane) for each in links.values()), default=0), limit
+
+    def unread() -> Fill:
+        return max((each.unread for each in links.values()), default=0), lanes.window_bytes
+
+    for lane, description in (
+        (Lane.CONTROL, "Frames of the protocols for one peer. At the limit the link is closed."),
+        (Lane.DIRECT, "Messages and requests for one peer. At the limit senders wait."),
+        (Lane.BROADCAST, "Changes and published messages for one peer. At the limit it has to fetch them later."),
+        (Lane.SYNC, "Repair and messages of low priority for one peer. At the limit senders wait."),
+    ):
+        queue(f"link_{lane.name.lower()}", "bytes", description, partial(unsent, lane))
+    queue("link_unread", "bytes", "Frames from one peer that are not processed yet. At the limit it waits.", unread)
+    queue(
+        "handshakes",
+        "items",
+        "Incoming connections that have not proven their identity. At the limit one of the oldest is closed.",
+        runtime.dialer.handshakes_fill,
+    )
+    queue(
+        "loopback", "bytes", "Messages of this node to itself. At the limit senders wait.", delivery.out.loopback.fill
+    )
+    queue(
+        "short_replies",
+        "items",
+        "Receipts and refusals for one peer whose link is full. At the limit they are dropped.",
+        delivery.out.soon_fill,
+    )
+    busy = "At the limit requests raise `Busy`, and messages are dropped."
+    queue("handlers", "items", f"Running handlers. {busy}", delivery.handlers.fill)
+    queue("handlers_of_peer", "items", f"Running handlers for one peer. {busy}", delivery.handlers.peer_fill)
+    queue("handler_bodies", "bytes", f"Bodies and replies of the handlers for one peer. {busy}", delivery.held.fill)
+    queue("streams", "items", "Streams that this node sends. At the limit readers get `Busy`.", delivery.feeds.fill)
+    queue(
+        "outbox",
+        "bytes",
+        "Durable messages for one receiver. At the limit `send` raises `OutboxFull`.",
+        delivery.outbox.fill,
+    )
+    again = "At the limit it has to send them again."
+    queue("inbox", "items", f"Durable messages from one sender that wait for a handler. {again}", delivery.inbox.fill)
+    queue(
+        "inbox_bodies", "bytes", f"The bodies of durable messages from one sender. {again}", delivery.inbox.bytes_fill
+    )
+    queue("dead_letters", "items", "Dead letters. At the limit the oldest is deleted.", delivery.outbox.dead.fill)
+    queue("publish", "bytes", "Published messages that are not signed yet. `on_full` applies.", topics.publish_fill)
+    queue(
+        "subscription",
+        "bytes",
+        "Unread messages of one subscription. At the limit the oldest are dropped.",
+        topics.subscription_fill,
+    )
+    later = "that wait for earlier frames. At the limit they are fetched again later."
+    queue("topic_frames", "bytes", f"Frames of topics {later}", topics.early_fill)
+    queue("space_frames", "bytes", f"Frames of spaces {later}", spaces.early_fill)
+    queue(
+        "disk",
+        "bytes",
+        "Writes that wait for the disk. At the limit a write raises `BacklogFull`.",
+        lambda: (spaces.journal.backlog, config.state.backlog_bytes_max),
+    )
+    queue(
+        "confirmations",
+        "items",
+        "Requests of `confirm` from other members that wait for this disk. At the limit the oldest has to be repeated.",
+        spaces.confirm_fill,
+    )
+    queue(
+        "watch",
+        "items",
+        "Unread changes of one `space.watch()`. At the limit only the latest of each place is kept.",
+        spaces.watch_fill,
+    )

@@ -1,0 +1,52 @@
+"""Writes the metrics of a node in the text format of Prometheus. Only this module imports ``prometheus_client``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import accumulate
+
+from prometheus_client import generate_latest
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
+from prometheus_client.core import Metric as Family
+from prometheus_client.registry import Collector
+from prometheus_client.utils import floatToGoString
+
+from mesh.core.metrics import Metric, Metrics
+
+PREFIX = "gossamer_"
+
+
+class NodeCollector(Collector):
+    """Reads the metrics of one node, on the node's loop."""
+
+    def __init__(self, metrics: Metrics) -> None:
+        self._metrics = metrics
+
+    def collect(self) -> Iterator[Family]:
+        for name, metric in sorted(self._metrics.declared.items()):
+            yield _family(PREFIX + name, metric)
+
+
+def prometheus_text(metrics: Metrics) -> str:
+    """Version 0.0.4 of the format."""
+    return generate_latest(NodeCollector(metrics)).decode()
+
+
+def _family(name: str, metric: Metric) -> Family:
+    series = [(_encodable(labels), value) for labels, value in sorted(metric.read().items())]
+    if metric.kind == "histogram":
+        histograms = HistogramMetricFamily(name, metric.description, labels=metric.labels)
+        for labels, each in series:
+            bounds = [*map(floatToGoString, each.bounds), "+Inf"]
+            histograms.add_metric(labels, [*zip(bounds, accumulate(each.counts), strict=True)], each.sum)
+        return histograms
+    kind = CounterMetricFamily if metric.kind == "counter" else GaugeMetricFamily
+    numbers = kind(name, metric.description, labels=metric.labels)
+    for labels, value in series:
+        numbers.add_metric(labels, value)
+    return numbers
+
+
+def _encodable(labels: Iterable[str]) -> list[str]:
+    """A name from the operating system may have surrogates, which UTF-8 cannot encode."""
+    return [each.encode(errors="backslashreplace").decode() for each in labels]

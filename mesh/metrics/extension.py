@@ -1,0 +1,112 @@
+"""The extension that exports the metrics of a node, keeps their last hour, and reports both to other members."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from mesh.control.version import own_version
+from mesh.core.extension import Context, Extension
+from mesh.core.metrics import Labels, Metrics
+from mesh.messaging.content.received import Request
+from mesh.metrics.history import POINTS_MAX, STEP_S, History, Reading
+from mesh.transport.base import Timer
+
+HISTORY, AGENTS = "mesh/metrics/history", "mesh/metrics/agents"
+
+
+class MetricsExtension(Extension):
+    """Reads what the node and the other extensions have declared."""
+
+    control = ("mesh.metrics.control",)
+
+    def __init__(self) -> None:
+        self._version = ""
+        self._timer: Timer | None = None
+
+    def open(self, context: Context) -> None:
+        super().open(context)
+        context.metrics.computed(
+            "gauge",
+            "node_info",
+            "Always 1. The labels identify the node.",
+            ("mesh", "name", "id", "version"),
+            self._info,
+        )
+        _declare_queue_gauges(context.metrics)
+        context.serve(HISTORY, self._on_history)
+        context.serve(AGENTS, self._on_agents)
+
+    def start(self) -> None:
+        self._history = History(_reading(self.context.metrics), self.context.clock())
+        self._timer = self.context.call_later(STEP_S, self._sample)
+
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        super().close()
+
+    def text(self) -> str:
+        """See ``Node.metrics``."""
+        from mesh.metrics.exposition import prometheus_text
+
+        return prometheus_text(self.context.metrics)
+
+    def _info(self) -> dict[Labels, int]:
+        node, self._version = self.context.node, self._version or own_version()
+        return {(node.mesh_name, node.name, str(node.id), self._version): 1}
+
+    def _sample(self) -> None:
+        self._timer = self.context.call_later(STEP_S, self._sample)
+        self._history.add(_reading(self.context.metrics), self.context.clock())
+
+    async def _on_history(self, request: Request[int]) -> dict[str, Any]:
+        """The age of the last point is sent, and not its time, since the clocks of two members may differ."""
+        age_ms = int((self.context.clock() - self._history.end_s) * 1000)
+        return {"age_ms": age_ms, "series": self._history.series(min(max(1, request.body), POINTS_MAX))}
+
+    async def _on_agents(self, _: Request[None]) -> list[dict[str, Any]]:
+        declared = self.context.metrics.declared
+        response_time, errors = declared["agent_response_time_seconds"], declared["agent_errors_total"].read()
+        return [
+            dict(zip(response_time.labels, labels, strict=True))
+            | {"calls": each.count, "errors": errors[labels], "p50_s": each.quantile(0.5), "p99_s": each.quantile(0.99)}
+            for labels, each in sorted(response_time.read().items())
+        ]
+
+
+def _declare_queue_gauges(metrics: Metrics) -> None:
+    def sizes(unit: str) -> dict[Labels, float]:
+        return {(name,): each.read()[0] for name, each in metrics.queues.items() if each.unit == unit}
+
+    def ratios() -> dict[Labels, float]:
+        fills = {name: each.read() for name, each in metrics.queues.items()}
+        return {(name,): size / limit if size else 0 for name, (size, limit) in fills.items()}
+
+    metrics.computed("gauge", "queue_length", "Items in a queue that counts items.", ("queue",), lambda: sizes("items"))
+    metrics.computed("gauge", "queue_bytes", "Bytes in a queue that counts bytes.", ("queue",), lambda: sizes("bytes"))
+    metrics.computed("gauge", "queue_fill_ratio", "How full a queue is: 1 is its limit.", ("queue",), ratios)
+
+
+def _reading(metrics: Metrics) -> Reading:
+    def read(name: str) -> Any:
+        return metrics.declared[name].read()
+
+    def finished(state: str) -> Any:
+        return sum(count for labels, count in ends.items() if labels[-1] == state)
+
+    network, members, ends = read("network_io_bytes_total"), read("members"), read("tasks_finished_total")
+    responses = read("agent_response_time_seconds").values()
+    return Reading(
+        cpu_s=read("cpu_usage_seconds_total")[()],
+        memory_bytes=read("memory_usage_bytes")[()],
+        bytes_in=network["in",],
+        bytes_out=network["out",],
+        members_up=members["alive",] + members["suspect",],
+        calls=sum(each.count for each in responses),
+        errors=sum(read("agent_errors_total").values()),
+        response_s=sum(each.sum for each in responses),
+        tasks_waiting=read("task_queue_length")[()],
+        tasks_running=read("tasks_running")[()],
+        tasks_completed=finished("completed"),
+        tasks_failed=finished("failed"),
+    )
