@@ -24,6 +24,7 @@ from mesh.gateway.extension import GatewayExtension
 from mesh.keepers.extension import KeepersExtension
 from mesh.records.extension import RecordsExtension
 from mesh.tasks.extension import TasksExtension
+from mesh.tracing.extension import TracingExtension
 from mesh.work import Work
 
 if TYPE_CHECKING:
@@ -67,6 +68,7 @@ class Node(CoreNode, Work):
     """
 
     _EXTENSIONS = (
+        TracingExtension,
         QuotaExtension,
         KeepersExtension,
         RecordsExtension,

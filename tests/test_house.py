@@ -40,7 +40,7 @@ CORES = (
     "mesh/messaging/calls/idempotency.py", "mesh/messaging/content/metadata.py",
     *(f"mesh/tasks/{each}.py" for each in ("entries", "status", "decisions", "replay", "queue", "wire", "errors")),
     "mesh/tasks/failures.py", "mesh/tasks/timeline.py", "mesh/tasks/child_records.py",
-    "mesh/agents/cron.py", "mesh/records/log.py", "mesh/records/wire.py",
+    "mesh/agents/cron.py", "mesh/tracing/tree.py", "mesh/records/log.py", "mesh/records/wire.py",
     *(f"mesh/keepers/{each}.py" for each in ("base", "wire", "log", "chunks")),
     "mesh/state/base/records.py", "mesh/state/base/early_frames.py", "mesh/state/disk/pieces.py",
     *(f"mesh/state/replica/{each}.py" for each in ("state", "actions", "log", "fork_proof", "snapshot", "replay")),
@@ -68,6 +68,7 @@ DOORS = (
     "mesh/gateway/http/provider_keys.py",  # how old the keys of a real provider are
     "mesh/gateway/http/refusal_log.py",  # the rate of a real server's log
     "mesh/gateway/mcp/transports.py",  # a thread reads the error output of a real process
+    "mesh/tracing/pipeline.py",  # threads send the last spans to a real collector
     "mesh/tasks/values.py", "mesh/tasks/failures.py",  # import the class UUID, and generate none
 )  # fmt: skip
 WORLD_MODULES = frozenset({"time", "uuid", "secrets", "threading", "concurrent", "multiprocessing"})
@@ -86,7 +87,7 @@ NODE_INSIDES = (
 NODE_ITSELF = ("mesh/base", "mesh/core", "mesh/messaging", "mesh/protocol", "mesh/state")
 FACADE_ALSO = (
     "mesh.protocol.facts", "mesh.messaging.content.received", "mesh.messaging.topics.subscription", "mesh.state.space",
-    "mesh.state.store", "mesh.messaging.content.part",
+    "mesh.state.store", "mesh.messaging.content.part", "mesh.messaging.content.spans",
 )  # fmt: skip
 
 
@@ -332,6 +333,7 @@ PLAIN_ENGLISH = (
     "mesh/control/*",
     "mesh/gateway/*",
     "mesh/keepers/*",
+    "mesh/tracing/*",
 )  # add a folder once it passes
 UNUSUAL_WORDS = {  # and what to write instead
     r"told|tells?|telling|says|said": "reports, returns, notifies, receives",

@@ -83,7 +83,7 @@ class Caller:
         self._context, self._node, self._directory = context, context.node, directory
         self._rng, self._clock = context.rng("agents"), context.clock
         self.scheduler = Scheduler[Key]()
-        self._transfers = Transfers(context)
+        self._transfers, self._spans = Transfers(context), context.spans
 
     async def call(
         self, selector: Selector, arguments: Any, *, timeout: float | None, retries: int | None, key: str = "",
@@ -93,6 +93,12 @@ class Caller:
 
         Raises ``NoProvider``, ``ProvidersBusy``, ``BodyInvalid``, and the errors of ``request``.
         """
+        with self._spans.span("call", selector.capability):
+            return await self._call(selector, arguments, timeout, retries, key, returns)
+
+    async def _call(
+        self, selector: Selector, arguments: Any, timeout: float | None, retries: int | None, key: str, returns: Any
+    ) -> Any:
         deadline = None if timeout is None else self._clock() + timeout
         tries, wait = _Attempts(), WAIT_S
         if self._is_new:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator
-from contextlib import aclosing
+from contextlib import aclosing, nullcontext
 from dataclasses import replace
 from typing import Any
 
@@ -16,6 +16,7 @@ from mesh.agents.records import AgentRecord
 from mesh.core.control_request import ControlRequest, ControlStream
 from mesh.core.membership import Member
 from mesh.core.node import CoreNode
+from mesh.messaging.content.spans import Parent
 from mesh.transport.identity import NodeId
 
 GATHER_S = 0.05  # changes within this time are one message
@@ -104,13 +105,16 @@ class ClientCall(BaseCall, frozen=True, tag="client-call"):
     timeout: float | None
     retries: int | None
     key: str
+    trace: str = ""  # the client's span
 
     async def answer(self, node: CoreNode) -> Any:
-        conversation = None if self.turn is None else self.turn.conversation()
-        value = await AgentsExtension.of(node).call(
-            self.capability, self.arguments, timeout=self.timeout, retries=self.retries, key=self.key,
-            conversation=conversation, is_external=True, **self.selected,
-        )  # fmt: skip
+        agents, conversation = AgentsExtension.of(node), None if self.turn is None else self.turn.conversation()
+        parent = Parent.parse(self.trace) if self.trace else None
+        with agents.context.spans.span("client", self.capability, parent) if parent else nullcontext():
+            value = await agents.call(
+                self.capability, self.arguments, timeout=self.timeout, retries=self.retries, key=self.key,
+                conversation=conversation, is_external=True, **self.selected,
+            )  # fmt: skip
         return value, _outcome(conversation)
 
 

@@ -18,11 +18,18 @@ log = escaping_logger("gossamer")
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 
-def write(to: logging.Logger, level: int, text: str, *values: object, wrong: BaseException | None = None) -> None:
+def write(
+    to: logging.Logger,
+    level: int,
+    text: str,
+    *values: object,
+    wrong: BaseException | None = None,
+    extra: dict[str, Any] | None = None,
+) -> None:
     """Log a line. A log handler of the program that raises is reported as ``logging`` does it: on standard error."""
     if to.isEnabledFor(level):
         try:
-            to.log(level, text, *values, exc_info=wrong, stacklevel=2)
+            to.log(level, text, *values, exc_info=wrong, stacklevel=2, extra=extra)
         except Exception:  # noqa: BLE001 - a program's log handler may raise anything
             traceback.print_exc()
 

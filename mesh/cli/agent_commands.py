@@ -33,6 +33,9 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
     """
     import asyncio
 
+    from mesh.cli.logs import show_logs
+
+    show_logs(options["log_level"], options["log_format"])  # also for what the program logs while it is imported
     if file.suffix == ".toml":
         for only in ("name", "listen", "a2a", "mcp"):
             if options[only] is not None:
@@ -49,10 +52,8 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
         grace_s, data = options.pop("grace"), options.pop("data")
         asyncio.run(run_crew(file, _as_typed(options), grace_s, options["mesh"], data and data.absolute()))
         return 0
-    from mesh.cli.logs import show_logs
     from mesh.cli.program import agents_in
 
-    show_logs(options["log_level"])  # also for what the program logs while it is imported
     assert up.callback is not None
     up.callback(agents=agents_in(file), **options)
     return 0

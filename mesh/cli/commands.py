@@ -8,6 +8,7 @@ from mesh.cli import agent_commands, blob_commands, message_commands, node_comma
 from mesh.cli.group import Group, Lazy
 from mesh.cli.options import ANY_MEMBER, join_options
 from mesh.cli.output import Output
+from mesh.cli.trace_command import trace
 
 gossamer = Group(
     name="gossamer",
@@ -33,7 +34,7 @@ gossamer = Group(
         ),
         "Messages": ("send", "request", "publish", "subscribe", "pending-letters", "dead-letters"),
         "Files": ("blob",),
-        "Agents": ("run", "agents", "pool", "call", "task", "top", "drain", "gateway", "mcp"),
+        "Agents": ("run", "agents", "pool", "call", "task", "trace", "top", "drain", "gateway", "mcp"),
         "Try it": ("demo", "sim", "bench", "completion"),
     },
 )  # fmt: skip
@@ -70,6 +71,7 @@ for _module in (node_commands, state_commands, message_commands, agent_commands)
             gossamer.add_command(_each)
 gossamer.add_command(task_commands.task)  # groups: their commands are below them
 gossamer.add_command(blob_commands.blob)
+gossamer.add_command(trace)
 for _name in ANY_MEMBER & gossamer.commands.keys():
     _each = gossamer.commands[_name]
     for _leaf in _each.commands.values() if isinstance(_each, click.Group) else (_each,):

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import click
 
-from mesh.cli.options import PathName, client_of, command, node_options
+from mesh.cli.options import PathName, client_of, command, log_format_option, node_options
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -65,16 +65,22 @@ def gateway_options(function: F) -> F:
     "--secret-file", type=PathName(dir_okay=False), default=None, envvar="GOSSAMER_SECRET_FILE",
     help="File with the secret of the mesh, if it is not where the running node found it.",
 )  # fmt: skip
+@log_format_option
 @node_options
-def gateway(secret_file: Path | None, data: Path | None, mesh: str | None, as_json: bool, **gateways: Any) -> None:
+def gateway(
+    secret_file: Path | None, log_format: str, data: Path | None, mesh: str | None, as_json: bool, **gateways: Any
+) -> None:
     """Offer the agents of the mesh to A2A and MCP clients, in a process of its own, until Ctrl-C.
 
     It joins through the node that runs here, as a member with the name NODE-gateway. It goes on when that node stops,
     and can be stopped and started without it.
     """
     from mesh.cli.gateway import last_invitation, main
+    from mesh.cli.logs import show_logs
     from mesh.control.errors import NoNode
 
+    if log_format == "json":
+        show_logs(None, log_format)
     try:
         with client_of(data, mesh) as client:
             invitation = {**client.ask("invite"), "data": client.data and str(client.data.resolve())}

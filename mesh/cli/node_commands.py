@@ -12,7 +12,16 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from mesh.cli.gateway_commands import gateway_options
-from mesh.cli.options import GRACE_S, GRACE_VARIABLE, PathName, Seconds, client_of, command, node_options
+from mesh.cli.options import (
+    GRACE_S,
+    GRACE_VARIABLE,
+    PathName,
+    Seconds,
+    client_of,
+    command,
+    log_format_option,
+    node_options,
+)
 from mesh.cli.output import Output, complain
 
 if TYPE_CHECKING:
@@ -41,13 +50,14 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
     "--log-level", type=click.Choice(LOG_LEVELS, case_sensitive=False), default=None, envvar="GOSSAMER_LOG_LEVEL",
     help="Print log lines from this level on, also those of your own code. Without it: warning.",
 )  # fmt: skip
+@log_format_option
 @click.option("--json", "as_json", is_flag=True, help="Print events as JSON, one per line. The first is ready.")
 @click.option("--chaos", is_flag=True, help="Let commands cut links on purpose, for demos and tests.")
 @gateway_options
 def up(
     name: str | None, mesh: str, secret_file: Path | None, is_open: bool, listen: str | None, join: tuple[str, ...],
     no_discovery: bool, data: Path | None, grace: float, log_level: str | None, as_json: bool, chaos: bool,
-    agents: tuple[Agent, ...] = (), **gateways: Any,
+    agents: tuple[Agent, ...] = (), log_format: str = "text", **gateways: Any,
 ) -> None:  # fmt: skip
     """Run a node here until Ctrl-C, SIGTERM or `gossamer leave`.
 
@@ -67,7 +77,7 @@ def up(
     from mesh.cli.logs import show_logs
     from mesh.cli.up import UpOptions, main
 
-    show_logs(log_level)
+    show_logs(log_level, log_format)
     options = UpOptions(
         name=name, mesh=mesh, secret_file=secret_file, open=is_open, listen=listen, join=join,
         discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, agents=agents,

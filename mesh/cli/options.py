@@ -21,7 +21,7 @@ GRACE_VARIABLE = "GOSSAMER_GRACE"
 
 # Commands that only need some member. A client on another machine may give the first ones.
 ANY_MEMBER = frozenset({
-    "members", "get", "dump", "watch", "subscribe", "agents", "pool", "call", "task", "top", "blob",
+    "members", "get", "dump", "watch", "subscribe", "agents", "pool", "call", "task", "top", "blob", "trace",
 })  # fmt: skip
 ANY_NODE = ANY_MEMBER | {"put", "incr", "decr", "add", "remove", "edit", "delete", "drop-space", "publish", "request"}
 
@@ -66,6 +66,17 @@ def node_options(function: F) -> F:
         default=None,
         envvar="GOSSAMER_DATA",
         help="Name or data directory of the node, if several run here.",
+    )(function)
+
+
+def log_format_option(function: F) -> F:
+    """Add the option that selects the format of a node's output."""
+    return click.option(
+        "--log-format",
+        type=click.Choice(("text", "json"), case_sensitive=False),
+        default="text",
+        envvar="GOSSAMER_LOG_FORMAT",
+        help="json: one object a line, with the field names of the Elastic Common Schema.",
     )(function)
 
 

@@ -104,20 +104,27 @@ class EventLines:
     """Event lines of a running node, and all that goes to standard error meanwhile.
 
     A slow reader must never block the node, so a ``Writer`` writes them. Lines that are not read in time are dropped
-    and counted, and ``{"event": "dropped", "count": n}`` is printed next.
+    and counted, and ``{"event": "dropped", "count": n}`` is printed next. With ``--log-format json`` and without
+    ``json``, events are printed as log lines.
     """
 
     def __init__(self, *, json: bool) -> None:
+        from mesh.cli.logs import json_streams
         from mesh.cli.output_thread import Errors, Writer
 
-        self.json = json
+        self.json, self._streams = json, json_streams()
         self._stderr = sys.stderr
         self._out = self._errors = Writer(sys.stdout, self._dropped)
         if not os.path.sameopenfile(sys.stdout.fileno(), sys.stderr.fileno()):  # else they stay in order
             self._errors = Writer(sys.stderr, self._dropped)
-        sys.stderr = Errors(self._stderr, self._errors)
+        if self._streams is None:
+            sys.stderr = Errors(self._stderr, self._errors)
+        else:
+            self._streams[0].put, self._streams[1].put = self._out.put, self._errors.put
 
     def _dropped(self, count: int) -> str:
+        if self._streams is not None and not self.json:
+            return self._streams[0].formatter.event_line({"event": "dropped", "count": count}, f"{count} lines dropped")
         if self.json:
             return to_json({"event": "dropped", "count": count}) + "\n"
         from mesh.core.diagnosis import counted
@@ -126,18 +133,28 @@ class EventLines:
 
     def event(self, fields: Mapping[str, Any], text: str | None) -> None:
         """Print one event: ``fields`` as JSON or, in text mode, ``text`` unless it is None."""
+        line = self._streams and self._streams[0].formatter.event_line(fields, text)  # it also learns the node's name
         if self.json:
             self._out.put(to_json(fields) + "\n")
+        elif line:
+            self._out.put(line)
         elif text is not None:
             self.say(text)
 
     def say(self, text: str) -> None:
         """Print a line in text mode only."""
-        if not self.json:
+        if self.json:
+            return
+        if self._streams is None:
             self._out.put(wrap(text, sys.stdout) + "\n")
+        else:
+            self._streams[0].write(text + "\n")
 
     def close(self) -> None:
         """Wait briefly for the remaining lines, and restore standard error."""
         sys.stderr = self._stderr
+        for stream in self._streams or ():
+            stream.finish()
+            stream.put = stream.put_now
         for each in {self._out, self._errors}:
             each.close()

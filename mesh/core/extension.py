@@ -18,6 +18,7 @@ from mesh.core.metrics import Metrics
 from mesh.core.runtime import Runtime
 from mesh.messaging.calls.hooks import OWN
 from mesh.messaging.content.handler import RequestHandler
+from mesh.messaging.content.spans import Spans
 from mesh.protocol.effects import Announce
 from mesh.protocol.facts import Fact
 from mesh.protocol.members import MemberState
@@ -151,6 +152,20 @@ class Context:
     async def offload(self, work: Callable[[], T]) -> T:
         """The result of ``work``, which runs off the event loop and must be short."""
         return await offloaded(self._env, work)
+
+    @property
+    def spans(self) -> Spans:
+        """What records the spans of this node: ``with context.spans.span("verb", name):``."""
+        spans = self.node._registry.hooks.spans
+        assert spans is not None
+        return spans
+
+    @property
+    def is_simulated(self) -> bool:
+        """Whether the node runs in a simulated world, from which nothing may reach the real one."""
+        from mesh.transport.system import SystemEnv
+
+        return not isinstance(self._env, SystemEnv)
 
     def emit(self, event: Fact) -> None:
         """Log an event, and pass it to ``node.events()`` and the observers."""

@@ -170,7 +170,7 @@ class Messenger:
                 "ack=True cannot be combined with durable=True: a durable message is acknowledged after this call"
             )
         raw, context = encode_body(body), runtime.delivery.causes.of(cause, key)
-        with self._registry.hooks.calling("send", "", peer, context) as about:
+        with self._registry.hooks.calling("send", "", peer, context, cause) as about:
             if ack:
                 await runtime.delivery.direct.deliver(peer, raw, about, ACK_S if ttl is None else ttl, priority)
                 return ""
@@ -221,7 +221,7 @@ class Messenger:
         variables = copy_context()  # whoever reads goes in and out of this call
 
         def begin(scope: contextlib.ExitStack) -> tuple[bytes, int]:
-            about = scope.enter_context(calling("stream", name, peer, context, variables))
+            about = scope.enter_context(calling("stream", name, peer, context, cause, variables))
             offered = isinstance(body, AsyncIterable)
             return about, scope.enter_context(runtime.delivery.feeds.offer(peer, body)) if offered else 0
 
@@ -260,7 +260,7 @@ class Messenger:
         timeout = _checked_seconds("timeout", timeout)
         check_name(name)
         peer, context = self._resolve(runtime, to), runtime.delivery.causes.of(cause, key)
-        with self._registry.hooks.calling("request", name, peer, context) as about:
+        with self._registry.hooks.calling("request", name, peer, context, cause) as about:
             if isinstance(body, AsyncIterable):
                 with runtime.delivery.feeds.offer(peer, body) as items:
                     answer = await runtime.delivery.direct.request(peer, name, b"", about, timeout, priority, items)
@@ -295,16 +295,15 @@ class Messenger:
             )
         runtime = self._running("node.publish()")
         context = runtime.delivery.causes.of_topic(cause)
-        if self._registry.hooks:
-            return self._publish(runtime, topic, body, context, on_full, priority == "high")
-        about = b"" if context is NOTHING else context.about
-        return runtime.topics.publish(topic, body, about, on_full, priority == "high")
+        if context is not NOTHING or self._registry.hooks:
+            return self._publish(runtime, topic, body, context, cause, on_full, priority == "high")
+        return runtime.topics.publish(topic, body, b"", on_full, priority == "high")
 
     async def _publish(
-        self, runtime: Runtime, topic: str, body: Any, context: Context, on_full: OnFull, urgent: bool
+        self, runtime: Runtime, topic: str, body: Any, context: Context, cause: Cause, on_full: OnFull, urgent: bool
     ) -> None:
-        """The same within the hooks."""
-        with self._registry.hooks.calling("publish", topic, None, context) as about:
+        """The same within a span and the hooks."""
+        with self._registry.hooks.calling("publish", topic, None, context, cause) as about:
             await runtime.topics.publish(topic, body, about, on_full, urgent)
 
     def group(self, name: str) -> Group:
@@ -321,7 +320,8 @@ class Messenger:
         """Send ``body`` to the ``on_message`` handlers of all other members. Each handles it at most once. This waits
         only until the message is queued. ``cause`` is as in ``publish``."""
         runtime = self._running("node.broadcast()")
-        with self._registry.hooks.calling("broadcast", "", None, runtime.delivery.causes.of_topic(cause)) as about:
+        context = runtime.delivery.causes.of_topic(cause)
+        with self._registry.hooks.calling("broadcast", "", None, context, cause) as about:
             await runtime.topics.broadcast(body, about)
 
     @property

@@ -26,6 +26,7 @@ from mesh.core.membership import Membership
 from mesh.core.messenger import Messenger
 from mesh.core.runtime import Runtime
 from mesh.messaging.content.received import Message, at_work, handling
+from mesh.messaging.content.spans import Spans
 from mesh.state.disk.memory import open_storage
 from mesh.state.replica.secret_change import META, belong, name_of
 from mesh.transport.address import ALL_INTERFACES, is_loopback, read_address, read_addresses
@@ -169,6 +170,7 @@ class CoreNode(SharedState, Messenger, Membership):
         await offloaded(env, partial(belong, storage, identity, mesh, self._data or "", env.entropy), Thread.DISK)
         incarnation = int.from_bytes(storage.get(META, b"incarnation") or b"\0", "big") + 1
         storage.commit([(META, b"incarnation", incarnation.to_bytes(8, "big"))])
+        self._registry.hooks.spans = Spans(env.mono, env.now, env.rng("spans"), self._config.spans_max)
         runtime = Runtime(
             env, identity, mesh, storage, self._config, name=self.name, incarnation=incarnation,
             durable=self._data is not None, tell=self._tell, dropped=self._dropped,

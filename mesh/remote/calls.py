@@ -17,6 +17,7 @@ from mesh.agents.records import AgentRecord
 from mesh.agents.results import as_type
 from mesh.base.errors import AnswerLost
 from mesh.control.session import Lost
+from mesh.messaging.content.spans import parent_text
 from mesh.remote.connection import Attempt, Connection
 from mesh.transport.identity import NodeId
 
@@ -89,7 +90,8 @@ async def _call(
             left = None if deadline is None else max(0.001, deadline - clock())
             turn = _begin(connection, conversation)
             try:
-                async with connection.open(ClientCall(capability, arguments, selected, turn, left, retries, key)) as it:
+                request = ClientCall(capability, arguments, selected, turn, left, retries, key, parent_text())
+                async with connection.open(request) as it:
                     value, outcome = await it.answer()
             except Lost as lost:
                 repeated += lost.was_sent

@@ -35,6 +35,7 @@ from mesh.tasks.entries import StateChanged
 from mesh.tasks.history import History
 from mesh.tasks.queue import Kind, Queue
 from mesh.tasks.slots import AT_ONCE
+from mesh.tasks.spans import record_end
 from mesh.tasks.status import ENDED, Head, Status, decode_head
 from mesh.tasks.store import TaskStore
 from mesh.tasks.wire import FREE, HELD, HELD_MAX, OFFER, OFFERS_MAX, Free, Offer, Offers, Order, Taken
@@ -412,6 +413,8 @@ class Assigner:
                 await journal.finish(None, lambda: False)
                 return
         await journal.finish(entry, is_as_judged)
+        if entry is not None and head.state not in ENDED and journal.status.end == entry:
+            record_end(self._context.spans, journal)
 
     # -- agents ------------------------------------------------------------------------------------------------------
 

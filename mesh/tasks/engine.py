@@ -142,6 +142,7 @@ class Engine(Reasons):
             start_ms=start_ms,
             agent=submission.agent,
             parent=submission.parent,
+            trace=submission.trace,
         )
         source, copies, is_new = await self.store.create(
             id,

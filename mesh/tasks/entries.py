@@ -59,7 +59,7 @@ class Submitted(Entry, frozen=True, tag="submitted"):
     """The first entry. ``stored``: the arguments. ``version``: None for the highest that a node has, "" for the
     function without one. ``until_ms``: it expires unless it has started by then, ``ttl_ms`` after it could.
     ``fingerprint``: of arguments with a key. ``start_ms``: it does not start earlier. ``agent``: the name of those that
-    may run it. ``parent``: an id."""
+    may run it. ``parent``: an id. ``trace``: the span in which it was submitted."""
 
     name: str
     namespace: str
@@ -75,6 +75,7 @@ class Submitted(Entry, frozen=True, tag="submitted"):
     start_ms: int | None = None
     agent: str | None = None
     parent: str | None = None
+    trace: str = ""
 
     @property
     def arguments(self) -> Any:

@@ -33,6 +33,7 @@ from mesh.tasks.entries import (
 )
 from mesh.tasks.errors import NotAwaited, TookTooLong, Uncertain, UnfitValue
 from mesh.tasks.replay import Operation, bounded_names
+from mesh.tasks.spans import step_span
 from mesh.tasks.status import Outcome
 from mesh.tasks.step_options import Policy
 from mesh.tasks.submission import encoded
@@ -192,9 +193,10 @@ class Step:
         loop = task.get_loop()
         self._began_ms, began = attempt.own.wall_ms(), loop.time()
         try:
-            value = await (
-                self._call() if self._policy.timeout_s is None else self._call_within(self._policy.timeout_s)
-            )
+            with step_span(self._name, is_once=operation.is_once):
+                value = await (
+                    self._call() if self._policy.timeout_s is None else self._call_within(self._policy.timeout_s)
+                )
             if operation.to_await:
                 await self._check_awaited()
             self._raw = encoded(value, f"the result of the step {self._name!r}", self._wanted)

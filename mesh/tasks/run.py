@@ -30,6 +30,7 @@ from mesh.tasks.errors import Fatal, UnfitValue
 from mesh.tasks.format_2 import NEWER_FORM
 from mesh.tasks.ownership import Ownership
 from mesh.tasks.replay import STEP_CHARS_MAX
+from mesh.tasks.spans import task_span
 from mesh.tasks.status import Status
 from mesh.tasks.submission import encoded
 from mesh.tasks.tracebacks import traceback_of
@@ -90,7 +91,8 @@ class Run:
         journal.on_update, journal.on_conflict, journal.on_lost = self.update, self._on_conflict, self._on_lost
         try:
             if is_granted or await self._open():
-                await self._own(must_record_start=not is_granted or is_own_offer)
+                with task_span(self._context.spans, journal):
+                    await self._own(must_record_start=not is_granted or is_own_offer)
             else:
                 await self._unhurried(journal.update_head())
         except (UnknownRecord, Closed):

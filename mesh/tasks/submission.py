@@ -15,6 +15,7 @@ from mesh.agents.values.fields import has_fields
 from mesh.agents.values.hints import Unresolved
 from mesh.base.durations import positive_seconds, seconds
 from mesh.base.loggers import escaping_logger
+from mesh.messaging.content.spans import parent_text
 from mesh.records.wire import Place
 from mesh.tasks import values
 from mesh.tasks.entries import NOTHING, PRIORITIES, Priority
@@ -56,6 +57,7 @@ class Submission(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     id: str | None = None
     parent: str | None = None
     plan: Plan | None = None
+    trace: str = ""
 
 
 def prepare(
@@ -125,6 +127,7 @@ def prepare(
         at_ms=at_ms,
         by=by,
         id=id,
+        trace=parent_text(),
     )
     if not is_checked_later:
         check_arguments(given, arguments, submission)

@@ -68,6 +68,7 @@ class A2AGateway(Endpoint):
         self._legacy_cards = legacy_cards
 
     public = CARDS
+    _protocol = "a2a"
 
     @asynccontextmanager
     async def _application(self) -> AsyncIterator[App]:
@@ -84,7 +85,9 @@ class A2AGateway(Endpoint):
             if self._grpc is not None:
                 from mesh.gateway.a2a.grpc_binding import serving_grpc
 
-                serving = serving_grpc(handler, self._admission, self._grpc, info=self._grpc_info, tls=self._tls)
+                serving = serving_grpc(
+                    self._node, handler, self._admission, self._grpc, info=self._grpc_info, tls=self._tls
+                )
                 self.grpc_address = await opened.enter_async_context(serving)
             push = Push(self._node, tasks, targets, self._outbound)
             await opened.enter_async_context(beside(push.run()))

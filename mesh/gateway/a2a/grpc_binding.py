@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from contextvars import ContextVar
 from dataclasses import replace
 from typing import Any
@@ -17,9 +17,11 @@ from a2a.types.a2a_pb2_grpc import add_A2AServiceServicer_to_server
 from a2a.utils.constants import VERSION_HEADER
 from cryptography.x509 import load_pem_x509_certificate
 
+from mesh.core.node import CoreNode
 from mesh.gateway.a2a.request_info import LEGACY, VERSION, RequestInfo, without_patch
 from mesh.gateway.http.admission import Admission, Refused
 from mesh.gateway.http.callers import Caller
+from mesh.gateway.http.request_spans import request_span
 from mesh.gateway.http.tls import CLIENT, Tls, name_in
 from mesh.transport.address import split_address
 
@@ -38,8 +40,8 @@ _caller: ContextVar[Caller | None] = ContextVar("gossamer.grpc_caller", default=
 class _Admission(grpc.aio.ServerInterceptor):
     """Admits or refuses each call, and counts it while it runs."""
 
-    def __init__(self, admission: Admission) -> None:
-        self._admission = admission
+    def __init__(self, node: CoreNode, admission: Admission) -> None:
+        self._node, self._admission = node, admission
 
     async def intercept_service(self, continuation: Any, details: Any) -> Any:
         inner = await continuation(details)
@@ -48,11 +50,11 @@ class _Admission(grpc.aio.ServerInterceptor):
         version = LEGACY if details.method.startswith(LEGACY_METHODS) else VERSION
 
         async def one(request: Any, context: Any) -> Any:
-            with await self._admitted(context, version):
+            with self._span(details.method, context), await self._admitted(context, version):
                 return await inner.unary_unary(request, context)
 
         async def many(request: Any, context: Any) -> AsyncIterator[Any]:
-            with await self._admitted(context, version):
+            with self._span(details.method, context), await self._admitted(context, version):
                 async for each in inner.unary_stream(request, context):
                     yield each
 
@@ -62,6 +64,9 @@ class _Admission(grpc.aio.ServerInterceptor):
             else (grpc.unary_unary_rpc_method_handler, one)
         )
         return make(run, inner.request_deserializer, inner.response_serializer)
+
+    def _span(self, method: str, context: Any) -> Any:
+        return request_span(self._node, f"a2a {method.rpartition('/')[2]}", _headers(context)) or nullcontext()
 
     async def _admitted(self, context: Any, version: str) -> Any:
         """Return the context manager in which a call runs, or abort a call that is refused."""
@@ -118,11 +123,17 @@ def _credentials(tls: Tls) -> Any:
 
 @asynccontextmanager
 async def serving_grpc(
-    handler: Any, admission: Admission, address: str, *, info: Callable[[Caller], RequestInfo], tls: Tls | None = None
+    node: CoreNode,
+    handler: Any,
+    admission: Admission,
+    address: str,
+    *,
+    info: Callable[[Caller], RequestInfo],
+    tls: Tls | None = None,
 ) -> AsyncIterator[str]:
     """Serve calls at ``address`` while the block runs. Yields the address with its port. Raises ``OSError``."""
     server = grpc.aio.server(
-        interceptors=[_Admission(admission)], maximum_concurrent_rpcs=admission.limits.open_total_max,
+        interceptors=[_Admission(node, admission)], maximum_concurrent_rpcs=admission.limits.open_total_max,
         options=[("grpc.max_receive_message_length", admission.limits.body_bytes_max), ("grpc.so_reuseport", 0)],
     )  # fmt: skip
     add_A2AServiceServicer_to_server(GrpcHandler(handler, _ContextBuilder(info)), server)

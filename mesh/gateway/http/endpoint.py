@@ -19,6 +19,7 @@ from mesh.gateway.http.callers import Anyone, Caller, Callers, Tokens
 from mesh.gateway.http.outbound import Outbound
 from mesh.gateway.http.proxies import Proxies, PublicAddress
 from mesh.gateway.http.request_checks import LOOPBACK_HOSTS, App, RequestChecks
+from mesh.gateway.http.request_spans import traced
 from mesh.gateway.http.server import address_of, listen, serving
 from mesh.gateway.http.tls import Certificates, Tls
 from mesh.transport.address import is_loopback, read_address, split_address
@@ -44,6 +45,7 @@ class Endpoint(ABC):
     """
 
     public: tuple[str, ...] = ()  # paths that are read without a token
+    _protocol = "http"  # in the names of spans
 
     def __init__(
         self, node: CoreNode, address: str = "127.0.0.1:0", *,
@@ -95,7 +97,8 @@ class Endpoint(ABC):
                 app, self._admission, hosts=self._hosts, public=self.public, explain=self._explain,
                 proxies=self._proxies, resource=self._resource,
             )  # fmt: skip
-            await opened.enter_async_context(serving(guard, listening, self._tls))
+            answer = traced(guard, self._node, self._protocol)
+            await opened.enter_async_context(serving(answer, listening, self._tls))
             opened.callback(self._before_close)
             self._opened = opened.pop_all()
         return self

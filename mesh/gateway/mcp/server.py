@@ -22,6 +22,7 @@ from mesh.gateway.base.stopping import Stopped, Stopping
 from mesh.gateway.base.values import check_size, with_parts
 from mesh.gateway.http.endpoint import Endpoint
 from mesh.gateway.http.request_checks import CALLER, App
+from mesh.gateway.http.request_spans import tool_span
 from mesh.gateway.http.server import beside
 from mesh.gateway.mcp.content import (
     HINTS,
@@ -76,7 +77,8 @@ class ToolServer:
 
     async def _call(self, ctx: Any, params: types.CallToolRequestParams) -> Result:
         try:
-            return await self._run(ctx, params)
+            with tool_span(params.name[:200], ctx.meta):
+                return await self._run(ctx, params)
         except Stopped as stopped:
             return failure(stopped.of_call)
         except MCPError:
@@ -192,6 +194,8 @@ class MCPGateway(Endpoint):
 
     ``Endpoint`` describes the options.
     """
+
+    _protocol = "mcp"
 
     _tools: ToolServer
 

@@ -6,13 +6,17 @@ import asyncio
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import Context as Variables
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Literal, TypeAlias
+
+from msgspec.structs import replace
 
 from mesh.base.callbacks import Callback, Callbacks
 from mesh.messaging.content.metadata import Context, Trace
 from mesh.messaging.content.received import Message, Request
+from mesh.messaging.content.spans import Sending, Span, Spans
+from mesh.messaging.content.trace import Cause, handler_span, sender_span
 from mesh.transport.identity import NodeId
 
 OWN = "mesh/"  # the names of the requests of extensions begin with this, and hooks do not see them
@@ -49,21 +53,35 @@ Hook = Callable[[CallInfo], AbstractContextManager[Any]]
 
 
 class Hooks(Callbacks[Hook]):
-    """The hooks of one node."""
+    """The hooks of one node. While it runs, ``spans`` records a span around them."""
+
+    spans: Spans | None = None
 
     def calling(
-        self, kind: Kind, name: str, peer: NodeId | None, context: Context, variables: Variables | None = None
+        self,
+        kind: Kind,
+        name: str,
+        peer: NodeId | None,
+        context: Context,
+        cause: Cause = None,
+        variables: Variables | None = None,
     ) -> AbstractContextManager[bytes]:
         """Around a call; gives what travels beside it. ``variables`` as in ``Around``."""
-        if not self._each or (kind != "publish" and name.startswith(OWN)):
+        if kind != "publish" and name.startswith(OWN):
             return nullcontext(context.about)
-        return Calling(self, CallInfo(kind, name, peer, False, context.trace), context, variables)
+        span = self.spans and sender_span(self.spans, kind, name, peer, context, cause)
+        if not self._each:
+            return span or nullcontext(context.about)
+        return Calling(self, CallInfo(kind, name, peer, False, context.trace), span, context, variables)
 
     def handling(self, kind: Kind, name: str, what: Message[Any] | Request[Any]) -> AbstractContextManager[object]:
         """Around a handler's run."""
-        if not self._each or name.startswith(OWN):
+        if name.startswith(OWN):
             return _NOTHING
-        return Around(self, CallInfo(kind, name, what.sender, True, what.trace))
+        span = self.spans and handler_span(self.spans, name, what)
+        if not self._each:
+            return span or _NOTHING
+        return Around(self, CallInfo(kind, name, what.sender, True, what.trace), span)
 
 
 _NOTHING: AbstractContextManager[None] = nullcontext()
@@ -76,13 +94,19 @@ class Around:
     ``variables``: run them in a context of their own, for a call that its program goes in and out of (a stream).
     """
 
-    __slots__ = ("_began", "_call", "_hooks", "_inside", "_variables")
+    __slots__ = ("_began", "_call", "_hooks", "_inside", "_span", "_variables")
 
-    def __init__(self, hooks: Hooks, call: CallInfo, variables: Variables | None = None) -> None:
-        self._hooks, self._call, self._variables = hooks, call, variables
+    def __init__(self, hooks: Hooks, call: CallInfo, span: Span | None, variables: Variables | None = None) -> None:
+        self._hooks, self._call, self._span, self._variables = hooks, call, span, variables
         self._inside: list[tuple[Callback[Hook], AbstractContextManager[Any]]] = []
 
     def __enter__(self) -> object:
+        if self._span is not None:
+            self._span.__enter__()
+        self._enter_hooks()
+        return None
+
+    def _enter_hooks(self) -> None:
         self._began = asyncio.get_running_loop().time()
         for hook in self._hooks:
             try:
@@ -92,7 +116,6 @@ class Around:
                 hook.failed(wrong)
             else:
                 self._inside.append((hook, scope))
-        return None
 
     def __exit__(
         self, kind: type[BaseException] | None, wrong: BaseException | None, trace: TracebackType | None
@@ -107,6 +130,8 @@ class Around:
             except Exception as raised:  # noqa: BLE001 - the same
                 if raised is not wrong:
                     hook.failed(raised)
+        if self._span is not None:
+            self._span.__exit__(kind, wrong, trace)
 
     def _run(self, function: Callable[..., Any], *values: Any) -> Any:
         return function(*values) if self._variables is None else self._variables.run(function, *values)
@@ -117,13 +142,23 @@ class Calling(Around):
 
     __slots__ = ("_context",)
 
-    def __init__(self, hooks: Hooks, call: CallInfo, context: Context, variables: Variables | None) -> None:
-        super().__init__(hooks, call, variables)
+    def __init__(
+        self, hooks: Hooks, call: CallInfo, span: Sending | None, context: Context, variables: Variables | None
+    ) -> None:
+        super().__init__(hooks, call, span, variables)
         self._context = context
 
     def __enter__(self) -> bytes:
-        super().__enter__()
-        chosen, context = self._call.trace, self._context
-        if isinstance(chosen, Trace) and chosen is not context.trace:
-            context = replace(context, trace=chosen.checked() or context.trace)
+        span, context = self._span, self._context
+        if span is not None:
+            span.__enter__()
+            context = replace(context, trace=Trace(span.trace_id, span.span_id, span.flags, span.state))
+        self._call.trace = context.trace
+        self._enter_hooks()
+        chosen = self._call.trace
+        if isinstance(chosen, Trace) and chosen is not context.trace and (chosen := chosen.checked()):
+            context = replace(context, trace=chosen)
+            if span is not None:  # the receiver's span names this one as its parent
+                span.parent_id = span.parent_id if chosen.id == span.trace_id else ""
+                span.trace_id, span.span_id = chosen.id, chosen.span
         return context.about

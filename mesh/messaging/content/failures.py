@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import NamedTuple
 
 from mesh.base.callbacks import write
@@ -47,20 +48,21 @@ class Fault(NamedTuple):
 def fault_of(wrong: Exception, what: str, context: Context) -> Fault:
     """What ``wrong`` means, raised by a handler at ``what``; logged, under its trace."""
     where = f" (trace {context.trace.id})" if context.trace else ""
+    note = partial(write, log, extra=context.trace and {"gossamer_fields": {"trace.id": context.trace.id}})
     match wrong:
         case BodyRefused():
-            write(log, logging.WARNING, "%s%s is not what the handler takes: %s", what, where, wrong)
+            note(logging.WARNING, "%s%s is not what the handler takes: %s", what, where, wrong)
             return Fault(BODY, str(wrong))
         case ValueRefused():
-            write(log, logging.WARNING, "%s%s: %s", what, where, wrong)
+            note(logging.WARNING, "%s%s: %s", what, where, wrong)
             return Fault(INVALID, str(wrong))
         case OutOfTime():
-            write(log, logging.WARNING, "%s%s: %s", what, where, wrong)
+            note(logging.WARNING, "%s%s: %s", what, where, wrong)
             return Fault(LATE, str(wrong))
         case SpaceReadOnly() | BacklogFull() | StorageFailed():  # this node's disk, not the message
-            write(log, logging.WARNING, "the handler failed on %s%s: %s", what, where, wrong)
+            note(logging.WARNING, "the handler failed on %s%s: %s", what, where, wrong)
             return Fault(DISK, str(wrong))
-    write(log, logging.ERROR, "the handler failed on %s%s", what, where, wrong=wrong)
+    note(logging.ERROR, "the handler failed on %s%s", what, where, wrong=wrong)
     return Fault(FAILED, shortened(f"{type(wrong).__name__}: {wrong}"))
 
 

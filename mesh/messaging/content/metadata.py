@@ -79,8 +79,7 @@ class Trace:
         return Trace(self.id, f"{rng.getrandbits(64) or 1:016x}", self.flags, self.state)
 
 
-@dataclass(frozen=True, slots=True)
-class Context:
+class Context(msgspec.Struct, frozen=True):
     """The immutable metadata that is sent with a body, such as its trace."""
 
     trace: Trace | None = None
@@ -91,16 +90,22 @@ class Context:
     @property
     def about(self) -> bytes:
         """The encoded metadata. It is empty if there is none."""
+        trace = self.trace
+        return self.about_in(trace.id, trace.span, trace.flags, trace.state) if trace else self.about_in("", "", 0, "")
+
+    def about_in(self, trace_id: str, span_id: str, flags: int, state: str) -> bytes:
+        """The same with another trace, or none if ``trace_id`` is empty."""
         fields: dict[str, Any] = {}
-        if (trace := self.trace) is not None:
-            fields["trace"] = bytes.fromhex(trace.id + trace.span) + bytes((trace.flags,))
-            if trace.state:
-                fields["state"] = trace.state
+        if trace_id:
+            fields["trace"] = bytes.fromhex(trace_id + span_id) + flags.to_bytes()
+            if state:
+                fields["state"] = state
         if self.on_behalf_of:
             fields["by"] = [bytes(each) for each in self.on_behalf_of]
         if self.key:
             fields["key"] = self.key
-        fields.update((name, msgspec.Raw(raw)) for name, raw in self.more)
+        for name, raw in self.more:
+            fields[name] = msgspec.Raw(raw)
         return msgspec.msgpack.encode(fields) if fields else b""
 
     def handed_on(self, sender: NodeId, rng: Random) -> Context:
@@ -164,10 +169,10 @@ def read_about(about: bytes) -> Context:
         key = _key.decode(fields.pop("key")) if "key" in fields else ""
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, ValueError) as wrong:
         raise ValueRefused(f"the metadata of a message is malformed ({wrong})") from None
-    more = tuple((name, bytes(raw)) for name, raw in sorted(fields.items()))
-    if sum(len(raw) for _, raw in more) > MORE_BYTES_MAX:
+    more = tuple((name, bytes(raw)) for name, raw in sorted(fields.items())) if fields else ()
+    if more and sum(len(raw) for _, raw in more) > MORE_BYTES_MAX:
         raise ValueRefused(f"unknown entries in metadata may have at most {MORE_BYTES_MAX} bytes")
-    return Context(trace, tuple(NodeId(each) for each in by), key, more)
+    return Context(trace, tuple(map(NodeId, by)), key, more)
 
 
 def _state_of(text: str) -> str:

@@ -1,12 +1,13 @@
-"""Creates trace context for outgoing messages: a new trace, or the one of the running handler."""
+"""The trace context of outgoing messages, and the spans of senders and handlers."""
 
 from __future__ import annotations
 
 from random import Random
 from typing import Any, Protocol, TypeAlias
 
-from mesh.messaging.content.metadata import NOTHING, Context, Trace, check_key
+from mesh.messaging.content.metadata import NOTHING, SAMPLED, Context, Trace, check_key
 from mesh.messaging.content.received import handling
+from mesh.messaging.content.spans import Parent, Sending, Span, Spans
 from mesh.transport.identity import NodeId
 
 
@@ -46,3 +47,40 @@ class TraceContexts:
             return NOTHING if trace is None else Context(trace.follow(self._rng))
         arrived = handling.get() if cause is None else cause
         return NOTHING if arrived is None else arrived.context.handed_on(arrived.sender, self._rng)
+
+
+def sender_span(
+    spans: Spans, kind: str, name: str, peer: NodeId | None, context: Context, cause: Cause
+) -> Sending | None:
+    """The span of a call that has this ``context``: below its ``cause``, or else below the current span."""
+    if (trace := context.trace) is None:
+        return None
+    parent = spans.current()
+    if cause is not None and (parent is None or parent.trace_id != trace.id or isinstance(cause, str | Trace)):
+        given = cause if isinstance(cause, str | Trace) else cause.context.trace
+        parent = Parent.parse(str(given), trace.state)
+    if parent is None:
+        span = Sending(spans, kind, name, trace.id, trace.span, "", trace.flags, trace.state, "", peer)
+    else:
+        span = Sending(
+            spans,
+            kind,
+            name,
+            parent.trace_id,
+            trace.span,
+            parent.span_id,
+            parent.flags,
+            parent.state,
+            parent.task,
+            peer,
+        )
+    span.about = context.about_in
+    return span
+
+
+def handler_span(spans: Spans, name: str, what: Arrived) -> Span:
+    """The span of a handler of the request ``name``, or of a message. One that has no trace begins one."""
+    operation, id, trace = "handle" if name else "receive", spans.new_id(), what.context.trace
+    if trace is None:
+        return Span(spans, operation, name, spans.new_id() + id, id, "", SAMPLED, "", "", what.sender)
+    return Span(spans, operation, name, trace.id, id, trace.span, trace.flags, trace.state, "", what.sender)

@@ -1,0 +1,57 @@
+"""The span of a request to a gateway. It continues the trace in the client's W3C headers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, MutableMapping
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any
+
+from mesh.core.node import CoreNode
+from mesh.gateway.http.request_checks import App, Receive, Scope, Send
+from mesh.messaging.content.spans import ACTIVE, Parent, Span
+from mesh.tracing.extension import TracingExtension
+
+PATH_CHARS_MAX = 200
+METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})
+
+
+def request_span(node: CoreNode, name: str, headers: Mapping[str, Any]) -> Span | None:
+    """None if the node has never run. Invalid headers begin a new trace, as the standard asks."""
+    spans = TracingExtension.of(node).spans
+    return spans and spans.span("gateway", name, _parent_in(headers))
+
+
+def tool_span(name: str, meta: Mapping[str, Any] | None) -> AbstractContextManager[object]:
+    """The span of a call of an MCP tool over HTTP. MCP clients send their trace in ``_meta``, and not in headers."""
+    if (active := ACTIVE.get()) is None:
+        return nullcontext()
+    return active.spans.span("tool", name, _parent_in(meta or {}))
+
+
+def _parent_in(fields: Mapping[str, Any]) -> Parent | None:
+    return Parent.parse(str(fields.get("traceparent", "")), str(fields.get("tracestate", "")))
+
+
+def traced(app: App, node: CoreNode, protocol: str) -> App:
+    """``app`` with a span around each request. The header ``traceresponse`` of the response names that span."""
+
+    async def answer(scope: Scope, receive: Receive, send: Send) -> None:
+        headers = {key.decode("latin-1"): value.decode("latin-1") for key, value in scope.get("headers", ())}
+        method = scope["method"] if scope.get("method") in METHODS else "_OTHER"
+        if scope["type"] != "http" or (span := request_span(node, f"{protocol} {method}", headers)) is None:
+            await app(scope, receive, send)
+            return
+        span.attributes = {"http.request.method": method, "url.path": scope["path"][:PATH_CHARS_MAX]}
+
+        async def send_traced(message: MutableMapping[str, Any]) -> None:
+            if message["type"] == "http.response.start":
+                span.note("http.response.status_code", status := message["status"])
+                span.error = f"HTTP status {status}" if status >= 500 else ""
+                header = b"traceresponse", f"00-{span.trace_id}-{span.span_id}-{span.flags:02x}".encode()
+                message = {**message, "headers": [*message.get("headers", ()), header]}
+            await send(message)
+
+        with span:
+            await app(scope, receive, send_traced)
+
+    return answer
