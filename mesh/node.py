@@ -25,6 +25,7 @@ from mesh.keepers.extension import KeepersExtension
 from mesh.metrics.extension import MetricsExtension
 from mesh.records.extension import RecordsExtension
 from mesh.tasks.extension import TasksExtension
+from mesh.tracing.extension import TracingExtension
 from mesh.web.extension import WebExtension
 from mesh.work import Work
 
@@ -69,6 +70,7 @@ class Node(CoreNode, Work):
     """
 
     _EXTENSIONS = (
+        TracingExtension,
         WebExtension,
         QuotaExtension,
         KeepersExtension,
