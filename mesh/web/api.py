@@ -14,8 +14,8 @@ from mesh.control.errors import Unanswered
 from mesh.gateway.http.admission import Refused
 
 READS = frozenset((
-    "status", "topology", "findings", "metrics-history", "task-list", "task-show", "questions", "trace", "agents",
-    "pools", "agent-metrics", "spaces", "space-content", "space-value",
+    "status", "topology", "findings", "metrics-history", "task-list", "task-show", "questions", "trace", "traces",
+    "agents", "pools", "agent-metrics", "spaces", "space-content", "space-value",
 ))  # fmt: skip
 SIGNED = frozenset(("task-answer", "task-wish", "task-resolve"))  # the task records who did it
 WRITES = SIGNED | {"task-submit-2", "call", "call-stream"}  # a call may have any effect

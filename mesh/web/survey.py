@@ -16,7 +16,8 @@ from mesh.transport.identity import NodeId
 from mesh.web.topology import REPORTED_MAX, Report, picture
 
 ANSWER_S = 3.0  # a member that takes longer is shown as one that does not report
-PATIENCE_S = 0.3  # the page waits this long for a round; later reports are in its next answer
+STALE_S = 10.0  # reports that were due this long ago are dropped, since no page was open
+PATIENCE_S = 0.5  # only then does an answer wait for new ones; otherwise they are in the next answer
 ASKED_AT_ONCE = 32
 REQUESTS_PER_S = 20  # on average, however many pages are open: a large mesh is asked less often
 PAUSE_MIN_S = 0.5  # between two rounds
@@ -45,10 +46,13 @@ class Survey:
         context = self._context
         if self._is_over.is_set() and context.clock() >= self._next_at:
             self._is_over.clear()
+            if is_stale := context.clock() > self._next_at + STALE_S:
+                self._reports = {}
             context.spawn(self._ask_all(), "links of the members")
-        with suppress(TimeoutError):
-            async with asyncio.timeout(PATIENCE_S):
-                await self._is_over.wait()
+            if is_stale:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(PATIENCE_S):
+                        await self._is_over.wait()
         peers, now = context.peers, context.clock()
         members = [
             {

@@ -24,7 +24,7 @@ function offersOf(agents) {
   return [...Map.groupBy(all, (each) => keyOf(each.kind, each.name, each.version))].map(([key, same]) => ({
     ...(same.find((each) => isReady(each.agent)) ?? same[0]),
     key,
-    providers: same.map((each) => each.agent),
+    providers: same.map((each) => each.agent).sort((one, other) => one.node.name.localeCompare(other.node.name)),
   }));
 }
 
@@ -68,7 +68,7 @@ function Agent({ agents, pools, callsOf }) {
   const problems = [...new Set(agents.map((each) => each.problem).filter(Boolean))];
   const address = ({ kind, name: offer, version }) => link("offer", { namespace, agent: name, kind, name: offer, version });
   const aside = html`${namespace !== "default" && html`<span class="tag">${namespace}</span>`}
-    <bdi class="wide">${names(agents.map((each) => each.node.name))}</bdi>
+    <bdi class="wide">${names(agents.map((each) => each.node.name).sort())}</bdi>
     <span class="badge ${ready === agents.length ? "good" : ready ? "warn" : "bad"}">${ready} of ${agents.length} ready</span>`;
   return html`<${Card} title=${name} aside=${aside}>
     ${problems.slice(0, 3).map((each) => html`<${Notice} tone="bad">${each}<//>`)}

@@ -3,8 +3,8 @@
 import { createContext, useEffect, useState } from "./preact.js";
 
 const TOKEN = "gossamer.token";
-const IDLE_FACTOR = 10; // the pause after a request is at least this many times its duration,
-const PAUSE_MAX_MS = 30_000; // up to this
+const IDLE_FACTOR = 10; // after two slow answers in a row, the pause is this many times their duration,
+const SLOWDOWN_MAX = 5; // and at most this many times the usual pause
 const SKEW_MIN_MS = 3000; // the header Date has whole seconds
 
 /** Reports "changed" after a write, and "unauthorized" if a token is needed. */
@@ -77,6 +77,7 @@ export function useLive(name, fields = {}, everyMs = 2000) {
   const [state, setState] = useState({});
   useEffect(() => {
     let timer, running;
+    let tookMs = 0;
     const stop = () => {
       clearTimeout(timer);
       running?.abort();
@@ -92,7 +93,9 @@ export function useLive(name, fields = {}, everyMs = 2000) {
       );
       if (signal.aborted) return;
       setState((former) => ({ ...former, ...outcome, key }));
-      const rest = Math.min(IDLE_FACTOR * (performance.now() - began), PAUSE_MAX_MS, 5 * everyMs);
+      const formerMs = tookMs;
+      tookMs = performance.now() - began;
+      const rest = Math.min(IDLE_FACTOR * Math.min(formerMs, tookMs), SLOWDOWN_MAX * everyMs);
       timer = setTimeout(load, Math.max(everyMs, rest));
     }
     load();

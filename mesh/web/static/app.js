@@ -10,7 +10,7 @@ import { link, useRoute } from "./route.js";
 import { Space, Spaces } from "./state.js";
 import { Task } from "./task.js";
 import { Tasks } from "./tasks.js";
-import { Trace } from "./trace.js";
+import { Trace, Traces } from "./trace.js";
 
 const THEME = "gossamer.theme";
 const THEMES = ["auto", "light", "dark"];
@@ -21,7 +21,8 @@ const VIEWS = new Map([
   ["mesh", [Mesh, "mesh"]],
   ["tasks", [Tasks, "tasks"]],
   ["task", [Task, "tasks", "id"]],
-  ["trace", [Trace, "tasks", "id"]],
+  ["traces", [Traces, "traces"]],
+  ["trace", [Trace, "traces", "id"]],
   ["inbox", [Inbox, "inbox"]],
   ["agents", [Agents, "agents"]],
   ["offer", [Offer, "agents", "namespace", "agent", "kind", "name"]],
@@ -31,10 +32,11 @@ const VIEWS = new Map([
 
 const SECTIONS = [
   ["mesh", "Mesh", "M10 5a2 2 0 1 0 4 0 2 2 0 1 0-4 0M3 18a2 2 0 1 0 4 0 2 2 0 1 0-4 0M17 18a2 2 0 1 0 4 0 2 2 0 1 0-4 0M11 7l-5 9M13 7l5 9M7 18h10"],
-  ["tasks", "Tasks", "M4 6h9M8 12h9M12 18h8"],
+  ["tasks", "Tasks", "M4 7l2 2 3-4M13 7h7M4 16l2 2 3-4M13 16h7"],
   ["inbox", "Inbox", "M4 13l2.5-8h11l2.5 8v6H4zM4 13h5l1 2.5h4l1-2.5h5"],
   ["agents", "Agents", "M7 7h10v10H7zM10 3v4M14 3v4M10 17v4M14 17v4M3 10h4M3 14h4M17 10h4M17 14h4"],
   ["state", "State", "M5 6a7 3 0 1 0 14 0 7 3 0 1 0-14 0v12a7 3 0 0 0 14 0V6M5 12a7 3 0 0 0 14 0"],
+  ["traces", "Traces", "M4 6h9M8 12h9M12 18h8"],
 ];
 
 function ThemeButton() {

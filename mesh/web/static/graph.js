@@ -16,12 +16,13 @@ function ring(members, { x, y, width, height }, isFew) {
   const within = (margin) => Math.max(10, Math.min(width, height) / 2 - margin);
   const isNamed = isFew || (2 * Math.PI * within(78)) / members.length >= LABEL_PX;
   const radius = members.length === 1 ? 0 : Math.min(within(isFew ? 48 : isNamed ? 78 : 24), 40 + 28 * members.length);
+  const isPair = members.length === 2 && width >= height; // side by side
   const stretch = isFew ? Math.max(1, Math.min(1.5, (width / 2 - 60) / (radius || 1))) : 1;
   const size = isFew ? 19 : Math.max(2.5, Math.min(9, (radius * 2.1) / members.length || 9));
   const sink = isFew && members.length % 2 ? (radius * (1 - Math.cos(Math.PI / members.length))) / 2 : 0;
   return members.map((member, at) => {
-    const angle = (2 * Math.PI * at) / members.length - Math.PI / 2;
-    const place = { x: centre.x + stretch * radius * Math.cos(angle), y: centre.y + sink + radius * Math.sin(angle) };
+    const angle = (2 * Math.PI * at) / members.length - (isPair ? Math.PI : Math.PI / 2);
+    const place = { x: centre.x + (isPair ? Math.min(width / 4, 150) : stretch * radius) * Math.cos(angle), y: centre.y + sink + radius * Math.sin(angle) };
     return { ...member, ...place, angle, size, centre, isNamed, isUpright: isFew || members.length <= 2 };
   });
 }
@@ -36,7 +37,7 @@ function layout(members, width) {
   const share = Math.max(0.3, Math.min(0.5, beyond.length / members.length));
   const isStacked = width < 560;
   const at = isStacked ? tall : width * (1 - share);
-  const height = isStacked ? tall + (beyond.length === 1 ? 130 : 0.75 * tall) : tall;
+  const height = isStacked ? tall + (beyond.length <= 2 ? 140 : 0.75 * tall) : tall;
   const [near, far] = isStacked
     ? [{ x: 0, y: 0, width, height: at }, { x: 0, y: at, width, height: height - at }]
     : [{ x: 0, y: 0, width: at, height }, { x: at, y: 0, width: width - at, height }];

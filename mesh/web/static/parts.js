@@ -69,8 +69,8 @@ export const Facts = ({ items }) =>
   </dl>`;
 
 /** Links of which one is current, each as [text, address, isCurrent]. */
-export const Tabs = ({ label, items, kind = "tabs" }) =>
-  html`<nav class=${kind} aria-label=${label}>
+export const Tabs = ({ label, items }) =>
+  html`<nav class="segments" aria-label=${label}>
     ${items.map(([text, href, isCurrent]) => html`<a href=${href} aria-current=${isCurrent ? "true" : null}>${text}</a>`)}
   </nav>`;
 

@@ -8,12 +8,12 @@ import { link } from "./route.js";
 
 const FIRST = 20;
 
-export function Question({ task, question, aside, onAnswered }) {
+export function Question({ task, question, aside, onInput, onAnswered }) {
   const action = useAction();
   async function answer(value) {
-    if (await action.run("task-answer", { id: task.id, question: question.name, value })) onAnswered?.(question);
+    if (await action.run("task-answer", { id: task.id, question: question.name, value })) onAnswered?.();
   }
-  return html`<div class="question">
+  return html`<div class="question" onInput=${onInput}>
     <${Card} title=${question.text} aside=${aside}>
       <div class="body">
         ${question.data != null && html`<${Value} value=${question.data} />`}
@@ -29,25 +29,29 @@ export function Question({ task, question, aside, onAnswered }) {
   </div>`;
 }
 
-/** `tasks` in the order in which this view first saw them, so that a new one does not move a form that is in use. */
-function useSteadyOrder(tasks) {
-  const ids = useRef([]);
-  const byId = new Map(tasks.map((each) => [each.id, each]));
-  ids.current = [...new Set([...ids.current.filter((id) => byId.has(id)), ...byId.keys()])];
-  return ids.current.map((id) => byId.get(id));
+/**
+ * `tasks` in the order in which this view first saw them, so that a new one does not move a form that is in use.
+ * Those whose ids are in `edited` stay, also if newer ones push them out of the list.
+ */
+function useSteadyOrder(tasks, edited) {
+  const shown = useRef([]);
+  const kept = shown.current.filter(({ id }) => edited.has(id) || tasks.some((each) => each.id === id));
+  shown.current = [...new Map([...kept, ...tasks].map((each) => [each.id, each])).values()];
+  return shown.current;
 }
 
 export function Inbox() {
   const [limit, setLimit] = useState(FIRST);
   const [answered, setAnswered] = useState(null);
   const inbox = useLive("questions", { limit }, 3000);
-  const tasks = useSteadyOrder(inbox.data?.tasks ?? []);
+  const edited = useRef(new Set()).current;
+  const tasks = useSteadyOrder(inbox.data?.tasks ?? [], edited);
   function cards(task) {
     const aside = html`<a href=${link("task", { id: task.id })}>${task.name}</a> · submitted <${When} ms=${task.at_ms} />`;
     if (task.error) return html`<${Notice} key=${task.id} tone="bad">${aside}: ${task.error}<//>`;
     return task.questions.map(
       (question) => html`<${Question} key=${task.id + question.name} task=${task} question=${question} aside=${aside}
-        onAnswered=${() => setAnswered({ task, question })} />`,
+        onInput=${() => edited.add(task.id)} onAnswered=${() => (edited.delete(task.id), setAnswered({ task, question }))} />`,
     );
   }
   return html`<${Heading} title="Inbox" />

@@ -65,7 +65,7 @@ function timelineRows(task) {
     return {
       kind: isMove ? "moved" : line.kind,
       name: name || (line.kind === "started" ? `on ${line.node}` : ""),
-      node: line.node,
+      node: line.kind === "child" ? "" : line.node, // a child has its own
       tone: isMove || (isOpen && line.kind === "question") ? "warn" : toneOf(line.outcome),
       start: line.at_ms,
       length: isOpen && line.at_ms ? Math.max(0, now() - line.at_ms) : line.duration_ms,
@@ -114,7 +114,7 @@ function Details({ task, query }) {
   const action = useAction();
   const isOpen = !ENDED.includes(task.state);
   const isTrace = query.tab === "trace";
-  const tabs = html`<${Tabs} kind="segments" label="History" items=${[
+  const tabs = html`<${Tabs} label="History" items=${[
     ["Timeline", link("task", { id: query.id }), !isTrace],
     ["Trace", link("task", { id: query.id, tab: "trace" }), isTrace],
   ]} />`;

@@ -45,7 +45,7 @@ function Filters({ query, tasks }) {
       ${[...new Set(tasks.map((each) => each[name]))].sort().map((each) => html`<option value=${each} />`)}
     </datalist>`;
   return html`<div class="filters">
-    <${Tabs} kind="segments" label="State"
+    <${Tabs} label="State"
       items=${GROUPS.map(([state, title]) => [title, link("tasks", { ...query, state }), state === (query.state ?? "")])} />
     <select name="state" aria-label="State" value=${STATES.includes(query.state) ? query.state : ""} onChange=${change}>
       <option value="">Any state</option>
@@ -59,14 +59,15 @@ function Filters({ query, tasks }) {
   </div>`;
 }
 
-function GoTo() {
+/** Opens `view` for an id that a person enters. */
+export function GoTo({ view, label }) {
   function submit(event) {
     event.preventDefault();
     const id = event.target.elements.wanted.value.trim();
-    go(/^[0-9a-f]{32}$/.test(id) ? "trace" : "task", { id });
+    go(view, { id });
   }
   return html`<form class="inline" onSubmit=${submit}>
-    <input name="wanted" required aria-label="Id of a task or a trace" placeholder="Id of a task or a trace" />
+    <input name="wanted" required aria-label=${label} placeholder=${label} />
     <button>Open</button>
   </form>`;
 }
@@ -79,7 +80,7 @@ export function Tasks({ query }) {
   const list = useLive("task-list", {
     name, namespace, since_ms, limit, ...(state === "open" ? { is_open: true } : { state }),
   });
-  return html`<${Heading} title="Tasks"><${GoTo} /><//>
+  return html`<${Heading} title="Tasks"><${GoTo} view="task" label="Id, or its beginning" /><//>
     <${Filters} query=${query} tasks=${list.data?.tasks ?? []} />
     <${Card} id="tasks">
       <${Live} of=${list}>

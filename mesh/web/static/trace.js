@@ -1,45 +1,36 @@
-// The tree of a trace, with the spans that the members still have.
+// The view Traces: the latest ones, and the tree of one with the spans that the members still have.
 
 import { useLive } from "./api.js";
-import { counted, json, moment } from "./format.js";
-import { Card, Empty, Facts, Heading, Live, Missing, Value } from "./parts.js";
-import { html } from "./preact.js";
+import { counted, duration, json, moment } from "./format.js";
+import { Badge, Card, Empty, Facts, Heading, Live, Missing, Table, Tabs, Value, When } from "./parts.js";
+import { html, useState } from "./preact.js";
 import { link } from "./route.js";
+import { GoTo } from "./tasks.js";
 import { Waterfall } from "./waterfall.js";
 
-/** Each span with its depth, below its parent and in the order of time. One without a known parent is a root. */
-export function inTreeOrder(spans) {
-  const sorted = spans.toSorted((one, other) => Number(BigInt(one.start_ns) - BigInt(other.start_ns)));
-  const ids = new Set(spans.map((each) => each.span_id));
-  const children = Map.groupBy(sorted, (each) => each.parent_id);
-  const depths = new Map();
-  for (const root of [...sorted.filter((each) => !ids.has(each.parent_id)), ...sorted]) { // also spans in a circle
-    const waiting = [[root, 0]];
-    while (waiting.length) {
-      const [span, depth] = waiting.pop();
-      if (depths.has(span)) continue;
-      depths.set(span, depth);
-      for (const child of (children.get(span.span_id) ?? []).toReversed()) waiting.push([child, depth + 1]);
-    }
-  }
-  return [...depths];
-}
+const [FIRST, LISTED_MAX] = [50, 200];
 
+const ms = (from, to) => Number(BigInt(to) - BigInt(from)) / 1e6;
+const taskOf = (span) => span.attributes["gossamer.task.id"];
+
+/** The node sends each span before its children. */
 function rowsOf(spans) {
-  const ordered = inTreeOrder(spans);
-  const ms = (from, to) => Number(BigInt(to) - BigInt(from)) / 1e6;
-  return ordered.map(([span, depth]) => ({
+  const depths = new Map();
+  for (const span of spans) depths.set(span.span_id, (depths.get(span.parent_id) ?? -1) + 1);
+  return spans.map((span) => ({
     key: span.span_id,
-    kind: span.kind,
     name: span.name,
     node: span.node,
-    depth,
+    depth: depths.get(span.span_id),
+    isOpen: "gossamer.open" in span.attributes,
     tone: span.error ? "bad" : "busy",
-    start: ms(ordered[0][0].start_ns, span.start_ns),
-    length: span.end_ns ? Math.max(0, ms(span.start_ns, span.end_ns)) : null,
+    start: ms(spans[0].start_ns, span.start_ns),
+    length: Math.max(0, ms(span.start_ns, span.end_ns)),
     note: span.error,
     details: () => html`<${Facts} items=${[
         ["Began", moment(ms(0, span.start_ns))],
+        ["Kind", span.kind],
+        ["Task", taskOf(span) && html`<a href=${link("task", { id: taskOf(span) })}>open</a>`],
         ["Span", html`<code>${span.span_id}</code>`],
         ...Object.entries(span.attributes).map(([key, value]) => [key, typeof value === "string" ? value : json(value)]),
       ]} />
@@ -64,5 +55,34 @@ export function TraceTree({ id }) {
 }
 
 export const Trace = ({ query }) =>
-  html`<${Heading} title="Trace" above=${{ href: link("tasks"), text: "Tasks" }} />
+  html`<${Heading} title="Trace" above=${{ href: link("traces"), text: "Traces" }} />
     <${Card} id="trace"><${TraceTree} id=${query.id} /><//>`;
+
+const COLUMNS = [
+  ["Outcome", (each) => html`<${Badge} state=${each.error ? "failed" : "ok"} />`, "tight"],
+  ["First span", (each) => html`<a href=${link("trace", { id: each.trace_id })}>${each.name}</a>`],
+  ["Error", (each) => html`<span class="error">${each.error}</span>`, "wide rest"],
+  ["Node", (each) => each.node, "wide"],
+  ["Began", (each) => html`<${When} ms=${ms(0, each.start_ns)} />`, "number"],
+  ["Took", (each) => duration(Math.max(0, ms(each.start_ns, each.end_ns))), "wide number"],
+];
+
+export function Traces({ query }) {
+  const [limit, setLimit] = useState(FIRST);
+  const failed = Boolean(query.failed);
+  const latest = useLive("traces", { limit, failed }, 4000);
+  return html`<${Heading} title="Traces"><${GoTo} view="trace" label="Id of a trace or task" /><//>
+    <div class="filters">
+      <${Tabs} label="Outcome" items=${[["All", link("traces"), !failed], ["Failed", link("traces", { failed: 1 }), failed]]} />
+    </div>
+    <${Card} id="traces">
+      <${Live} of=${latest}>
+        ${({ traces, missing }) => html`<${Missing} members=${missing}>Their spans are not listed.<//>
+          ${traces.length
+            ? html`<${Table} columns=${COLUMNS} rows=${traces} keyOf=${(each) => each.trace_id} />`
+            : html`<${Empty} title="No traces">Members keep their latest spans of calls and tasks, in memory.<//>`}
+          ${traces.length === limit && limit < LISTED_MAX &&
+          html`<footer class="more"><button onClick=${() => setLimit(LISTED_MAX)}>Show more</button></footer>`}`}
+      <//>
+    <//>`;
+}

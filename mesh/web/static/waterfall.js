@@ -35,7 +35,7 @@ function Row({ row, first, span }) {
     onToggle=${(event) => setUnfolded(event.target.open)}>
     <summary>
       <span class="what" style=${{ paddingLeft: `${Math.min(row.depth ?? 0, 12) * 14}px` }}>
-        <span class="kind">${row.kind}</span> <bdi title=${row.name}>${row.name}</bdi>
+        ${row.kind && html`<span class="kind">${row.kind}</span>`} <bdi title=${row.name}>${row.name}</bdi>
       </span>
       <bdi class="where">${row.node}</bdi>
       <span class="track">${row.start != null && bar}</span>
