@@ -15,7 +15,7 @@ function ring(members, { x, y, width, height }, isFew) {
   const centre = { x: x + width / 2, y: y + height / 2 };
   const within = (margin) => Math.max(10, Math.min(width, height) / 2 - margin);
   const isNamed = isFew || (2 * Math.PI * within(78)) / members.length >= LABEL_PX;
-  const radius = members.length === 1 ? 0 : Math.min(within(isFew ? 48 : isNamed ? 78 : 24), 40 + 28 * members.length);
+  const radius = members.length === 1 ? 0 : Math.min(within(isFew ? 54 : isNamed ? 78 : 24), 40 + 28 * members.length);
   const isPair = members.length === 2 && width >= height; // side by side
   const stretch = isFew ? Math.max(1, Math.min(1.5, (width / 2 - 60) / (radius || 1))) : 1;
   const size = isFew ? 19 : Math.max(2.5, Math.min(9, (radius * 2.1) / members.length || 9));
@@ -32,7 +32,7 @@ function layout(members, width) {
   const beyond = members.filter((each) => each.condition === "unreachable");
   const here = members.filter((each) => !beyond.includes(each));
   const isFew = members.length <= FEW;
-  const tall = Math.min(isFew ? 370 : 620, Math.max(width, 300));
+  const tall = Math.min(isFew ? 380 : 620, Math.max(width, 300));
   if (!beyond.length) return { height: tall, isFew, nodes: ring(here, { x: 0, y: 0, width, height: tall }, isFew) };
   const share = Math.max(0.3, Math.min(0.5, beyond.length / members.length));
   const isStacked = width < 560;
@@ -81,7 +81,9 @@ export function Graph({ topology, chosen }) {
     const [one, other] = ends.map((id) => places.get(id));
     const pull = isFew ? 0 : 0.55; // bends the many links of a large mesh, so that those of neighbours can be seen
     const bend = (axis) => ((1 - pull) * (one[axis] + other[axis])) / 2 + pull * one.centre[axis];
-    const middle = (axis) => (one[axis] + other[axis]) / 4 + bend(axis) / 2;
+    const isAcross = Math.abs(Math.abs(one.angle - other.angle) - Math.PI) < 1e-6 && nodes.length > 3;
+    const at = isAcross ? 0.32 : 0.5; // the place of the label; those of all links across the ring would meet
+    const middle = (axis) => (1 - at) ** 2 * one[axis] + 2 * at * (1 - at) * bend(axis) + at ** 2 * other[axis];
     const isDoubted = [one, other].some((each) => each.condition === "suspect");
     const path = `M${one.x} ${one.y}Q${bend("x")} ${bend("y")} ${other.x} ${other.y}`;
     return { ends, rtt_ms, path, isDoubted, x: middle("x"), y: middle("y"), isFocused: ends.includes(focus) };

@@ -65,6 +65,7 @@ export function Space({ query }) {
   const [limit, setLimit] = useState(FIRST);
   const [measure, setMeasure] = useState(false);
   const found = useLive("space-content", { space: query.name, search, limit, measure }, measure ? LARGE_EVERY_MS : EVERY_MS);
+  const onSearch = (text) => (setMeasure(false), setSearch(text)); // or each letter would measure again
   const preview = (row) => ("value" in row ? html`<code>${json(row.value, null)}${row.is_cut && " …"}</code>` : "open it to read");
   // The slash lets the empty key have an address too.
   const keyLink = ({ key }) => html`<a href=${link("space", { ...query, key: `/${key}` })} onClick=${() => scrollTo(0, 0)}>${key || '""'}</a>`;
@@ -86,7 +87,7 @@ export function Space({ query }) {
         html`<${OneValue} key=${query.key} query=${query}
           isLarge=${!space.rows.some((row) => `/${row.key}` === query.key && "value" in row)} />`}
         ${space.conflicts > 0 && html`<${Conflicts} space=${space} />`}
-        <${Card} title="Values" id="values" aside=${html`<${Search} label="Filter keys" value=${search} onSearch=${setSearch} />`}>
+        <${Card} title="Values" id="values" aside=${html`<${Search} label="Filter keys" value=${search} onSearch=${onSearch} />`}>
           ${space.rows.length
             ? html`<${Table} rows=${space.rows} keyOf=${(row) => row.key} columns=${[
                 ["Key", keyLink, "first"],

@@ -4,12 +4,14 @@ import { Session, now, useAction, useLive } from "./api.js";
 import { duration, moment, percent } from "./format.js";
 import { SchemaForm } from "./form.js";
 import { Badge, Card, Facts, Heading, Live, LongTable, Notice, Problem, ReadOnly, Tabs, Value, When, toneOf } from "./parts.js";
-import { html, useContext, useState } from "./preact.js";
+import { html, useContext, useEffect, useState } from "./preact.js";
 import { Question } from "./questions.js";
 import { link } from "./route.js";
 import { ENDED, Progress } from "./tasks.js";
 import { TraceTree } from "./trace.js";
 import { Waterfall } from "./waterfall.js";
+
+const [OPEN_EVERY_MS, ENDED_EVERY_MS] = [1500, 10_000];
 
 const taskLink = (id, text) => html`<a href=${link("task", { id })}>${text ?? html`<code>${id}</code>`}</a>`;
 
@@ -142,18 +144,22 @@ function Details({ task, query }) {
     <//>
     ${task.questions.map((each) => html`<${Question} key=${each.name} task=${task} question=${each} />`)}
     ${task.unresolved.map((step) => html`<${Unresolved} key=${step} task=${task} step=${step} />`)}
-    <${Card} title="History" id="history" aside=${tabs}>
-      ${isTrace ? html`<${TraceTree} id=${task.id} />` : html`<${Waterfall} rows=${timelineRows(task)} />`}
-    <//>
     <div class="halves">
       <${Card} title="Arguments" id="arguments"><div class="body"><${Value} value=${task.arguments} /></div><//>
       <${Outcome} task=${task} />
     </div>
+    <${Card} title="History" id="history" aside=${tabs}>
+      ${isTrace ? html`<${TraceTree} id=${task.id} />` : html`<${Waterfall} rows=${timelineRows(task)} />`}
+    <//>
     ${task.children.length > 0 && html`<${Children} task=${task} />`}`;
 }
 
 export function Task({ query }) {
-  const task = useLive("task-show", { id: query.id, history: true }, 1500);
+  const [everyMs, setEveryMs] = useState(OPEN_EVERY_MS);
+  const task = useLive("task-show", { id: query.id, history: true }, everyMs);
+  const { id, state } = task.data ?? {};
+  useEffect(() => setEveryMs(ENDED.includes(state) ? ENDED_EVERY_MS : OPEN_EVERY_MS), [state]);
+  useEffect(() => void (id && id !== query.id && location.replace(link("task", { ...query, id }))), [id]); // it was a prefix
   return html`${!task.data && html`<${Heading} title="Task" above=${{ href: link("tasks"), text: "Tasks" }} />`}
     <${Live} of=${task}>${(data) => html`<${Details} task=${data} query=${query} />`}<//>`;
 }

@@ -1,16 +1,17 @@
 // Rows with bars on one axis of time: the timeline of a task, and the tree of a trace.
 
-import { duration, largest } from "./format.js";
+import { count, duration, largest } from "./format.js";
 import { html, useState } from "./preact.js";
 
-const FIRST = 250;
+const HALF = 40; // rows that are shown of the beginning, and of the end
 
 /**
  * A row has `kind`, `name`, `node`, `tone`, and `start` and `length` in milliseconds, which may be null. It may have a
  * `depth`, a `note` that is always shown, `isOpen` if it has not ended, `isDivider`, and `details()` to unfold.
  */
 export function Waterfall({ rows }) {
-  const [limit, setLimit] = useState(FIRST);
+  const [half, setHalf] = useState(HALF);
+  const hidden = rows.length - 2 * half;
   const timed = rows.filter((row) => row.start != null);
   const first = -largest(timed.map((row) => -row.start), -Infinity);
   const span = largest(timed.map((row) => row.start + (row.length ?? 0) - first), 0.001);
@@ -18,9 +19,14 @@ export function Waterfall({ rows }) {
     <div class="axis" aria-hidden="true">
       <span class="track">${[0, 0.5, 1].map((share) => html`<span>${share ? duration(share * span) : 0}</span>`)}</span>
     </div>
-    ${rows.slice(0, limit).map((row, at) => html`<${Row} key=${row.key ?? at} row=${row} first=${first} span=${span} />`)}
-    ${rows.length > limit &&
-    html`<footer class="more"><button onClick=${() => setLimit(2 * limit)}>Show more of ${rows.length}</button></footer>`}
+    ${rows.map((row, at) => {
+      if (at === half && hidden > 0) {
+        return html`<footer class="more" key="more">
+          <button onClick=${() => setHalf(4 * half)}>Show more of the ${count(hidden)} rows between</button>
+        </footer>`;
+      }
+      return (at < half || at >= half + hidden) && html`<${Row} key=${row.key ?? at} row=${row} first=${first} span=${span} />`;
+    })}
   </div>`;
 }
 

@@ -1,0 +1,234 @@
+"""The page in Chromium, with real nodes. Every test uses the keyboard alone."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated, Any, Literal
+
+import pytest
+from msgspec import Meta
+
+from mesh import Agent, Fatal, TaskContext
+from mesh.cli.demo_nodes import Cluster
+from mesh.cli.demo_web import Playground
+from mesh.cli.web import WebOptions, open_page
+from tests.lan.lan import NEVER_S
+from tests.mesh.web.browser import CHROMIUM, Tab, chromium, new_tab
+from tests.mesh.web.served import served
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not CHROMIUM, reason="needs Chromium: apt-get install chromium")]
+
+LARGE = 2**53 + 1  # JavaScript would round it
+
+
+def marked(what: str) -> str:
+    return f"{what}\"'><img src=x onerror=alert(1)>"
+
+
+@pytest.fixture(scope="module")
+def devtools(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with chromium(tmp_path_factory.mktemp("chromium")) as address:
+        yield address
+
+
+@pytest.fixture
+async def tab(devtools: str) -> AsyncIterator[Tab]:
+    async with new_tab(devtools) as opened:
+        yield opened
+
+
+async def test_a_kill_a_cut_and_a_heal_appear(tab: Tab) -> None:
+    async with Cluster() as cluster:
+        playground = Playground(cluster, ("ann", "ben", "cal"))
+        await playground.start()
+        async with open_page(WebOptions(address="127.0.0.1:0"), playground.locate, {"demo": playground.act}) as url:
+            await tab.open(str(url))
+            await tab.counts(".graph .rtt", 3)  # one of the links is not ann's own
+
+            await tab.use("[aria-label='Cut off cal']")
+            await tab.shows(".graph [data-condition=unreachable]", "cal")
+            await tab.counts(".graph .cut", 1)
+            await tab.counts(".graph .link", 1)
+            await tab.shows("#doctor", "cal is down")
+
+            await tab.use("[aria-label='Heal cal']")
+            await tab.counts(".graph .link", 3)
+            await tab.counts(".graph .cut", 0)
+
+            await tab.counts("#faults .aside", 0)
+            await tab.use("[aria-label='Kill ben']")
+            await tab.shows(".graph [data-condition=crashed]", "ben")
+            await tab.counts(".graph .cut", 0)
+            await tab.shows(".tiles", "2 of 3")
+        await tab.shows("main .notice", "Not connected")
+        await asyncio.gather(*(each.kill() for each in playground.running()))
+
+
+@dataclass
+class Address:
+    city: str
+
+
+@dataclass
+class Order:
+    accept: bool
+    count: Annotated[int, Meta(ge=1)]
+    to: Address
+    tags: list[str]
+    size: Literal["s", "m"] = "m"
+
+
+async def test_a_question_is_answered_in_the_form_of_its_schema(tab: Tab, tmp_path: Path) -> None:
+    agent = Agent("shop")
+
+    @agent.task("order")
+    async def order(ctx: TaskContext) -> Order:
+        return await ctx.ask("What do we send?", {"stock": LARGE}, returns=Order)
+
+    async with served(tmp_path, [agent], ("ann", "ben"), write=True) as page:
+        await tab.open(page.url)
+        task = await page.nodes[0].submit(order)
+        await tab.use(".side a", "Inbox")
+        await tab.shows(".question pre", str(LARGE))
+        await tab.focus(".question input")
+        await tab.press(" ")
+        for text in ("0", "Oslo", '["red"]'):
+            await tab.press("Tab")
+            await tab.type(text)
+        await tab.use(".question button", "Answer")
+        await tab.shows(".question [role=alert]", "count")
+
+        await tab.focus(".question input[pattern]")
+        await tab.evaluate("document.activeElement.select()")
+        await tab.type(str(LARGE))
+        await tab.press("Enter")  # the other fields have kept their text
+        assert await task.result(NEVER_S) == Order(True, LARGE, Address("Oslo"), ["red"])
+        await tab.shows("main", "No open questions")
+        await tab.use("main a", "Show the task")
+        await tab.shows("#history", "answered by web page")
+
+
+async def test_a_task_is_submitted_and_steered(tab: Tab, tmp_path: Path) -> None:
+    agent, runs = Agent("mill"), list[int]()
+
+    @agent.task("grind")
+    async def grind(ctx: TaskContext, grains: int) -> None:
+        runs.append(grains)
+        if len(runs) == 1:
+            raise Fatal("the stone broke")
+        await ctx.sleep(3600, name="cool")
+
+    @agent.capability("count")
+    async def count(to: int) -> AsyncIterator[int]:
+        for each in range(to):
+            yield each
+
+    async with served(tmp_path, [agent], write=True) as page:
+        await tab.open(page.url + "#/agents")
+        for name, number, outcome in (("count", "3", "[0, 1, 2]"), ("grind", "7", "Submitted")):
+            await tab.use(".side a", "Agents")
+            await tab.use("td a", name)
+            await tab.focus("#try input")
+            await tab.type(number)
+            await tab.press("Enter")
+            await tab.shows("#try", outcome)
+        await tab.open(page.url + "#/tasks?state=failed")
+        await tab.use("#tasks a", "grind")
+        await tab.shows("#error pre", "in grind")
+        for button, state in (("Retry", "scheduled"), ("Pause", "paused"), ("Resume", "scheduled"), ("Cancel", "")):
+            await tab.use(".heading button", button)
+            await tab.shows("h1 .badge", state)
+        await tab.use(".heading button", "Yes, cancel")
+        await tab.shows("h1 .badge", "canceled")
+        assert {*runs} == {7}
+
+
+async def test_markup_stays_text_in_every_view_which_fits_a_phone(tab: Tab, tmp_path: Path) -> None:
+    agent = Agent(marked("agent"))
+
+    async def call(choice: Literal["choice\"'><img src=x onerror=alert(1)>"]) -> None: ...
+
+    call.__doc__ = marked("about")
+    agent.capability(marked("call"))(call)
+
+    async def fail() -> None:
+        raise Fatal(marked("error"))
+
+    @agent.task(marked("task"))
+    async def work(ctx: TaskContext, text: Any) -> None:
+        try:
+            await ctx.step(marked("step"), fail)
+        except Fatal:
+            await ctx.ask(marked("question"), {marked("field"): marked("data")})
+
+    async with served(tmp_path, [agent], ("ann", marked("node")), write=True) as page:
+        for each in page.nodes:  # in one turn of the loop, so the writes are concurrent
+            each.space(marked("space")).register(marked("key")).set(marked(f"value of {each.name[:3]}"))
+        task = await page.nodes[0].submit(work, {"text": marked("argument")})
+        await tab.resize(360)
+        await tab.open(page.url)
+        for selector, text, expected in (
+            (".side a", "Mesh", ["node"]),
+            (".side a", "Inbox", ["question", "task"]),
+            (".side a", "Tasks", ["task", "question"]),
+            ("#tasks a", "task", ["task", "step", "error", "node", "question"]),
+            ("#history summary", "step", ["error"]),
+            ("#history a", "Trace", ["step", "error", "node"]),
+            (".side a", "Traces", ["task"]),
+            (".side a", "Agents", ["agent", "call", "about", "node"]),
+            ("td a", "call", ["choice", "about", "node"]),
+            (".side a", "State", ["space"]),
+            ("td a", "space", ["key"]),
+            ("#values a", "key", ["value of ann", "value of nod"]),
+        ):
+            await tab.use(selector, text)
+            await tab.counts(".loading", 0)
+            for each in expected:
+                await tab.shows("main", marked(each).replace('"', '\\"') if "value" in each else marked(each))
+            assert await tab.evaluate("document.querySelectorAll('img[src=x]').length") == 0
+            await tab.until("document.documentElement.scrollWidth <= innerWidth")
+        await task.cancel()
+
+
+async def test_a_token_opens_a_page_that_is_read_only_and_silent_while_hidden(tab: Tab, tmp_path: Path) -> None:
+    (tmp_path / "tokens").write_text("0123456789abcdef kim\n")
+    async with served(tmp_path, tokens=tmp_path / "tokens") as page:
+        task = await page.nodes[0].submit("later", {})
+        await tab.open(f"{page.url}#/task?id={task.id}")
+        for token, selector, text in (
+            ("a wrong one", "[role=alert]", "not accepted"),
+            ("0123456789abcdef", ".side", "kim"),
+        ):
+            await tab.focus("input[type=password]")
+            await tab.type(token)
+            await tab.press("Enter")
+            await tab.shows(selector, text)
+        await tab.shows(".heading button:disabled", "Pause")
+
+        requests_when = """hidden => {
+            let sent = 0, real = fetch;
+            fetch = (...all) => (sent++, real(...all));
+            Object.defineProperty(document, "hidden", {value: hidden, configurable: true});
+            document.dispatchEvent(new Event("visibilitychange"));
+            return sent;
+        }"""
+        sent = await tab.evaluate(f"[true, false].map({requests_when})")
+        assert sent[0] == 0 < sent[1]
+
+
+async def test_charts_add_up_members_that_sample_at_different_moments(tab: Tab, tmp_path: Path) -> None:
+    members = [
+        {"end_ms": 100_000, "series": {"calls_per_s": [1, None, 3], "latency_s": [5, None, 1]}},
+        {"end_ms": 93_000, "series": {"calls_per_s": [1], "latency_s": [5]}},
+        {"end_ms": 85_000, "series": {"calls_per_s": [20], "latency_s": [2]}},
+    ]
+    async with served(tmp_path) as page:
+        await tab.open(page.url)
+        await tab.shows("#history")
+        given = str(members).replace("None", "null")
+        script = f"['calls_per_s', 'latency_s'].map(name => combined({given}, name, 10000, 4))"
+        found = await tab.evaluate(f"import('./charts.js').then(({{combined}}) => {script})")
+        assert found == [[None, 1, 20, 4], [None, 5, 2, 2]]
