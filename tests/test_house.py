@@ -37,6 +37,7 @@ CORES = (
     "mesh/messaging/topics/window.py", "mesh/base/errors.py", "mesh/base/messages.py",
     "mesh/base/dispatch.py", "mesh/base/wire.py",
     "mesh/protocol/*",
+    *(f"mesh/web/{each}.py" for each in ("topology", "excerpts", "json_values")),
     "mesh/messaging/calls/idempotency.py", "mesh/messaging/content/metadata.py",
     *(f"mesh/tasks/{each}.py" for each in ("entries", "status", "decisions", "replay", "queue", "wire", "errors")),
     "mesh/tasks/failures.py", "mesh/tasks/timeline.py", "mesh/tasks/child_records.py",
@@ -327,6 +328,7 @@ def test_every_package_says_what_it_is_for() -> None:
 
 
 PLAIN_ENGLISH = (
+    "mesh/web/*",
     "mesh/remote/*",
     "mesh/agents/*",
     "mesh/cli/*",

@@ -28,8 +28,8 @@ gossamer = Group(
         "sim": Lazy("sim.tools.cli", "group", "Run the same nodes in a simulated world that obeys a seed."),
     },
     sections={
-        "A node": ("up", "web", "leave", "retire", "id", "secret"),
-        "What it sees": ("members", "status", "doctor"),
+        "A node": ("up", "leave", "retire", "id", "secret"),
+        "What it sees": ("members", "status", "doctor", "web"),
         "Shared state": (
             "get", "put", "incr", "decr", "add", "remove", "edit", "delete", "dump", "digest", "watch", "drop-space"
         ),

@@ -15,7 +15,8 @@ from mesh.cli.output import Output
 from mesh.cli.stopping import handle_signals
 from mesh.cli.web import WebOptions, open_page
 from mesh.control.async_client import AsyncClient
-from mesh.control.errors import ControlError, NoNode
+from mesh.control.errors import ControlError, Misused, NoNode
+from mesh.transport.address import is_loopback
 
 NAMES = ("ann", "ben", "cal", "dan", "eve")
 TOPICS = ("tea", "tides", "bees", "maps", "glass", "bridges", "comets")
@@ -108,6 +109,8 @@ class Playground:
 async def play(address: str, out: Output) -> None:
     """Run the mesh and its page until a signal arrives. Raises ``ControlError``."""
     options, over = WebOptions.take({"web": address, "web_write": True}), asyncio.Event()
+    if not is_loopback(options.address or address):
+        raise Misused("the page of the demo has no tokens, so it is for this machine only", "use 127.0.0.1:PORT")
     task = asyncio.current_task()
     assert task is not None
     loop = asyncio.get_running_loop()

@@ -114,7 +114,7 @@ export function Agents() {
             ([namespace, same]) => html`<${Namespace} key=${namespace} namespace=${namespace} agents=${same} callsOf=${callsOf} />`,
           )}
           ${!metrics.error?.isOutage && html`<${Problem} error=${metrics.error} />`}
-          <${Missing} members=${metrics.data?.missing}>Their calls are not counted.<//>
+          <${Missing} members=${metrics.data?.missing}>Calls there are not counted.<//>
           <p class="hint">Calls count from the start of each node. p50 and p99 are those of the slowest node.</p>`;
       }}
     <//>`;

@@ -82,7 +82,8 @@ export function Graph({ topology, chosen }) {
     const pull = isFew ? 0 : 0.55; // bends the many links of a large mesh, so that those of neighbours can be seen
     const bend = (axis) => ((1 - pull) * (one[axis] + other[axis])) / 2 + pull * one.centre[axis];
     const isAcross = Math.abs(Math.abs(one.angle - other.angle) - Math.PI) < 1e-6 && nodes.length > 3;
-    const at = isAcross ? 0.32 : 0.5; // the place of the label; those of all links across the ring would meet
+    const awayFromFocus = ends[0] === focus ? 0.88 : 0.12;
+    const at = focus && !isFew ? awayFromFocus : isAcross ? 0.32 : 0.5; // the place of the label, where others are not
     const middle = (axis) => (1 - at) ** 2 * one[axis] + 2 * at * (1 - at) * bend(axis) + at ** 2 * other[axis];
     const isDoubted = [one, other].some((each) => each.condition === "suspect");
     const path = `M${one.x} ${one.y}Q${bend("x")} ${bend("y")} ${other.x} ${other.y}`;

@@ -9,7 +9,7 @@ import { Badge, Card, Facts, Heading, Live, LongTable, Missing, Notice, Search, 
 import { html, useContext, useMemo, useState } from "./preact.js";
 import { link } from "./route.js";
 
-const FINDINGS_FIRST = 4;
+const FINDINGS_FIRST = 7;
 const URGENCY = ["unreachable", "crashed", "suspect", "alive", "left", "retired"];
 const LEVELS = ["bad", "note", "ok"];
 
@@ -117,7 +117,7 @@ function History({ history, member }) {
   }, [history.data, member?.id]);
   return html`<${Card} title="Last hour" id="history" aside=${html`<bdi>${member?.name ?? "all members"}</bdi>`}>
     <${Live} of=${history}>
-      ${({ missing }) => html`${charts}<${Missing} members=${missing}>The charts leave out their whole hour.<//>`}
+      ${({ missing }) => html`${charts}<${Missing} members=${missing}>Figures from there are missing for the whole hour.<//>`}
     <//>
   <//>`;
 }

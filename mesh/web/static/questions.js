@@ -60,7 +60,7 @@ export function Inbox() {
       Answered: <bdi>${answered.question.text}</bdi> <a href=${link("task", { id: answered.task.id })}>Show the task</a>
     <//>`}
     <${Live} of=${inbox}>
-      ${({ silent, has_more }) => html`<${Missing} members=${silent}>Tasks that only they keep are not listed.<//>
+      ${({ silent, has_more }) => html`<${Missing} members=${silent}>Tasks that are kept only there are not listed.<//>
         <div class="stack inbox">${tasks.flatMap(cards)}</div>
         ${!tasks.length &&
         html`<${Card}><${Empty} title="No open questions">A task that calls <code>ctx.ask</code> appears here.<//><//>`}

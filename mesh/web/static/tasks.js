@@ -85,7 +85,7 @@ export function Tasks({ query }) {
     <${Card} id="tasks">
       <${Live} of=${list}>
         ${({ tasks, silent, has_more }) => html`<div aria-busy=${list.isLoading}>
-          <${Missing} members=${silent}>Tasks that only they keep are not listed.<//>
+          <${Missing} members=${silent}>Tasks that are kept only there are not listed.<//>
           ${tasks.length
             ? html`<${Table} columns=${COLUMNS} rows=${tasks} keyOf=${(task) => task.id} />`
             : name || namespace || state || since_ms

@@ -42,7 +42,7 @@ function rowsOf(spans) {
 export function TraceTree({ id }) {
   const trace = useLive("trace", { id }, 4000);
   return html`<${Live} of=${trace}>
-    ${({ trace_id, spans, missing, incomplete }) => html`<${Missing} members=${missing}>Their spans are not shown.<//>
+    ${({ trace_id, spans, missing, incomplete }) => html`<${Missing} members=${missing}>Spans from there are not shown.<//>
       ${incomplete && html`<p class="missing">Some spans are missing: a member keeps only its latest ones, in memory.</p>`}
       ${spans.length
         ? html`<${Waterfall} rows=${rowsOf(spans)} />
@@ -77,7 +77,7 @@ export function Traces({ query }) {
     </div>
     <${Card} id="traces">
       <${Live} of=${latest}>
-        ${({ traces, missing }) => html`<${Missing} members=${missing}>Their spans are not listed.<//>
+        ${({ traces, missing }) => html`<${Missing} members=${missing}>Spans from there are not listed.<//>
           ${traces.length
             ? html`<${Table} columns=${COLUMNS} rows=${traces} keyOf=${(each) => each.trace_id} />`
             : html`<${Empty} title="No traces">Members keep their latest spans of calls and tasks, in memory.<//>`}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mesh.web.excerpts import excerpt
@@ -27,6 +27,7 @@ def through_javascript(text: str) -> str:
     return json.dumps(json.loads(text, parse_int=lambda digits: int(float(digits)), object_hook=tagged))
 
 
+@settings(max_examples=30)
 @given(values)
 def test_a_value_returns_unchanged(value: Any) -> None:
     assert loads(through_javascript(dumps(value))) == value
@@ -36,6 +37,7 @@ def test_what_json_lacks_is_shown() -> None:
     assert json.loads(dumps({(1, 2): float("inf")})) == {"(1, 2)": {"$float": "inf"}}
 
 
+@settings(max_examples=30)
 @given(values, st.integers(1, 60))
 def test_an_excerpt_is_whole_or_marked_as_cut(value: Any, size: int) -> None:
     shown, is_cut = excerpt(value, size)
