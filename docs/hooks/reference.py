@@ -1,4 +1,4 @@
-"""A hook of MkDocs that generates the reference from the code: all public names, the settings and the tree of errors.
+"""A hook of MkDocs that generates the reference from the code: all public names, settings, metrics and errors.
 
 A name is public if it is in ``__all__`` of one of ``MODULES``. Each object is described once, under the first name that
 it has there. mkdocstrings renders the lines that begin with ``:::``.
@@ -21,6 +21,9 @@ from typing import Any
 from mkdocs.structure.files import File, Files
 
 import gossamer
+from gossamer.sim import World
+from mesh.gateway.http.open_requests import OpenRequests
+from mesh.metrics.exposition import PREFIX
 
 MODULES = ("gossamer", "gossamer.sim", "gossamer.crdt", "gossamer.a2a", "gossamer.mcp")
 PACKAGES = ("crdt", "mesh", "sim", "transport")
@@ -126,7 +129,12 @@ def on_files(files: Files, config: Any) -> None:
 
 
 def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
-    generators = {"reference/api.md": _index, "reference/settings.md": _settings, "reference/errors.md": _errors}
+    generators = {
+        "reference/api.md": _index,
+        "reference/settings.md": _settings,
+        "reference/errors.md": _errors,
+        "reference/metrics.md": _metrics,
+    }
     if (generate := generators.get(page.file.src_uri)) is None:
         return markdown
     markdown, count = PLACEHOLDER.subn(lambda _: "\n\n".join(generate()), markdown)
@@ -254,6 +262,29 @@ def _field_comments(cls: type) -> dict[str, str]:
 
 def _comments(lines: list[str]) -> list[str]:
     return [line.split("  # ", 1)[1] for line in lines if "  # " in line]
+
+
+# -- metrics -----------------------------------------------------------------------------------------------------------
+
+
+def _metrics() -> Iterator[str]:
+    """What a node declares when it starts, with the queue of a gateway."""
+    with World() as world:
+        (started,) = world.spawn(1)
+        metrics = OpenRequests.of(started.node).context.metrics
+    rows = (
+        f"| `{PREFIX}{name}` | {each.kind} | {', '.join(f'`{label}`' for label in each.labels)} | {each.description} |"
+        for name, each in sorted(metrics.declared.items())
+    )
+    yield "## Metrics"
+    yield "\n".join(["| name | type | labels | meaning |", "| --- | --- | --- | --- |", *rows])
+    yield "## Queues"
+    yield (
+        f"A queue of items is in `{PREFIX}queue_length`, and one of bytes in `{PREFIX}queue_bytes`. "
+        "Where a node has one for each peer or reader, it reports the fullest."
+    )
+    rows = (f"| `{name}` | {each.unit} | {each.description} |" for name, each in sorted(metrics.queues.items()))
+    yield "\n".join(["| `queue` | unit | content |", "| --- | --- | --- |", *rows])
 
 
 # -- errors ------------------------------------------------------------------------------------------------------------

@@ -25,6 +25,7 @@ BENCHES = {
     "tasks": "tasks through three processes, beside Ray, DBOS and Temporal",
     "task_release": "short and three-step tasks, beside the release 457a18f",
     "gateways": "processor time of an A2A call, beside a2a-sdk's own server",
+    "metrics": "processor time that metrics add to a message and a call",
     "takeover": "a new agent is found; a kill with calls under way",
     "letters": "durable messages, and a flood to a slow reader",
     "folding": "how long a write takes to be on disk while 20 MB are folded",

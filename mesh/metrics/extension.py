@@ -8,7 +8,8 @@ from mesh.control.version import own_version
 from mesh.core.extension import Context, Extension
 from mesh.core.metrics import Labels, Metrics
 from mesh.messaging.content.received import Request
-from mesh.metrics.history import POINTS_MAX, STEP_S, History, Reading
+from mesh.metrics.history import POINTS_MAX, STEP_S, History
+from mesh.metrics.reading import read_figures
 from mesh.transport.base import Timer
 
 HISTORY, AGENTS = "mesh/metrics/history", "mesh/metrics/agents"
@@ -37,7 +38,7 @@ class MetricsExtension(Extension):
         context.serve(AGENTS, self._on_agents)
 
     def start(self) -> None:
-        self._history = History(_reading(self.context.metrics), self.context.clock())
+        self._history = History(read_figures(self.context.metrics), self.context.clock())
         self._timer = self.context.call_later(STEP_S, self._sample)
 
     def close(self) -> None:
@@ -57,7 +58,7 @@ class MetricsExtension(Extension):
 
     def _sample(self) -> None:
         self._timer = self.context.call_later(STEP_S, self._sample)
-        self._history.add(_reading(self.context.metrics), self.context.clock())
+        self._history.add(read_figures(self.context.metrics), self.context.clock())
 
     async def _on_history(self, request: Request[int]) -> dict[str, Any]:
         """The age of the last point is sent, and not its time, since the clocks of two members may differ."""
@@ -85,28 +86,3 @@ def _declare_queue_gauges(metrics: Metrics) -> None:
     metrics.computed("gauge", "queue_length", "Items in a queue that counts items.", ("queue",), lambda: sizes("items"))
     metrics.computed("gauge", "queue_bytes", "Bytes in a queue that counts bytes.", ("queue",), lambda: sizes("bytes"))
     metrics.computed("gauge", "queue_fill_ratio", "How full a queue is: 1 is its limit.", ("queue",), ratios)
-
-
-def _reading(metrics: Metrics) -> Reading:
-    def read(name: str) -> Any:
-        return metrics.declared[name].read()
-
-    def finished(state: str) -> Any:
-        return sum(count for labels, count in ends.items() if labels[-1] == state)
-
-    network, members, ends = read("network_io_bytes_total"), read("members"), read("tasks_finished_total")
-    responses = read("agent_response_time_seconds").values()
-    return Reading(
-        cpu_s=read("cpu_usage_seconds_total")[()],
-        memory_bytes=read("memory_usage_bytes")[()],
-        bytes_in=network["in",],
-        bytes_out=network["out",],
-        members_up=members["alive",] + members["suspect",],
-        calls=sum(each.count for each in responses),
-        errors=sum(read("agent_errors_total").values()),
-        response_s=sum(each.sum for each in responses),
-        tasks_waiting=read("task_queue_length")[()],
-        tasks_running=read("tasks_running")[()],
-        tasks_completed=finished("completed"),
-        tasks_failed=finished("failed"),
-    )

@@ -79,6 +79,10 @@ class Admission:
             if not self._open[who]:
                 del self._open[who]
 
+    def fill(self) -> tuple[int, int]:
+        """Return the number of open requests, and its limit."""
+        return self._open.total(), self.limits.open_total_max
+
     def _count(self, who: str) -> None:
         """Charge a request to the rate of ``who``. Raises ``Refused`` if it exceeds a limit."""
         now, limits = asyncio.get_running_loop().time(), self.limits

@@ -16,6 +16,7 @@ from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
 from mesh.gateway.http.admission import Admission, Limits
 from mesh.gateway.http.callers import Anyone, Caller, Callers, Tokens
+from mesh.gateway.http.open_requests import OpenRequests
 from mesh.gateway.http.outbound import Outbound
 from mesh.gateway.http.proxies import Proxies, PublicAddress
 from mesh.gateway.http.request_checks import LOOPBACK_HOSTS, App, RequestChecks
@@ -91,6 +92,9 @@ class Endpoint(ABC):
             opened.callback(listening.close)
             self.address = address_of(listening)
             app = await opened.enter_async_context(self._application())
+            admissions = OpenRequests.of(self._node).admissions
+            admissions.append(self._admission)
+            opened.callback(admissions.remove, self._admission)
             guard = RequestChecks(
                 app, self._admission, hosts=self._hosts, public=self.public, explain=self._explain,
                 proxies=self._proxies, resource=self._resource,

@@ -1,0 +1,143 @@
+"""The text, the alert rules and the dashboard, as the programs of Prometheus read them. Debian's package has both."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import socket
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlencode, urlsplit
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+
+from gossamer import Client, MeshError
+from sim import World
+from sim.node import SimNode
+from tests.mesh.cli.nodes import Nodes, until
+from tests.mesh.metrics.samples import DEPLOY, Scrape
+
+HERE = Path(__file__).parent
+RULES = DEPLOY / "alerts.yml"
+QUERIES = [
+    target["expr"]
+    for panel in json.loads((DEPLOY / "grafana-dashboard.json").read_text())["panels"]
+    for target in panel.get("targets", ())
+]
+NINE = (
+    *("cpu_usage", "memory_usage", "network_io", "task_processing_time", "task_queue_length", "tasks_finished"),
+    *("agent_response_time", "agent_errors", "agent_availability"),
+)
+
+
+def needs(program: str) -> pytest.MarkDecorator:
+    return pytest.mark.skipif(not shutil.which(program), reason=f"needs {program}: apt-get install prometheus")
+
+
+def promtool(*arguments: str, text: str = "") -> tuple[int, str]:
+    done = subprocess.run(["promtool", *arguments], input=text, capture_output=True, text=True, check=False)
+    return done.returncode, done.stdout + done.stderr
+
+
+def test_a_node_that_has_done_nothing_lists_all_metrics(world: World, mesh: list[SimNode]) -> None:
+    idle, provider = Scrape(mesh[0]), Scrape(mesh[1])
+    names = [each.name for each in idle.families]
+    assert names == [each.name for each in provider.families]
+    assert [each for each in NINE if not any(name.startswith(f"gossamer_{each}") for name in names)] == []
+    used = set(re.findall(r"gossamer_\w+", " ".join([*QUERIES, RULES.read_text()])))
+    assert len(used) > 20 and used <= {each.name for each in provider.samples}
+
+
+@needs("promtool")
+def test_promtool_has_no_remark(world: World, mesh: list[SimNode]) -> None:
+    for each in mesh[:2]:
+        assert promtool("check", "metrics", text=each.node.metrics()) == (0, "")
+
+
+@needs("promtool")
+def test_each_alert_fires_for_its_trouble_only() -> None:
+    cases = HERE / "alerts_test.yml"
+    assert re.findall(r'alertname="(\w+)"', cases.read_text()) == re.findall(r"alert: (\w+)", RULES.read_text())
+    code, output = promtool("test", "rules", str(cases))
+    assert code == 0, output
+
+
+class Prometheus:
+    """Scrapes ``nodes`` each second, with the rules as they are shipped."""
+
+    def __init__(self, nodes: Nodes) -> None:
+        self.address = free_address()
+        scrape = {"job_name": "mesh", "static_configs": [{"targets": [*map(target, nodes.ready.values())]}]}
+        intervals = {"scrape_interval": "1s", "evaluation_interval": "1s"}
+        config = nodes.folder / "prometheus.yml"
+        config.write_text(json.dumps({"global": intervals, "rule_files": [str(RULES)], "scrape_configs": [scrape]}))
+        options = (f"--config.file={config}", f"--storage.tsdb.path={nodes.folder / 'db'}", "--log.level=warn")
+        process = nodes.enter_context(
+            subprocess.Popen(["prometheus", *options, f"--web.listen-address={self.address}"])
+        )
+        nodes.callback(process.kill)
+        until(self._is_ready)
+
+    def _is_ready(self) -> bool:
+        with suppress(OSError):
+            return bool(self.query("1"))
+        return False
+
+    def query(self, text: str) -> list[Any]:
+        url = f"http://{self.address}/api/v1/query?{urlencode({'query': text})}"
+        with build_opener(ProxyHandler({})).open(url, timeout=30) as response:
+            return json.load(response)["data"]["result"]
+
+    def alerts(self, query: str) -> set[str]:
+        return {each["metric"]["alertname"] for each in self.query(query)}
+
+
+def free_address() -> str:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return f"127.0.0.1:{free.getsockname()[1]}"
+
+
+def target(ready: dict[str, Any]) -> str:
+    return urlsplit(ready["web"]).netloc
+
+
+@pytest.mark.soak
+@needs("prometheus")
+def test_prometheus_draws_the_dashboard_and_alerts_for_a_killed_node_only(tmp_path: Path) -> None:
+    with Nodes(tmp_path) as nodes:
+
+        def start(name: str, web: str = "127.0.0.1:0") -> subprocess.Popen[str]:
+            return nodes.start(name, "--web", web, program=str(HERE / "kitchen.py"))
+
+        _, stopped, killed = map(start, ("ann", "ben", "cal"))
+        nodes.wait_for_all()
+        prometheus = Prometheus(nodes)
+        until(lambda: prometheus.query("sum(up) == 3"))
+        with Client(join=nodes.ready["ann"]["addresses"][0]) as client:
+            for seconds in (0.01, 0.1, -1):
+                with suppress(MeshError):
+                    client.call("boil", {"seconds": seconds})
+            client.submit("bake", {"seconds": 0.1}).result()
+        until(lambda: prometheus.query("sum(gossamer_tasks_finished_total offset 2s) == 1"))
+        for query in QUERIES:
+            found = prometheus.query(query.replace("$job", "mesh").replace("$__rate_interval", "2m"))
+            assert [each for each in found if each["value"][1] != "NaN"], query
+        assert prometheus.query("sum(gossamer_agent_errors_total) == 1")
+
+        stopped.terminate()
+        stopped.wait()
+        until(lambda: prometheus.query('count(gossamer_members{state="left"} offset 3s == 1) == 2'))
+        ever = "max_over_time(ALERTS{%s}[1h])"
+        assert not prometheus.alerts(ever % 'alertname="GossamerMemberDown"'), "it was not even pending"
+        assert not prometheus.alerts(ever % 'alertstate="firing"')
+
+        killed.kill()
+        killed.wait()
+        until(lambda: prometheus.alerts('ALERTS{alertstate="firing"}'))
+        start("cal", target(nodes.ready["cal"]))
+        until(lambda: not prometheus.alerts('ALERTS{alertname="GossamerMemberDown"}'))
+        assert prometheus.alerts(ever % 'alertstate="firing"') == {"GossamerMemberDown"}
