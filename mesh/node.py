@@ -25,6 +25,7 @@ from mesh.keepers.extension import KeepersExtension
 from mesh.metrics.extension import MetricsExtension
 from mesh.records.extension import RecordsExtension
 from mesh.tasks.extension import TasksExtension
+from mesh.web.extension import WebExtension
 from mesh.work import Work
 
 if TYPE_CHECKING:
@@ -68,6 +69,7 @@ class Node(CoreNode, Work):
     """
 
     _EXTENSIONS = (
+        WebExtension,
         QuotaExtension,
         KeepersExtension,
         RecordsExtension,
