@@ -21,7 +21,7 @@ from typing import Any
 
 from gossamer import Agent, Message, Node
 from gossamer.bench.table import Line, show
-from mesh.agents.extension import AgentsExtension
+from mesh.agents.caller import Caller
 from mesh.agents.runner import Runner
 from mesh.messaging.calls.requests import Direct
 from mesh.metrics.extension import MetricsExtension
@@ -29,7 +29,7 @@ from mesh.metrics.history import STEP_S
 from mesh.metrics.reading import read_figures
 from mesh.transport.link import EstablishedLink
 
-TURNS = 200
+TURNS = 600  # with a third of them, the figure of a call varied by 3 points on a busy machine
 BODY = "x" * 100
 RECORDS = re.compile(r"traffic\.|messages_sent|metrics\.|has_failed")  # in a simple statement
 RECORDING: tuple[Any, ...] = (
@@ -37,7 +37,7 @@ RECORDING: tuple[Any, ...] = (
     EstablishedLink._pour,
     EstablishedLink._on_message,
     Direct.send,
-    AgentsExtension.call,
+    Caller.call,
     Runner._answer,
 )
 
@@ -60,11 +60,9 @@ def code_without_metrics(function: Any) -> CodeType:
     tree = remover.visit(ast.parse(textwrap.dedent(inspect.getsource(function))))
     if not remover.removed:
         raise LookupError(f"{function.__qualname__} records no metric: update RECORDING")
-    return next(each for each in compile(tree, "<bench>", "exec").co_consts if _is_code_of(each, function))
-
-
-def _is_code_of(constant: object, function: Any) -> bool:
-    return isinstance(constant, CodeType) and constant.co_name == function.__name__
+    module: CodeType = compile(tree, "<bench>", "exec")
+    codes: list[CodeType] = [each for each in module.co_consts if isinstance(each, CodeType)]
+    return next(each for each in codes if each.co_name == function.__name__)
 
 
 @contextmanager

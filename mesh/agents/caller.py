@@ -15,6 +15,7 @@ from mesh.agents.conversation import Conversation
 from mesh.agents.directory import Directory, Offer
 from mesh.agents.errors import NoProvider, ProvidersBusy
 from mesh.agents.large_values import SINCE_VERSION, Transfer, Transfers, fits_message, pack
+from mesh.agents.metrics import AgentMetrics
 from mesh.agents.provider_choice import LIMIT_USUAL, SECOND, Provider, Scheduler
 from mesh.agents.records import Entry, may_call
 from mesh.agents.results import Marked, as_type
@@ -79,7 +80,8 @@ class _Attempts:
 class Caller:
     """Sends the calls of one node. ``provider_choice`` scores the providers by the results of these calls."""
 
-    def __init__(self, context: Context, directory: Directory) -> None:
+    def __init__(self, context: Context, directory: Directory, metrics: AgentMetrics) -> None:
+        self._metrics = metrics
         self._context, self._node, self._directory = context, context.node, directory
         self._rng, self._clock = context.rng("agents"), context.clock
         self.scheduler = Scheduler[Key]()
@@ -93,6 +95,7 @@ class Caller:
 
         Raises ``NoProvider``, ``ProvidersBusy``, ``BodyInvalid``, and the errors of ``request``.
         """
+        self._metrics.calls_made.add()
         deadline = None if timeout is None else self._clock() + timeout
         tries, wait = _Attempts(), WAIT_S
         if self._is_new:
@@ -153,6 +156,7 @@ class Caller:
 
     def stream(self, selector: Selector, arguments: Any, returns: Any = None) -> Answers:
         """Return the items that one provider yields."""
+        self._metrics.calls_made.add()
         return Answers(self, selector, arguments, returns)
 
     def explain(self, selector: Selector) -> list[dict[str, Any]]:

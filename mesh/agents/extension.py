@@ -73,7 +73,6 @@ class AgentsExtension(Extension):
     ) -> Any:  # fmt: skip
         """``selected``: the fields of a ``Selector``."""
         caller, selector, timeout = self.host.caller, _selector(capability, **selected), to_seconds(timeout)
-        self._metrics.calls_made.add()
         if stream:
             return caller.stream(selector, arguments, returns)
         return caller.call(selector, arguments, timeout=timeout, retries=retries, key=key, returns=returns)

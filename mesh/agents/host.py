@@ -42,7 +42,7 @@ class Host:
         node = self._node = context.node
         self._task_runner, self._metrics = tasks, metrics
         self.directory = Directory(node.id, context.space(SPACE), node.members, context.clock)
-        self.caller = Caller(context, self.directory)
+        self.caller = Caller(context, self.directory, metrics)
         self.runners: dict[Agent, Runner] = {}
         self._handlers: dict[Agent, list[Callable[..., Any]]] = {}
         node.observe(self.directory.on_fact)

@@ -28,6 +28,7 @@ QUERIES = [
     for panel in json.loads((DEPLOY / "grafana-dashboard.json").read_text())["panels"]
     for target in panel.get("targets", ())
 ]
+QUERIES += re.findall(r"^\| [^`]* \| `(.*)` \|$", (DEPLOY.parent / "docs/metrics.md").read_text(), re.M)
 NINE = (
     *("cpu_usage", "memory_usage", "network_io", "task_processing_time", "task_queue_length", "tasks_finished"),
     *("agent_response_time", "agent_errors", "agent_availability"),

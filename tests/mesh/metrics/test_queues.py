@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Any
 
+import aiohttp
 import pytest
 
-from mesh import MeshError, NodeConfig
+from gossamer import Agent, Client, MeshError, Node, NodeConfig
 from mesh.messaging.config import MessagingConfig
 from mesh.metrics.extension import MetricsExtension
 from sim import World
@@ -66,9 +68,25 @@ def test_a_busy_mesh_fills_its_queues_and_a_quiet_one_has_none(world: World, mes
     assert seen >= {
         *("loopback", "link_direct", "link_sync", "publish", "subscription", "watch", "disk", "confirmations"),
         *("handlers", "handlers_of_peer", "handler_bodies", "streams", "outbox", "inbox", "inbox_bodies"),
-        *("record_requests", "blob_requests"),
+        *("record_requests", "blob_requests", "task_journal"),
     }, seen
     assert filled(*mesh) == set()
+
+
+def test_a_stalled_link_fills_its_lanes(world: World) -> None:
+    one, other = world.spawn(2)
+    world.run_for(1)
+    with world.clog(one, other):
+        for number in range(60):
+            one.node.register(f"r{number}").set(bytes(50_000))
+            world.run_for(0.03)
+        assert filled(one) >= {"link_broadcast", "link_control"}
+    for _ in range(10_000):
+        if "link_unread" in filled(other):
+            break
+        world.run_for(0.0005)
+    assert "link_unread" in filled(other)
+    world.run_until(lambda: not filled(one, other))
 
 
 def test_the_ratio_is_1_where_a_queue_overflows(world: World) -> None:
@@ -100,3 +118,42 @@ def test_an_outbox_is_full_at_the_share_of_its_receiver(world: World) -> None:
             world.run_in(one, one.node.send(other.name, bytes(5000), durable=True))
     assert 0.94 < Scrape(one)("queue_fill_ratio", queue="outbox") <= 1
     assert Scrape(one)("queue_bytes", queue="outbox") == pytest.approx(100_000, rel=0.06)
+    waiting = len(one.node.pending_letters())
+    one.node.retire(other.name)
+    world.run_for(2)
+    assert (Scrape(one)("queue_bytes", queue="outbox"), Scrape(one)("queue_length", queue="dead_letters")) == (
+        0,
+        waiting,
+    )
+
+
+@pytest.mark.slow
+async def test_the_open_requests_of_clients_and_gateways() -> None:
+    pytest.importorskip("a2a")
+    from gossamer.a2a import A2AGateway
+
+    agent, began, may_end = Agent("a"), asyncio.Semaphore(0), asyncio.Event()
+
+    @agent.capability("wait")
+    async def wait(text: str) -> str:
+        began.release()
+        await may_end.wait()
+        return text
+
+    async with (
+        Node(listen="127.0.0.1:0", discovery=False) as node,
+        A2AGateway(node) as gateway,
+        Client(join=node.addresses[0]) as client,
+        aiohttp.ClientSession(headers={"A2A-Version": "1.0"}) as http,
+    ):
+        node.add(agent)
+        message = {"messageId": "1", "role": "ROLE_USER", "parts": [{"text": "hi"}]}
+        body = {"jsonrpc": "2.0", "id": 1, "method": "SendMessage", "params": {"message": message}}
+        calls = asyncio.gather(client.call("wait", {"text": "hi"}), http.post(gateway.url, json=body))
+        for _ in range(2):
+            await asyncio.wait_for(began.acquire(), 30)
+        text = node.metrics()
+        may_end.set()
+        await calls
+    for queue in ("gateway_requests", "clients", "client_requests"):
+        assert re.search(rf'^gossamer_queue_length{{queue="{queue}"}} [1-9]', text, re.M), queue

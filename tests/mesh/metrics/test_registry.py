@@ -17,7 +17,7 @@ from mesh.metrics.exposition import prometheus_text
 from mesh.metrics.history import POINTS_MAX, STEP_S, History, Reading
 
 BOUNDS = (0.5, 1, 4)
-ZERO = Reading(*[0.0] * len(Reading._fields))
+ZERO = Reading(*[0.0] * len(Reading.__annotations__))
 
 
 def samples(text: str) -> list[tuple[str, dict[str, str], float]]:
