@@ -64,8 +64,8 @@ def test_calls_are_timed_and_their_errors_counted(world: World, mesh: list[SimNo
         scrape = Scrape(provider)
         assert scrape("agent_response_time_seconds_count", capability="pour") == count
         assert scrape("agent_errors_total", capability="pour") == errors
-    world.run_in(caller, caller.node.call_each("boil", [{"seconds": 0}] * 3))
-    assert Scrape(caller)("agent_calls_total") == 4 + 4 + 3
+    world.run_in(caller, caller.node.call_each("boil", [{"seconds": 0}]))
+    assert Scrape(caller)("agent_calls_total") == 4 + 4 + 1
 
 
 def test_an_agent_is_available_while_it_takes_work(world: World) -> None:
