@@ -38,8 +38,8 @@ class NodeConfig:
     grace_s: float = 10.0
     # Events that may wait for one reader of `node.events()`. Beyond that, the oldest are dropped.
     events_max: int = 1024
-    # The latest spans that the node keeps in memory for `gossamer trace`, at about 500 bytes each. 0 keeps none.
-    spans_max: int = 8192
+    # Memory for the latest spans, which `gossamer trace` reads. A span takes about 150 bytes. 0 keeps none.
+    spans_bytes_max: int = 4 << 20
     # While a large space is loaded, shorten Python's switch interval and postpone full garbage collections. Both are
     # settings of the whole process, so this is for programs that run little else than the node.
     tune_interpreter: bool = False
@@ -48,12 +48,13 @@ class NodeConfig:
         if (
             not 0 <= self.port < 65536
             or self.events_max < 1
-            or self.spans_max < 0
+            or self.spans_bytes_max < 0
             or not self.grace_s >= 0
             or min(self.addresses_interval_s, self.startup_peer_wait_s) <= 0
         ):
             raise ValueError(
-                f"need 0 <= port < 65536, events_max >= 1, spans_max >= 0, grace_s >= 0 and positive waits, got {self}"
+                f"need 0 <= port < 65536, events_max >= 1, spans_bytes_max >= 0, grace_s >= 0 and positive waits, "
+                f"got {self}"
             )
 
 

@@ -170,7 +170,7 @@ class CoreNode(SharedState, Messenger, Membership):
         await offloaded(env, partial(belong, storage, identity, mesh, self._data or "", env.entropy), Thread.DISK)
         incarnation = int.from_bytes(storage.get(META, b"incarnation") or b"\0", "big") + 1
         storage.commit([(META, b"incarnation", incarnation.to_bytes(8, "big"))])
-        self._registry.hooks.spans = Spans(env.mono, env.now, env.rng("spans"), self._config.spans_max)
+        self._registry.hooks.spans = Spans(env.mono, env.now, env.rng("spans"), self._config.spans_bytes_max)
         runtime = Runtime(
             env, identity, mesh, storage, self._config, name=self.name, incarnation=incarnation,
             durable=self._data is not None, tell=self._tell, dropped=self._dropped,

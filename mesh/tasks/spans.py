@@ -59,15 +59,13 @@ def error_of(status: Status) -> str:
 @contextmanager
 def task_span(spans: Spans, journal: HasStatus) -> Iterator[None]:
     """Around the work of one node on a task. After ``retry``, the task's span is over, and the work gets its own."""
-    status = journal.status
+    status, name = journal.status, journal.status.task.name
     own, parent_id = place_of(status)
     if status.retries:
-        span = spans.span("retry", status.task.name, own)
+        span = spans.span("retry", name, own)
     else:
-        span = Span(
-            spans, "task", status.task.name, own.trace_id, own.span_id, parent_id, own.flags, own.state, own.task
-        )
-        span.start_ns = min(span.start_ns, status.task.at_ms * 1_000_000 - spans.wall_offset_ns())
+        span = Span(spans, "task", name, own.trace_id, own.span_id, parent_id, own.task, None, own.flags, own.state)
+        span.start_ns = min(spans.mono(), status.task.at_ms * 1_000_000 - spans.wall_offset_ns())
     with span:
         yield
         if (status := journal.status).is_over:

@@ -15,9 +15,9 @@ from opentelemetry.sdk.trace.id_generator import IdGenerator
 
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
-from mesh.messaging.content.spans import ACTIVE, Span
+from mesh.messaging.content.spans import ACTIVE, Span, valid
 from mesh.tasks.spans import STATE
-from mesh.tracing.reports import attributes_of, kind_of, name_of, valid
+from mesh.tracing.reports import attributes_of, kind_of, name_of
 
 log = escaping_logger("gossamer.traces")
 

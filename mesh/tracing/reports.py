@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from heapq import nlargest
+from itertools import islice
 
 import msgspec
 
 from mesh.core.extension import Context
-from mesh.messaging.content.spans import Span
+from mesh.messaging.content.spans import NAME_CHARS_MAX, Span, valid
 from mesh.tracing.tree import OPEN, TASK_ID, Report, SpanRecord
+from mesh.transport.identity import NodeId
 
-NAME_CHARS_MAX = 200
+SEARCHED_MAX = 5000  # spans, for a list of the latest traces: about 10 ms
 REPORT_BYTES_MAX = 200_000  # fits one message, and holds about 700 spans
 
 KINDS = {
@@ -19,13 +22,8 @@ KINDS = {
 }  # fmt: skip
 
 
-def valid(text: str) -> str:
-    """``text`` without lone surrogates, which neither MessagePack nor Protobuf can carry."""
-    return text.encode(errors="backslashreplace").decode()
-
-
 def name_of(operation: str, subject: str) -> str:
-    return valid(f"{operation} {subject[:NAME_CHARS_MAX]}".rstrip())
+    return f"{operation} {valid(subject)[:NAME_CHARS_MAX]}".rstrip()
 
 
 def kind_of(span: Span) -> str:
@@ -33,38 +31,33 @@ def kind_of(span: Span) -> str:
 
 
 def attributes_of(span: Span, context: Context) -> dict[str, str | int | bool]:
-    found = {name: valid(each) if isinstance(each, str) else each for name, each in (span.attributes or {}).items()}
+    found: dict[str, str | int | bool] = valid(span.attributes or {})
     if span.task:
         found[TASK_ID] = span.task
     if span.peer is not None:
-        peer = context.peers.get(span.peer)
-        found["gossamer.peer"] = span.peer.short if peer is None else peer.name
+        peer = context.peers.get(id := NodeId(span.peer))
+        found["gossamer.peer"] = id.short if peer is None else peer.name
     return found
 
 
 def spans_of(context: Context, trace_id: str) -> Report:
     """The spans of one trace, the oldest first."""
-    spans = context.spans
-    kept = (each for kept in (spans.failed, spans.latest) for each in kept if each.trace_id == trace_id)
-    return _report(context, dict.fromkeys(kept))
+    found = {each.span_id: each for each in context.spans.of_trace(trace_id)}
+    return _report(context, sorted(found.values(), key=lambda each: each.start_ns))
 
 
 def latest(context: Context, count: int, *, has_failed: bool) -> Report:
     """The outermost span on this node of each of its last ``count`` traces; or of the last ones that failed here."""
     found: dict[str, Span] = {}
-    for each in reversed(context.spans.failed if has_failed else context.spans.latest):
-        if (known := found.get(each.trace_id)) is None and len(found) >= count:
-            continue
-        if known is None or each.start_ns <= known.start_ns:
+    for each in islice(context.spans.latest(has_failed=has_failed), SEARCHED_MAX):
+        if (known := found.get(each.trace_id)) is None or each.start_ns < known.start_ns:
             found[each.trace_id] = each
-    return _report(context, found.values())
+    return _report(context, nlargest(count, found.values(), key=lambda each: each.start_ns))
 
 
 def _report(context: Context, spans: Iterable[Span]) -> Report:
-    kept, offset_ns, now_ns = context.spans.latest, context.spans.wall_offset_ns(), context.spans.mono()
-    since_ns = 0
-    if len(kept) == kept.maxlen:  # a task's span is dated back to its submission
-        since_ns = offset_ns + next((each.start_ns for each in kept if each.operation != "task"), now_ns)
+    offset_ns, now_ns = context.spans.wall_offset_ns(), context.spans.mono()
+    since_ns = context.spans.ended.dropped_ns and context.spans.ended.dropped_ns + offset_ns
     found, size = list[tuple[str, SpanRecord]](), 0
     for each in spans:
         attributes = attributes_of(each, context)

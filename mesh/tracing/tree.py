@@ -36,7 +36,7 @@ class SpanRecord(msgspec.Struct, frozen=True):
 class Report(msgspec.Struct, frozen=True):
     """The answer of one member: spans with the ids of their traces.
 
-    ``is_cut``: it has more than fit. ``since_ns``: it has dropped spans that began earlier; 0 if it has dropped none.
+    ``is_cut``: it has more than fit. ``since_ns``: it has dropped spans that ended earlier; 0 if it has dropped none.
     """
 
     spans: list[tuple[str, SpanRecord]]

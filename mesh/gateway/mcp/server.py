@@ -77,7 +77,7 @@ class ToolServer:
 
     async def _call(self, ctx: Any, params: types.CallToolRequestParams) -> Result:
         try:
-            with tool_span(params.name[:200], ctx.meta):
+            with tool_span(params.name, ctx.meta):
                 return await self._run(ctx, params)
         except Stopped as stopped:
             return failure(stopped.of_call)

@@ -6,11 +6,9 @@ import asyncio
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import Context as Variables
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from types import TracebackType
 from typing import Any, Literal, TypeAlias
-
-from msgspec.structs import replace
 
 from mesh.base.callbacks import Callback, Callbacks
 from mesh.messaging.content.metadata import Context, Trace

@@ -68,7 +68,9 @@ class Trace:
     @classmethod
     def begin(cls, rng: Random) -> Trace:
         """Start a new trace."""
-        return cls(f"{rng.getrandbits(128) or 1:032x}", f"{rng.getrandbits(64) or 1:016x}", SAMPLED)
+        return cls(
+            (rng.getrandbits(128) or 1).to_bytes(16).hex(), (rng.getrandbits(64) or 1).to_bytes(8).hex(), SAMPLED
+        )
 
     def checked(self) -> Trace | None:
         """Return an equal trace if this one is valid, else None."""
@@ -79,7 +81,8 @@ class Trace:
         return Trace(self.id, f"{rng.getrandbits(64) or 1:016x}", self.flags, self.state)
 
 
-class Context(msgspec.Struct, frozen=True):
+@dataclass(frozen=True, slots=True)
+class Context:
     """The immutable metadata that is sent with a body, such as its trace."""
 
     trace: Trace | None = None

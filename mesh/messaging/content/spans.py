@@ -7,20 +7,23 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar, Token
+from itertools import chain
 from random import Random
 from types import TracebackType
 from typing import Any, NamedTuple, Protocol, Self
 
-from mesh.messaging.content.metadata import SAMPLED, Trace
-from mesh.transport.identity import NodeId
+import msgspec
 
-TEXT_CHARS_MAX = 300  # of an error
-FAILED_SHARE = 8  # one in this many spans may be kept longer because it failed
+from mesh.messaging.content.metadata import NOTHING, SAMPLED, Context, Trace
+from mesh.messaging.content.span_buffer import SpanBuffer
+
+NAME_CHARS_MAX, TEXT_CHARS_MAX = 200, 300  # of a subject, and of an error
 CANCELLED = (asyncio.CancelledError, GeneratorExit)
+
+_encode = msgspec.msgpack.Encoder().encode
 
 
 class Parent(NamedTuple):
@@ -49,51 +52,34 @@ class Exporter(Protocol):
     def end(self, span: Span, begun: Any) -> None: ...
 
 
-class Span:
+class Span(msgspec.Struct, eq=False):
     """``with span:`` times a block. Spans that begin inside it are its children.
 
     ``operation`` is a verb such as "request" or "step", and ``subject`` its name. ``task`` is the id of the task that
     it works for. Times are monotonic; ``end_ns`` is 0 while it is open. ``parent_id`` is "" for a root.
     """
 
-    __slots__ = (
-        "_begun", "_token", "attributes", "end_ns", "error", "flags", "operation", "parent_id", "peer", "span_id",
-        "spans", "start_ns", "state", "subject", "task", "trace_id",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        spans: Spans,
-        operation: str,
-        subject: str,
-        trace_id: str,
-        span_id: str,
-        parent_id: str,
-        flags: int,
-        state: str,
-        task: str = "",
-        peer: NodeId | None = None,
-    ) -> None:
-        self.spans = spans
-        self.operation = operation
-        self.subject = subject
-        self.trace_id = trace_id
-        self.span_id = span_id
-        self.parent_id = parent_id
-        self.flags = flags
-        self.state = state
-        self.task = task
-        self.peer = peer
-        self.start_ns = spans.mono()
-        self.end_ns = 0
-        self.error = ""
-        self.attributes: dict[str, str | int | bool] | None = None
-        self._begun: Any = None
-        self._token: Token[Span | None] | None = None
+    spans: Spans
+    operation: str
+    subject: str
+    trace_id: str
+    span_id: str
+    parent_id: str
+    task: str
+    peer: bytes | None
+    flags: int = SAMPLED
+    state: str = ""
+    start_ns: int = 0
+    end_ns: int = 0
+    error: str = ""
+    attributes: dict[str, str | int | bool] | None = None
+    _begun: Any = None
+    _token: Token[Span | None] | None = None
 
     def __enter__(self) -> Self:
         spans = self.spans
-        spans.latest.append(self)
+        spans.open[self] = None
+        self.start_ns = self.start_ns or spans.mono()
         if spans.exporter is not None:
             self._begun = spans.exporter.begin(self, is_active=True)
         self._token = ACTIVE.set(self)
@@ -112,11 +98,21 @@ class Span:
             except ValueError:
                 pass  # the garbage collector closes its coroutine, in another context
             self._token = None
+        del spans.open[self]
+        row = (
+            self.operation, self.subject[:NAME_CHARS_MAX], self.trace_id, self.span_id, self.parent_id, self.task,
+            self.peer and self.peer[:], 0, "", self.start_ns, self.end_ns, self.error, self.attributes,
+        )  # fmt: skip
+        try:
+            encoded = _encode(row)
+        except UnicodeEncodeError:
+            encoded = _encode(valid(row))
+        spans.ended.add(encoded, self.end_ns)
         if self.error:
-            spans.failed.append(self)
+            spans.ended.failed.append(encoded)
         if self._begun is not None and spans.exporter is not None:
             spans.exporter.end(self, self._begun)
-        self._begun = None
+            self._begun = None
 
     def note(self, name: str, value: str | int | bool) -> None:
         """Set an attribute."""
@@ -136,20 +132,18 @@ class Span:
 class Sending(Span):
     """The span of a message or request on its sender. Its children are on other nodes, so it is never the active one.
 
-    ``about`` encodes the metadata of the message under this span, and ``with`` gives the result.
+    ``with`` gives the encoded ``context`` of the message, under this span.
     """
 
-    __slots__ = ("about",)
-
-    about: Callable[[str, str, int, str], bytes]
+    context: Context = NOTHING
 
     def __enter__(self) -> bytes:  # type: ignore[override]
-        spans, about = self.spans, self.about
-        del self.about
-        spans.latest.append(self)
+        spans = self.spans
+        spans.open[self] = None
+        self.start_ns = spans.mono()
         if spans.exporter is not None:
             self._begun = spans.exporter.begin(self, is_active=False)
-        return about(self.trace_id, self.span_id, self.flags, self.state)
+        return self.context.about_in(self.trace_id, self.span_id, self.flags, self.state)
 
 
 ACTIVE: ContextVar[Span | None] = ContextVar("gossamer.span", default=None)
@@ -157,13 +151,25 @@ ACTIVE: ContextVar[Span | None] = ContextVar("gossamer.span", default=None)
 
 
 class Spans:
-    """The last ``count_max`` spans that began in one run of a node, and some older ones that failed."""
+    """The spans of one run of a node: those that are ``open``, and the latest that have ``ended``."""
 
-    def __init__(self, mono: Callable[[], int], now: Callable[[], int], rng: Random, count_max: int) -> None:
+    def __init__(self, mono: Callable[[], int], now: Callable[[], int], rng: Random, bytes_max: int) -> None:
         self.mono, self._now, self._bits = mono, now, rng.getrandbits
-        self.latest: deque[Span] = deque(maxlen=count_max)
-        self.failed: deque[Span] = deque(maxlen=count_max // FAILED_SHARE)
+        self.open: dict[Span, None] = {}
+        self.ended = SpanBuffer(bytes_max)
         self.exporter: Exporter | None = None
+
+    def of_trace(self, trace_id: str) -> list[Span]:
+        """The known spans of a trace. One that has failed may be listed twice."""
+        wanted = trace_id.encode()
+        rows = chain(self.ended.failed_rows(wanted), self.ended.rows(wanted))
+        return [each for each in chain(self.open, (Span(self, *row) for row in rows)) if each.trace_id == trace_id]
+
+    def latest(self, *, has_failed: bool) -> Iterator[Span]:
+        """The open spans, and then those that have ended, the newest first; or only those that have failed."""
+        if not has_failed:
+            yield from [*reversed(self.open)]
+        yield from (Span(self, *row) for row in (self.ended.failed_rows() if has_failed else self.ended.rows()))
 
     def wall_offset_ns(self) -> int:
         """What to add to the times of a span to get the time since 1970."""
@@ -180,11 +186,20 @@ class Spans:
         """A new span below ``parent``, or else below the current one, or else in a new trace."""
         if (parent := parent or self.current()) is None:
             ids = self._bits(192).to_bytes(24).hex()
-            return Span(self, operation, subject, ids[:32], ids[32:], "", SAMPLED, "")
+            return Span(self, operation, subject, ids[:32], ids[32:], "", "", None)
         return Span(
-            self, operation, subject, parent.trace_id, self.new_id(), parent.span_id, parent.flags, parent.state,
-            parent.task,
+            self, operation, subject, parent.trace_id, self.new_id(), parent.span_id, parent.task, None,
+            parent.flags, parent.state,
         )  # fmt: skip
+
+
+def valid(value: Any) -> Any:
+    """``value`` without lone surrogates in its texts, which neither MessagePack nor Protobuf can carry."""
+    if isinstance(value, str):
+        return value.encode(errors="backslashreplace").decode()
+    if isinstance(value, dict):
+        return {name: valid(each) for name, each in value.items()}
+    return tuple(map(valid, value)) if isinstance(value, tuple) else value
 
 
 def current_parent() -> Span | Parent | None:

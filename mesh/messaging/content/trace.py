@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any, Protocol, TypeAlias
 
-from mesh.messaging.content.metadata import NOTHING, SAMPLED, Context, Trace, check_key
+from mesh.messaging.content.metadata import NOTHING, Context, Trace, check_key
 from mesh.messaging.content.received import handling
 from mesh.messaging.content.spans import Parent, Sending, Span, Spans
 from mesh.transport.identity import NodeId
@@ -33,6 +33,8 @@ class TraceContexts:
     def of(self, cause: Cause, key: str = "") -> Context:
         """The context of a call that follows from ``cause``, or from what is handled here and now; without
         either a new trace begins. Raises ``ChainTooLong``, and ``ValueError`` for a key."""
+        if cause is None and handling.get() is None and key == "":
+            return Context(Trace.begin(self._rng))
         context = self._context(cause)
         trace = context.trace or Trace.begin(self._rng)
         return Context(trace, context.on_behalf_of, check_key(key), context.more)
@@ -60,21 +62,13 @@ def sender_span(
         given = cause if isinstance(cause, str | Trace) else cause.context.trace
         parent = Parent.parse(str(given), trace.state)
     if parent is None:
-        span = Sending(spans, kind, name, trace.id, trace.span, "", trace.flags, trace.state, "", peer)
+        span = Sending(spans, kind, name, trace.id, trace.span, "", "", peer, trace.flags, trace.state)
     else:
         span = Sending(
-            spans,
-            kind,
-            name,
-            parent.trace_id,
-            trace.span,
-            parent.span_id,
-            parent.flags,
-            parent.state,
-            parent.task,
-            peer,
-        )
-    span.about = context.about_in
+            spans, kind, name, parent.trace_id, trace.span, parent.span_id, parent.task, peer,
+            parent.flags, parent.state,
+        )  # fmt: skip
+    span.context = context
     return span
 
 
@@ -82,5 +76,5 @@ def handler_span(spans: Spans, name: str, what: Arrived) -> Span:
     """The span of a handler of the request ``name``, or of a message. One that has no trace begins one."""
     operation, id, trace = "handle" if name else "receive", spans.new_id(), what.context.trace
     if trace is None:
-        return Span(spans, operation, name, spans.new_id() + id, id, "", SAMPLED, "", "", what.sender)
-    return Span(spans, operation, name, trace.id, id, trace.span, trace.flags, trace.state, "", what.sender)
+        return Span(spans, operation, name, spans.new_id() + id, id, "", "", what.sender)
+    return Span(spans, operation, name, trace.id, id, trace.span, "", what.sender, trace.flags, trace.state)

@@ -1,0 +1,53 @@
+"""The spans that have ended on one node, encoded and in chunks.
+
+Thousands of small objects that live for some seconds would scatter the heap, which slows every request by a fifth.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+
+CHUNK_SPANS = 64
+FAILED_MAX = 1000  # spans with an error that are kept beyond their chunk
+
+_decode = msgspec.msgpack.Decoder().decode
+
+
+class SpanBuffer:
+    """Keeps about ``bytes_max`` of rows of MessagePack, and drops the oldest. ``dropped_ns``: when the newest of those
+    was added, or 0."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max, self._bytes = bytes_max, 0
+        self._chunks: deque[tuple[bytes, int]] = deque()
+        self._newest: list[bytes] = []
+        self.failed: deque[bytes] = deque(maxlen=FAILED_MAX if bytes_max else 0)
+        self.dropped_ns = 0
+
+    def add(self, row: bytes, now_ns: int) -> None:
+        self._newest.append(row)
+        if len(self._newest) >= CHUNK_SPANS or not self._bytes_max:
+            chunk, self._newest = _as_array(self._newest), []
+            self._chunks.append((chunk, now_ns))
+            self._bytes += len(chunk)
+            while self._bytes > self._bytes_max:
+                chunk, self.dropped_ns = self._chunks.popleft()
+                self._bytes -= len(chunk)
+
+    def rows(self, containing: bytes = b"") -> Iterator[Any]:
+        """The decoded rows, the newest first. Chunks without the bytes ``containing`` are skipped."""
+        for chunk in (_as_array(self._newest), *(each for each, _ in reversed(self._chunks))):
+            if containing in chunk:
+                yield from reversed(_decode(chunk))
+
+    def failed_rows(self, containing: bytes = b"") -> Iterator[Any]:
+        """The same for ``failed``."""
+        return (_decode(each) for each in [*reversed(self.failed)] if containing in each)
+
+
+def _as_array(rows: list[bytes]) -> bytes:
+    return b"".join((b"\xdd", len(rows).to_bytes(4), *rows))
