@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Generator, Sequence
+from collections.abc import AsyncGenerator, Coroutine, Generator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from heapq import nlargest
@@ -85,16 +85,20 @@ class Caller:
         self.scheduler = Scheduler[Key]()
         self._transfers, self._spans = Transfers(context), context.spans
 
-    async def call(
+    def call(
         self, selector: Selector, arguments: Any, *, timeout: float | None, retries: int | None, key: str = "",
         returns: Any = None,
-    ) -> Any:  # fmt: skip
+    ) -> Coroutine[Any, Any, Any]:  # fmt: skip
         """Return the answer of one provider.
 
         Raises ``NoProvider``, ``ProvidersBusy``, ``BodyInvalid``, and the errors of ``request``.
         """
+        call = self._call_in_span if self._spans.wants_call() else self._call
+        return call(selector, arguments, timeout, retries, key, returns)
+
+    async def _call_in_span(self, selector: Selector, *others: Any) -> Any:
         with self._spans.span("call", selector.capability):
-            return await self._call(selector, arguments, timeout, retries, key, returns)
+            return await self._call(selector, *others)
 
     async def _call(
         self, selector: Selector, arguments: Any, timeout: float | None, retries: int | None, key: str, returns: Any

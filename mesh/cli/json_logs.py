@@ -14,6 +14,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, TextIO
 
+from mesh.messaging.content.received import at_work, handling
 from mesh.messaging.content.spans import ACTIVE, current_parent
 from mesh.protocol.facts import Fact
 
@@ -121,6 +122,9 @@ class JsonStream(io.TextIOBase):
 def _trace_fields() -> dict[str, str]:
     """A span that has ended does not count: background work that was once started in it is no part of it."""
     parent, active = current_parent(), ACTIVE.get()
+    if parent is None and (message := handling.get()) is not None and message.trace is not None:
+        is_running = (handler := at_work.get()) is not None and not handler.done()  # without a span, on a busy node
+        return {"trace.id": message.trace.id} if is_running else {}
     if parent is None or (parent is active and active is not None and active.end_ns):
         return {}
     task = {"gossamer.task.id": parent.task} if parent.task else {}

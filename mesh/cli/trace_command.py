@@ -16,7 +16,7 @@ from mesh.cli.output import Output, complain
 BAR_CHARS = 24
 NAME_CHARS_MAX = 60  # a longer line moves its own columns only
 LEVELS_MAX = 20  # deeper spans are not indented further
-INCOMPLETE = "spans may be missing: members keep only their latest ones, and lose them when they stop"
+INCOMPLETE = "spans may be missing: members keep only a limited number, and lose them when they stop"
 
 
 @command()
@@ -72,6 +72,7 @@ def tree_lines(answer: dict[str, Any]) -> Iterator[str]:
             state and f"{attributes.get(TASK_ID, '')} {state}",
             not state and OPEN in attributes and "running",
             "gossamer.cancelled" in attributes and "cancelled",
+            "gossamer.calls_left_out" in attributes and "only some of its calls are shown",
             attributes.get("gossamer.cause"),
             each.error and f"error: {each.error}",
         )

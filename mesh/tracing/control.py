@@ -15,7 +15,7 @@ from mesh.base.errors import MeshError
 from mesh.core.control_request import ControlRequest, Name, NotSo
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
-from mesh.messaging.content.spans import Parent
+from mesh.messaging.content.spans import LEFT_OUT, Parent
 from mesh.tasks.control import ID_CHARS
 from mesh.tasks.errors import UnknownTask
 from mesh.tasks.extension import TasksExtension
@@ -58,8 +58,12 @@ class ShowTrace(ControlRequest, frozen=True, tag="trace"):
             kept += spans_in(status, reported, lambda id: names.get(id, id[:8]), context.now_ms())
         if not kept:
             silent = f", and {len(missing)} did not report" if missing else ""
-            raise NotSo(f"no member has spans of the trace {trace_id}: members keep only their latest spans{silent}")
+            raise NotSo(
+                f"no member has spans of the trace {trace_id}: members keep only their latest spans, "
+                f"and a busy one records only some calls{silent}"
+            )
         spans, has_holes = joined(kept)
+        has_holes |= any(LEFT_OUT in each.attributes for each in kept)
         began_ns = min(each.start_ns for each in spans)
         is_cut = len(spans) > SPANS_MAX or any(each.is_cut or each.since_ns > began_ns for each in reports)
         return {

@@ -148,9 +148,9 @@ class Calling(Around):
 
     def __enter__(self) -> bytes:
         span, context = self._span, self._context
-        if span is not None:
+        if isinstance(span, Sending):
             span.__enter__()
-            context = replace(context, trace=Trace(span.trace_id, span.span_id, span.flags, span.state))
+            context = span.context
         self._call.trace = context.trace
         self._enter_hooks()
         chosen = self._call.trace

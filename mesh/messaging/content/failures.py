@@ -68,6 +68,7 @@ def fault_of(wrong: Exception, what: str, context: Context) -> Fault:
 
 def shortened(words: str) -> str:
     """At most ``WORDS_MAX`` characters: the beginning, and the end, where the first cause of a chain of them stands."""
+    words = words.encode(errors="backslashreplace").decode()  # a lone surrogate could not be sent
     if len(words) <= WORDS_MAX:
         return words
     return words[: WORDS_MAX // 2 - 2] + " … " + words[-(WORDS_MAX // 2 - 2) :]

@@ -1,6 +1,6 @@
 """The metadata of a message: trace context, path of nodes, idempotency key.
 
-    trace   25 bytes: trace id (16), the sender's span (8), flags (1)
+    trace   25 bytes: trace id (16), the sender's span (8), flags (1; with ``RECORDED``, which is ours)
     state   W3C tracestate, as it came
     by      keys of the nodes on whose behalf the sender acts, the first one first
     key     idempotency key
@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from abc import abstractmethod
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from random import Random
 from typing import Annotated, Any
 
@@ -31,6 +31,7 @@ STATE_CHARS_MAX = 512  # the standard asks for 512 at least
 MORE_BYTES_MAX = 512  # what this version does not know
 TRACE_BYTES, ID_BYTES, SPAN_BYTES = 25, 16, 8
 SAMPLED = 1  # the one flag of level 1; "other bits must be set to zero" (3.2.2.5)
+RECORDED = 0x80  # between nodes only: the sender keeps a span of this message, and so should its handler
 
 _PARENT = re.compile(r"([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})(-.*)?", re.ASCII)
 
@@ -89,20 +90,17 @@ class Context:
     on_behalf_of: tuple[NodeId, ...] = ()
     key: str = ""
     more: tuple[tuple[str, bytes], ...] = ()  # entries this version does not know, encoded
+    is_recorded: bool = field(default=False, compare=False)
 
     @property
     def about(self) -> bytes:
         """The encoded metadata. It is empty if there is none."""
-        trace = self.trace
-        return self.about_in(trace.id, trace.span, trace.flags, trace.state) if trace else self.about_in("", "", 0, "")
-
-    def about_in(self, trace_id: str, span_id: str, flags: int, state: str) -> bytes:
-        """The same with another trace, or none if ``trace_id`` is empty."""
         fields: dict[str, Any] = {}
-        if trace_id:
-            fields["trace"] = bytes.fromhex(trace_id + span_id) + flags.to_bytes()
-            if state:
-                fields["state"] = state
+        if (trace := self.trace) is not None:
+            flags = trace.flags | RECORDED if self.is_recorded else trace.flags
+            fields["trace"] = bytes.fromhex(trace.id + trace.span) + flags.to_bytes()
+            if trace.state:
+                fields["state"] = trace.state
         if self.on_behalf_of:
             fields["by"] = [bytes(each) for each in self.on_behalf_of]
         if self.key:
@@ -159,11 +157,11 @@ def read_about(about: bytes) -> Context:
         raise ValueRefused(f"the metadata of a message has {len(about)} bytes, the maximum is {ABOUT_BYTES_MAX}")
     try:
         fields = _map.decode(about)
-        trace = None
+        trace, is_recorded = None, False
         if (raw := fields.pop("trace", None)) is not None:
             whole = _trace.decode(raw)
             state = fields.pop("state", None)
-            ids = whole[:-1].hex()
+            ids, is_recorded = whole[:-1].hex(), whole[-1] >= RECORDED
             trace = Trace(
                 ids[: 2 * ID_BYTES], ids[2 * ID_BYTES :], whole[-1] & SAMPLED,
                 "" if state is None else _state_of(_state.decode(state)),
@@ -175,7 +173,7 @@ def read_about(about: bytes) -> Context:
     more = tuple((name, bytes(raw)) for name, raw in sorted(fields.items())) if fields else ()
     if more and sum(len(raw) for _, raw in more) > MORE_BYTES_MAX:
         raise ValueRefused(f"unknown entries in metadata may have at most {MORE_BYTES_MAX} bytes")
-    return Context(trace, tuple(map(NodeId, by)), key, more)
+    return Context(trace, tuple(map(NodeId, by)), key, more, is_recorded)
 
 
 def _state_of(text: str) -> str:

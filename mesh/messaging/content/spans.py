@@ -1,6 +1,7 @@
 """Spans: the timed pieces of work of one node, of which it keeps the latest in memory.
 
-Each request and call makes some, so they are cheap: names and attributes are put together when a span is read.
+Spans add a sixth to the processor time of an empty call. So a busy node records only some calls (``wants_call``), and
+names and attributes are put together when a span is read.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar, Token
+from dataclasses import replace
 from itertools import chain
 from random import Random
 from types import TracebackType
@@ -18,9 +20,14 @@ from typing import Any, NamedTuple, Protocol, Self
 import msgspec
 
 from mesh.messaging.content.metadata import NOTHING, SAMPLED, Context, Trace
+from mesh.messaging.content.received import handling
 from mesh.messaging.content.span_buffer import SpanBuffer
+from mesh.transport.base import SECOND
 
 NAME_CHARS_MAX, TEXT_CHARS_MAX = 200, 300  # of a subject, and of an error
+CALLS_PER_S = 100  # recorded by a node beyond those below: about 1 % of a core
+CALLS_PER_SPAN = 100  # the first calls in a handler, task or step that has a span
+LEFT_OUT = "gossamer.calls_left_out"  # an attribute of a span with more calls than were recorded
 CANCELLED = (asyncio.CancelledError, GeneratorExit)
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -73,6 +80,7 @@ class Span(msgspec.Struct, eq=False):
     end_ns: int = 0
     error: str = ""
     attributes: dict[str, str | int | bool] | None = None
+    calls: int = 0
     _begun: Any = None
     _token: Token[Span | None] | None = None
 
@@ -143,7 +151,9 @@ class Sending(Span):
         self.start_ns = spans.mono()
         if spans.exporter is not None:
             self._begun = spans.exporter.begin(self, is_active=False)
-        return self.context.about_in(self.trace_id, self.span_id, self.flags, self.state)
+        trace = Trace(self.trace_id, self.span_id, self.flags, self.state)
+        self.context = replace(self.context, trace=trace, is_recorded=True)
+        return self.context.about
 
 
 ACTIVE: ContextVar[Span | None] = ContextVar("gossamer.span", default=None)
@@ -158,6 +168,26 @@ class Spans:
         self.open: dict[Span, None] = {}
         self.ended = SpanBuffer(bytes_max)
         self.exporter: Exporter | None = None
+        self._calls_left = self._until_ns = 0
+
+    def wants_call(self) -> bool:
+        """Whether to record a call or message that begins now. An exporter gets all, and has a sampler of its own."""
+        if self.exporter is not None:
+            return True
+        if (active := ACTIVE.get()) is not None:
+            active.calls += 1
+            if active.calls <= CALLS_PER_SPAN:
+                return True
+        elif handling.get() is not None:
+            return False  # the caller of this handler has decided
+        if (now_ns := self.mono()) >= self._until_ns:
+            self._calls_left, self._until_ns = CALLS_PER_S, now_ns + SECOND
+        if self._calls_left:
+            self._calls_left -= 1
+            return True
+        if active is not None:
+            active.note(LEFT_OUT, True)
+        return False
 
     def of_trace(self, trace_id: str) -> list[Span]:
         """The known spans of a trace. One that has failed may be listed twice."""

@@ -7,7 +7,7 @@ from typing import Any, Protocol, TypeAlias
 
 from mesh.messaging.content.metadata import NOTHING, Context, Trace, check_key
 from mesh.messaging.content.received import handling
-from mesh.messaging.content.spans import Parent, Sending, Span, Spans
+from mesh.messaging.content.spans import ACTIVE, Parent, Sending, Span, Spans
 from mesh.transport.identity import NodeId
 
 
@@ -54,8 +54,13 @@ class TraceContexts:
 def sender_span(
     spans: Spans, kind: str, name: str, peer: NodeId | None, context: Context, cause: Cause
 ) -> Sending | None:
-    """The span of a call that has this ``context``: below its ``cause``, or else below the current span."""
-    if (trace := context.trace) is None:
+    """The span of a call that has this ``context``: below its ``cause``, or else below the current span.
+
+    None if it is not recorded. One for which the program has named a trace always is.
+    """
+    if (trace := context.trace) is None or not (
+        (cause is not None and isinstance(cause, str | Trace)) or spans.wants_call()
+    ):
         return None
     parent = spans.current()
     if cause is not None and (parent is None or parent.trace_id != trace.id or isinstance(cause, str | Trace)):
@@ -72,8 +77,12 @@ def sender_span(
     return span
 
 
-def handler_span(spans: Spans, name: str, what: Arrived) -> Span:
-    """The span of a handler of the request ``name``, or of a message. One that has no trace begins one."""
+def handler_span(spans: Spans, name: str, what: Arrived) -> Span | None:
+    """The span of a handler of the request ``name``, or of a message. None if its sender has recorded none."""
+    if not what.context.is_recorded and spans.exporter is None:
+        if ACTIVE.get() is not None:  # the handler's task has inherited the span in which its link was opened
+            ACTIVE.set(None)
+        return None
     operation, id, trace = "handle" if name else "receive", spans.new_id(), what.context.trace
     if trace is None:
         return Span(spans, operation, name, spans.new_id() + id, id, "", "", what.sender)

@@ -1,0 +1,100 @@
+"""Each line of ``--log-format json`` is one object with fixed fields."""
+
+from __future__ import annotations
+
+import io
+import json
+import logging
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from gossamer import Agent, HandlerFailed, TaskContext
+from gossamer.sim import World
+from mesh.cli.json_logs import TEXT_CHARS_MAX, EcsFormatter, JsonStream
+from tests.mesh.tasks.support import start
+from tests.mesh.tracing.support import trace_of
+
+FIELDS = {
+    "@timestamp", "log.level", "message", "ecs.version", "log.logger", "process.pid", "service.type", "service.id",
+    "service.node.name", "gossamer.mesh", "trace.id", "span.id", "gossamer.task.id", "error.type", "error.message",
+    "error.stack_trace", "event.action", "gossamer.data",
+}  # fmt: skip
+TEXTS = st.text(st.characters(exclude_categories=()), max_size=8)
+
+
+class Unprintable(Exception):
+    def __str__(self) -> str:
+        raise RuntimeError
+
+
+def checked(line: str) -> dict[str, Any]:
+    fields = json.loads(line)
+    assert line.isascii() and line.rstrip("\n").isprintable() and fields.keys() <= FIELDS
+    assert all(
+        isinstance(each, int) if name == "process.pid" else each.encode() is not None for name, each in fields.items()
+    )
+    return fields
+
+
+@settings(max_examples=50)
+@given(
+    st.recursive(
+        st.none() | st.integers() | st.floats() | TEXTS | st.binary(max_size=3) | st.just(Unprintable()),
+        lambda inner: st.lists(inner, max_size=2) | st.dictionaries(TEXTS | st.tuples(), inner, max_size=2),
+        max_leaves=4,
+    )
+)
+def test_values_of_the_application_never_add_a_field_or_change_its_type(value: Any) -> None:
+    error = Unprintable()
+    for said in ({"msg": value}, {"msg": "%s %d", "args": (value,)}, {"exc_info": (Unprintable, error, None)}):
+        record = logging.makeLogRecord({"name": "own", "levelname": "INFO", "trace.id": value, **said})
+        assert "gossamer.data" in checked(EcsFormatter().format(record))
+
+
+def test_printed_text_becomes_objects() -> None:
+    file, formatter = io.StringIO(), EcsFormatter()
+    stream = JsonStream(file, "stdout", logging.INFO, formatter)
+    print("one", 1, file=stream)
+    stream.write(formatter.line("child", logging.ERROR, "as it is"))
+    print('{"@timestamp": broken', file=stream)
+    stream.write("x" * 3 * TEXT_CHARS_MAX)
+    stream.write("no end")
+    stream.finish()
+    messages = [checked(each)["message"] for each in file.getvalue().splitlines()]
+    assert [each[:21] for each in messages] == ["one 1", "as it is", '{"@timestamp": broken', "x" * 21, "no end"]
+    assert f"({2 * TEXT_CHARS_MAX} characters left out)" in messages[3]
+
+
+def test_lines_name_their_trace_and_task(
+    world: World, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def define(agent: Agent) -> None:
+        async def work() -> None:
+            logging.getLogger("own").warning("in a step")
+            with pytest.raises(HandlerFailed):
+                await agent.node.request("n1", "divide")
+
+        @agent.task("work")
+        async def run(ctx: TaskContext) -> None:
+            await ctx.step("work", work)
+
+    (node,) = (each.node for each in start(world, 1, define))
+    node.on("divide")(lambda request: 1 // 0)
+    caplog.handler.setFormatter(EcsFormatter())
+    task = world.run(node.submit("work"))
+    world.run(task.result())
+    logging.getLogger("own").warning("outside")
+    trace = world.run(trace_of(node, task.id))
+    step, handler, outside = map(checked, caplog.text.splitlines())
+    assert (step["trace.id"], step["gossamer.task.id"]) == (trace["trace_id"], task.id)
+    assert step["span.id"] == trace["spans"][1]["span_id"]
+    assert (handler["trace.id"], handler["error.type"]) == (trace["trace_id"], "ZeroDivisionError")
+    assert "trace.id" not in outside
+    monkeypatch.setattr("mesh.messaging.content.spans.CALLS_PER_S", 0)
+    node.on("log")(lambda request: logging.getLogger("own").warning(request.trace.id))
+    world.run(node.request("n1", "log"))
+    unrecorded = checked(caplog.text.splitlines()[-1])
+    assert unrecorded["trace.id"] == unrecorded["message"] and "span.id" not in unrecorded
