@@ -54,10 +54,11 @@ def _show_as_json() -> None:
 
     if (streams := json_streams()) is None:
         formatter = EcsFormatter()
-        streams = sys.stdout, sys.stderr = (
+        streams = (
             JsonStream(sys.stdout, "stdout", logging.INFO, formatter),
             JsonStream(sys.stderr, "stderr", logging.WARNING, formatter),
         )
+        sys.stdout, sys.stderr = streams
         logging.lastResort = _Json(*streams)
         click.get_current_context().call_on_close(partial(_finish, *streams))
     root = logging.getLogger()

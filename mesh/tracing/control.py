@@ -65,7 +65,7 @@ class ShowTrace(ControlRequest, frozen=True, tag="trace"):
         spans, has_holes = joined(kept)
         has_holes |= any(LEFT_OUT in each.attributes for each in kept)
         began_ns = min(each.start_ns for each in spans)
-        is_cut = len(spans) > SPANS_MAX or any(each.is_cut or each.since_ns > began_ns for each in reports)
+        is_cut = len(spans) > SPANS_MAX or any(each.is_cut or each.since_ns >= began_ns for each in reports)
         return {
             "trace_id": trace_id,
             "spans": msgspec.to_builtins(spans[:SPANS_MAX]),

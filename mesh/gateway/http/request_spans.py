@@ -18,7 +18,7 @@ METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"}
 def request_span(node: CoreNode, name: str, headers: Mapping[str, Any]) -> Span | None:
     """None if the node has never run. Invalid headers begin a new trace, as the standard asks."""
     spans = TracingExtension.of(node).spans
-    return spans and spans.span("gateway", name, _parent_in(headers))
+    return None if spans is None else spans.span("gateway", name, _parent_in(headers))
 
 
 def tool_span(name: str, meta: Mapping[str, Any] | None) -> AbstractContextManager[object]:

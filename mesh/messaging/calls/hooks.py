@@ -67,7 +67,7 @@ class Hooks(Callbacks[Hook]):
         """Around a call; gives what travels beside it. ``variables`` as in ``Around``."""
         if kind != "publish" and name.startswith(OWN):
             return nullcontext(context.about)
-        span = self.spans and sender_span(self.spans, kind, name, peer, context, cause)
+        span = None if self.spans is None else sender_span(self.spans, kind, name, peer, context, cause)
         if not self._each:
             return span or nullcontext(context.about)
         return Calling(self, CallInfo(kind, name, peer, False, context.trace), span, context, variables)
@@ -76,7 +76,7 @@ class Hooks(Callbacks[Hook]):
         """Around a handler's run."""
         if name.startswith(OWN):
             return _NOTHING
-        span = self.spans and handler_span(self.spans, name, what)
+        span = None if self.spans is None else handler_span(self.spans, name, what)
         if not self._each:
             return span or _NOTHING
         return Around(self, CallInfo(kind, name, what.sender, True, what.trace), span)

@@ -48,7 +48,7 @@ class Fault(NamedTuple):
 def fault_of(wrong: Exception, what: str, context: Context) -> Fault:
     """What ``wrong`` means, raised by a handler at ``what``; logged, under its trace."""
     where = f" (trace {context.trace.id})" if context.trace else ""
-    note = partial(write, log, extra=context.trace and {"gossamer_fields": {"trace.id": context.trace.id}})
+    note = partial(write, log, extra={"gossamer_fields": {"trace.id": context.trace.id}} if context.trace else None)
     match wrong:
         case BodyRefused():
             note(logging.WARNING, "%s%s is not what the handler takes: %s", what, where, wrong)

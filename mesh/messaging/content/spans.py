@@ -47,7 +47,7 @@ class Parent(NamedTuple):
         """Read the W3C headers, or what ``parent_text`` returned. None if that is invalid."""
         traceparent, _, rest = traceparent.strip().partition(" ")
         trace = Trace.parse(traceparent, state or rest)
-        return trace and cls(trace.id, trace.span, trace.flags, trace.state)
+        return None if trace is None else cls(trace.id, trace.span, trace.flags, trace.state)
 
 
 class Exporter(Protocol):

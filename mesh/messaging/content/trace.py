@@ -58,12 +58,11 @@ def sender_span(
 
     None if it is not recorded. One for which the program has named a trace always is.
     """
-    if (trace := context.trace) is None or not (
-        (cause is not None and isinstance(cause, str | Trace)) or spans.wants_call()
-    ):
+    is_named = cause is not None and isinstance(cause, str | Trace)
+    if (trace := context.trace) is None or not (is_named or spans.wants_call()):
         return None
     parent = spans.current()
-    if cause is not None and (parent is None or parent.trace_id != trace.id or isinstance(cause, str | Trace)):
+    if cause is not None and (parent is None or parent.trace_id != trace.id or is_named):
         given = cause if isinstance(cause, str | Trace) else cause.context.trace
         parent = Parent.parse(str(given), trace.state)
     if parent is None:

@@ -237,7 +237,7 @@ def test_a_context_that_is_none_is_the_senders_fault_and_hurts_nobody(world: Wor
         raise AssertionError("it was refused")
 
     causes = inside.causes(a.node)
-    causes.of = lambda *_, **__: SimpleNamespace(about=b"\x81\xa5trace\x01")
+    causes.of = lambda *_, **__: SimpleNamespace(trace=None, about=b"\x81\xa5trace\x01")
     with pytest.raises(HandlerFailed, match="metadata of a message"):
         world.run(a.node.request(b.node.id, "echo", 1))
     world.run(a.node.send(b.node.id, 1))
