@@ -23,6 +23,7 @@ from mesh.cli.options import (
     node_options,
 )
 from mesh.cli.output import Output, complain
+from mesh.cli.web_commands import web_options
 
 if TYPE_CHECKING:
     from mesh import Agent
@@ -53,6 +54,7 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 @log_format_option
 @click.option("--json", "as_json", is_flag=True, help="Print events as JSON, one per line. The first is ready.")
 @click.option("--chaos", is_flag=True, help="Let commands cut links on purpose, for demos and tests.")
+@web_options()
 @gateway_options
 def up(
     name: str | None, mesh: str, secret_file: Path | None, is_open: bool, listen: str | None, join: tuple[str, ...],
@@ -76,12 +78,13 @@ def up(
     from mesh.cli.gateways import Gateways
     from mesh.cli.logs import show_logs
     from mesh.cli.up import UpOptions, main
+    from mesh.cli.web import WebOptions
 
     show_logs(log_level, log_format)
     options = UpOptions(
         name=name, mesh=mesh, secret_file=secret_file, open=is_open, listen=listen, join=join,
         discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, agents=agents,
-        grace_s=grace, gateways=Gateways(**gateways), crew=NodeSettings.take(),
+        grace_s=grace, web=WebOptions.take(gateways), gateways=Gateways(**gateways), crew=NodeSettings.take(),
     )  # fmt: skip
     if options.crew is not None and name in options.crew.leaving:
         from mesh.cli.crew_hand_over import run as hand_over
