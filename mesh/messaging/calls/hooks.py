@@ -6,11 +6,9 @@ import asyncio
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import Context as Variables
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from types import TracebackType
 from typing import Any, Literal, TypeAlias
-
-from msgspec.structs import replace
 
 from mesh.base.callbacks import Callback, Callbacks
 from mesh.messaging.content.metadata import Context, Trace
@@ -69,7 +67,7 @@ class Hooks(Callbacks[Hook]):
         """Around a call; gives what travels beside it. ``variables`` as in ``Around``."""
         if kind != "publish" and name.startswith(OWN):
             return nullcontext(context.about)
-        span = self.spans and sender_span(self.spans, kind, name, peer, context, cause)
+        span = None if self.spans is None else sender_span(self.spans, kind, name, peer, context, cause)
         if not self._each:
             return span or nullcontext(context.about)
         return Calling(self, CallInfo(kind, name, peer, False, context.trace), span, context, variables)
@@ -78,7 +76,7 @@ class Hooks(Callbacks[Hook]):
         """Around a handler's run."""
         if name.startswith(OWN):
             return _NOTHING
-        span = self.spans and handler_span(self.spans, name, what)
+        span = None if self.spans is None else handler_span(self.spans, name, what)
         if not self._each:
             return span or _NOTHING
         return Around(self, CallInfo(kind, name, what.sender, True, what.trace), span)
@@ -150,9 +148,9 @@ class Calling(Around):
 
     def __enter__(self) -> bytes:
         span, context = self._span, self._context
-        if span is not None:
+        if isinstance(span, Sending):
             span.__enter__()
-            context = replace(context, trace=Trace(span.trace_id, span.span_id, span.flags, span.state))
+            context = span.context
         self._call.trace = context.trace
         self._enter_hooks()
         chosen = self._call.trace

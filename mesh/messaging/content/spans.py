@@ -1,26 +1,36 @@
 """Spans: the timed pieces of work of one node, of which it keeps the latest in memory.
 
-Each request and call makes some, so they are cheap: names and attributes are put together when a span is read.
+Spans add a sixth to the processor time of an empty call. So a busy node records only some calls (``wants_call``), and
+names and attributes are put together when a span is read.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sys
-from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar, Token
+from dataclasses import replace
+from itertools import chain
 from random import Random
 from types import TracebackType
 from typing import Any, NamedTuple, Protocol, Self
 
-from mesh.messaging.content.metadata import SAMPLED, Trace
-from mesh.transport.identity import NodeId
+import msgspec
 
-TEXT_CHARS_MAX = 300  # of an error
-FAILED_SHARE = 8  # one in this many spans may be kept longer because it failed
+from mesh.messaging.content.metadata import NOTHING, SAMPLED, Context, Trace
+from mesh.messaging.content.received import handling
+from mesh.messaging.content.span_buffer import SpanBuffer
+from mesh.transport.base import SECOND
+
+NAME_CHARS_MAX, TEXT_CHARS_MAX = 200, 300  # of a subject, and of an error
+CALLS_PER_S = 100  # recorded by a node beyond those below: about 1 % of a core
+CALLS_PER_SPAN = 100  # the first calls in a handler, task or step that has a span
+LEFT_OUT = "gossamer.calls_left_out"  # an attribute of a span with more calls than were recorded
 CANCELLED = (asyncio.CancelledError, GeneratorExit)
+
+_encode = msgspec.msgpack.Encoder().encode
 
 
 class Parent(NamedTuple):
@@ -37,7 +47,7 @@ class Parent(NamedTuple):
         """Read the W3C headers, or what ``parent_text`` returned. None if that is invalid."""
         traceparent, _, rest = traceparent.strip().partition(" ")
         trace = Trace.parse(traceparent, state or rest)
-        return trace and cls(trace.id, trace.span, trace.flags, trace.state)
+        return None if trace is None else cls(trace.id, trace.span, trace.flags, trace.state)
 
 
 class Exporter(Protocol):
@@ -49,51 +59,35 @@ class Exporter(Protocol):
     def end(self, span: Span, begun: Any) -> None: ...
 
 
-class Span:
+class Span(msgspec.Struct, eq=False):
     """``with span:`` times a block. Spans that begin inside it are its children.
 
     ``operation`` is a verb such as "request" or "step", and ``subject`` its name. ``task`` is the id of the task that
     it works for. Times are monotonic; ``end_ns`` is 0 while it is open. ``parent_id`` is "" for a root.
     """
 
-    __slots__ = (
-        "_begun", "_token", "attributes", "end_ns", "error", "flags", "operation", "parent_id", "peer", "span_id",
-        "spans", "start_ns", "state", "subject", "task", "trace_id",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        spans: Spans,
-        operation: str,
-        subject: str,
-        trace_id: str,
-        span_id: str,
-        parent_id: str,
-        flags: int,
-        state: str,
-        task: str = "",
-        peer: NodeId | None = None,
-    ) -> None:
-        self.spans = spans
-        self.operation = operation
-        self.subject = subject
-        self.trace_id = trace_id
-        self.span_id = span_id
-        self.parent_id = parent_id
-        self.flags = flags
-        self.state = state
-        self.task = task
-        self.peer = peer
-        self.start_ns = spans.mono()
-        self.end_ns = 0
-        self.error = ""
-        self.attributes: dict[str, str | int | bool] | None = None
-        self._begun: Any = None
-        self._token: Token[Span | None] | None = None
+    spans: Spans
+    operation: str
+    subject: str
+    trace_id: str
+    span_id: str
+    parent_id: str
+    task: str
+    peer: bytes | None
+    flags: int = SAMPLED
+    state: str = ""
+    start_ns: int = 0
+    end_ns: int = 0
+    error: str = ""
+    attributes: dict[str, str | int | bool] | None = None
+    calls: int = 0
+    _begun: Any = None
+    _token: Token[Span | None] | None = None
 
     def __enter__(self) -> Self:
         spans = self.spans
-        spans.latest.append(self)
+        spans.open[self] = None
+        self.start_ns = self.start_ns or spans.mono()
         if spans.exporter is not None:
             self._begun = spans.exporter.begin(self, is_active=True)
         self._token = ACTIVE.set(self)
@@ -112,11 +106,21 @@ class Span:
             except ValueError:
                 pass  # the garbage collector closes its coroutine, in another context
             self._token = None
+        del spans.open[self]
+        row = (
+            self.operation, self.subject[:NAME_CHARS_MAX], self.trace_id, self.span_id, self.parent_id, self.task,
+            self.peer and self.peer[:], 0, "", self.start_ns, self.end_ns, self.error, self.attributes,
+        )  # fmt: skip
+        try:
+            encoded = _encode(row)
+        except UnicodeEncodeError:
+            encoded = _encode(valid(row))
+        spans.ended.add(encoded, self.end_ns)
         if self.error:
-            spans.failed.append(self)
+            spans.ended.failed.append(encoded)
         if self._begun is not None and spans.exporter is not None:
             spans.exporter.end(self, self._begun)
-        self._begun = None
+            self._begun = None
 
     def note(self, name: str, value: str | int | bool) -> None:
         """Set an attribute."""
@@ -136,20 +140,20 @@ class Span:
 class Sending(Span):
     """The span of a message or request on its sender. Its children are on other nodes, so it is never the active one.
 
-    ``about`` encodes the metadata of the message under this span, and ``with`` gives the result.
+    ``with`` gives the encoded ``context`` of the message, under this span.
     """
 
-    __slots__ = ("about",)
-
-    about: Callable[[str, str, int, str], bytes]
+    context: Context = NOTHING
 
     def __enter__(self) -> bytes:  # type: ignore[override]
-        spans, about = self.spans, self.about
-        del self.about
-        spans.latest.append(self)
+        spans = self.spans
+        spans.open[self] = None
+        self.start_ns = spans.mono()
         if spans.exporter is not None:
             self._begun = spans.exporter.begin(self, is_active=False)
-        return about(self.trace_id, self.span_id, self.flags, self.state)
+        trace = Trace(self.trace_id, self.span_id, self.flags, self.state)
+        self.context = replace(self.context, trace=trace, is_recorded=True)
+        return self.context.about
 
 
 ACTIVE: ContextVar[Span | None] = ContextVar("gossamer.span", default=None)
@@ -157,13 +161,45 @@ ACTIVE: ContextVar[Span | None] = ContextVar("gossamer.span", default=None)
 
 
 class Spans:
-    """The last ``count_max`` spans that began in one run of a node, and some older ones that failed."""
+    """The spans of one run of a node: those that are ``open``, and the latest that have ``ended``."""
 
-    def __init__(self, mono: Callable[[], int], now: Callable[[], int], rng: Random, count_max: int) -> None:
+    def __init__(self, mono: Callable[[], int], now: Callable[[], int], rng: Random, bytes_max: int) -> None:
         self.mono, self._now, self._bits = mono, now, rng.getrandbits
-        self.latest: deque[Span] = deque(maxlen=count_max)
-        self.failed: deque[Span] = deque(maxlen=count_max // FAILED_SHARE)
+        self.open: dict[Span, None] = {}
+        self.ended = SpanBuffer(bytes_max)
         self.exporter: Exporter | None = None
+        self._calls_left = self._until_ns = 0
+
+    def wants_call(self) -> bool:
+        """Whether to record a call or message that begins now. An exporter gets all, and has a sampler of its own."""
+        if self.exporter is not None:
+            return True
+        if (active := ACTIVE.get()) is not None:
+            active.calls += 1
+            if active.calls <= CALLS_PER_SPAN:
+                return True
+        elif handling.get() is not None:
+            return False  # the caller of this handler has decided
+        if (now_ns := self.mono()) >= self._until_ns:
+            self._calls_left, self._until_ns = CALLS_PER_S, now_ns + SECOND
+        if self._calls_left:
+            self._calls_left -= 1
+            return True
+        if active is not None:
+            active.note(LEFT_OUT, True)
+        return False
+
+    def of_trace(self, trace_id: str) -> list[Span]:
+        """The known spans of a trace. One that has failed may be listed twice."""
+        wanted = trace_id.encode()
+        rows = chain(self.ended.failed_rows(wanted), self.ended.rows(wanted))
+        return [each for each in chain(self.open, (Span(self, *row) for row in rows)) if each.trace_id == trace_id]
+
+    def latest(self, *, has_failed: bool) -> Iterator[Span]:
+        """The open spans, and then those that have ended, the newest first; or only those that have failed."""
+        if not has_failed:
+            yield from [*reversed(self.open)]
+        yield from (Span(self, *row) for row in (self.ended.failed_rows() if has_failed else self.ended.rows()))
 
     def wall_offset_ns(self) -> int:
         """What to add to the times of a span to get the time since 1970."""
@@ -180,11 +216,20 @@ class Spans:
         """A new span below ``parent``, or else below the current one, or else in a new trace."""
         if (parent := parent or self.current()) is None:
             ids = self._bits(192).to_bytes(24).hex()
-            return Span(self, operation, subject, ids[:32], ids[32:], "", SAMPLED, "")
+            return Span(self, operation, subject, ids[:32], ids[32:], "", "", None)
         return Span(
-            self, operation, subject, parent.trace_id, self.new_id(), parent.span_id, parent.flags, parent.state,
-            parent.task,
+            self, operation, subject, parent.trace_id, self.new_id(), parent.span_id, parent.task, None,
+            parent.flags, parent.state,
         )  # fmt: skip
+
+
+def valid(value: Any) -> Any:
+    """``value`` without lone surrogates in its texts, which neither MessagePack nor Protobuf can carry."""
+    if isinstance(value, str):
+        return value.encode(errors="backslashreplace").decode()
+    if isinstance(value, dict):
+        return {name: valid(each) for name, each in value.items()}
+    return tuple(map(valid, value)) if isinstance(value, tuple) else value
 
 
 def current_parent() -> Span | Parent | None:

@@ -5,9 +5,9 @@ from __future__ import annotations
 from random import Random
 from typing import Any, Protocol, TypeAlias
 
-from mesh.messaging.content.metadata import NOTHING, SAMPLED, Context, Trace, check_key
+from mesh.messaging.content.metadata import NOTHING, Context, Trace, check_key
 from mesh.messaging.content.received import handling
-from mesh.messaging.content.spans import Parent, Sending, Span, Spans
+from mesh.messaging.content.spans import ACTIVE, Parent, Sending, Span, Spans
 from mesh.transport.identity import NodeId
 
 
@@ -33,6 +33,8 @@ class TraceContexts:
     def of(self, cause: Cause, key: str = "") -> Context:
         """The context of a call that follows from ``cause``, or from what is handled here and now; without
         either a new trace begins. Raises ``ChainTooLong``, and ``ValueError`` for a key."""
+        if cause is None and handling.get() is None and key == "":
+            return Context(Trace.begin(self._rng))
         context = self._context(cause)
         trace = context.trace or Trace.begin(self._rng)
         return Context(trace, context.on_behalf_of, check_key(key), context.more)
@@ -52,35 +54,35 @@ class TraceContexts:
 def sender_span(
     spans: Spans, kind: str, name: str, peer: NodeId | None, context: Context, cause: Cause
 ) -> Sending | None:
-    """The span of a call that has this ``context``: below its ``cause``, or else below the current span."""
-    if (trace := context.trace) is None:
+    """The span of a call that has this ``context``: below its ``cause``, or else below the current span.
+
+    None if it is not recorded. One for which the program has named a trace always is.
+    """
+    is_named = cause is not None and isinstance(cause, str | Trace)
+    if (trace := context.trace) is None or not (is_named or spans.wants_call()):
         return None
     parent = spans.current()
-    if cause is not None and (parent is None or parent.trace_id != trace.id or isinstance(cause, str | Trace)):
+    if cause is not None and (parent is None or parent.trace_id != trace.id or is_named):
         given = cause if isinstance(cause, str | Trace) else cause.context.trace
         parent = Parent.parse(str(given), trace.state)
     if parent is None:
-        span = Sending(spans, kind, name, trace.id, trace.span, "", trace.flags, trace.state, "", peer)
+        span = Sending(spans, kind, name, trace.id, trace.span, "", "", peer, trace.flags, trace.state)
     else:
         span = Sending(
-            spans,
-            kind,
-            name,
-            parent.trace_id,
-            trace.span,
-            parent.span_id,
-            parent.flags,
-            parent.state,
-            parent.task,
-            peer,
-        )
-    span.about = context.about_in
+            spans, kind, name, parent.trace_id, trace.span, parent.span_id, parent.task, peer,
+            parent.flags, parent.state,
+        )  # fmt: skip
+    span.context = context
     return span
 
 
-def handler_span(spans: Spans, name: str, what: Arrived) -> Span:
-    """The span of a handler of the request ``name``, or of a message. One that has no trace begins one."""
+def handler_span(spans: Spans, name: str, what: Arrived) -> Span | None:
+    """The span of a handler of the request ``name``, or of a message. None if its sender has recorded none."""
+    if not what.context.is_recorded and spans.exporter is None:
+        if ACTIVE.get() is not None:  # the handler's task has inherited the span in which its link was opened
+            ACTIVE.set(None)
+        return None
     operation, id, trace = "handle" if name else "receive", spans.new_id(), what.context.trace
     if trace is None:
-        return Span(spans, operation, name, spans.new_id() + id, id, "", SAMPLED, "", "", what.sender)
-    return Span(spans, operation, name, trace.id, id, trace.span, trace.flags, trace.state, "", what.sender)
+        return Span(spans, operation, name, spans.new_id() + id, id, "", "", what.sender)
+    return Span(spans, operation, name, trace.id, id, trace.span, "", what.sender, trace.flags, trace.state)
