@@ -87,7 +87,7 @@ def _access(options: WebOptions, address: str) -> Access:
     if options.tls_cert is None and (options.tls_key or options.client_ca):
         raise Misused("--web-tls-key and --web-client-ca need --web-tls-cert", "give the certificate of the page")
     try:
-        tls = options.tls_cert and Tls(options.tls_cert, options.tls_key, clients=options.client_ca)
+        tls = Tls(options.tls_cert, options.tls_key, clients=options.client_ca) if options.tls_cert else None
         return Access(address, tokens=options.tokens, tls=tls, hosts=options.host)
     except Unprotected as wrong:
         remedy = "use 127.0.0.1, or add --web-tokens FILE (gossamer secret > FILE makes one) or --web-client-ca"

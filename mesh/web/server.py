@@ -56,7 +56,7 @@ async def serving(address: str, access: Access, api: Api) -> AsyncIterator[str]:
     await runner.setup()
     try:
         listening = _listen(host, port)
-        await web.SockSite(runner, listening, ssl_context=access.tls and access.tls.context()).start()
+        await web.SockSite(runner, listening, ssl_context=access.tls.context() if access.tls else None).start()
         shown = "localhost" if host in (ALL_INTERFACES, "0.0.0.0", "::") else host
         yield f"{'https' if access.tls else 'http'}://{join_address(shown, listening.getsockname()[1])}/"
     finally:

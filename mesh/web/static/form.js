@@ -9,6 +9,7 @@ const FIELDS_MAX = 100;
 const REFERENCES_MAX = 20;
 
 const PATTERNS = { integer: String.raw`\s*-?(0|[1-9]\d*)\s*`, number: String.raw`\s*-?(0|[1-9]\d*)(\.\d+)?([eE][+\-]?\d+)?\s*` };
+const LONG_DECIMAL = /^-?(?=[\d.]{17})\d+\.\d+$/; // a float would round it
 const EXAMPLES = new Map([["date-time", "2030-01-31T09:00:00Z"], ["date", "2030-01-31"], ["time", "09:00:00"]]);
 
 const isObject = (value) => typeof value === "object" && value !== null && !Array.isArray(value);
@@ -35,13 +36,13 @@ function resolved(given, definitions) {
     isNullable ||= others.length < options.length;
     if ($ref) schema = { ...definitions.get($ref), ...rest };
     else if (others.length === 1) schema = { ...others[0], ...rest };
-    else return { ...rest, isNullable, isUnion: others.length > 1 };
+    else return { ...rest, isNullable, isUnion: others.length > 1, takesText: others.some((each) => each?.type === "string") };
   }
   return {};
 }
 
 /** The description of the field for `given`: its `kind`, and the fields of its `parts` if it is an object. */
-export function fieldOf(given, label, isRequired = true, depth = 0, shared = { definitions: new Map(), count: 0 }) {
+function fieldOf(given, label, isRequired = true, depth = 0, shared = { definitions: new Map(), count: 0 }) {
   const schema = resolved(given, shared.definitions);
   const field = { schema, label, isRequired, name: `field-${shared.count++}` };
   const type = schema.isUnion ? null : schema.type;
@@ -68,6 +69,7 @@ function read(field, data) {
   if (text === "") return field.isRequired ? null : undefined;
   if (field.kind === "choice") return { $json: json(field.choices[text]) };
   if (field.kind === "string") return field.schema.contentEncoding === "base64" ? { $bytes: text } : text;
+  if (field.schema.takesText && LONG_DECIMAL.test(text)) return text; // pydantic's Decimal is a number or a text
   return field.kind === "any" && !isJson(text) ? text : { $json: text };
 }
 

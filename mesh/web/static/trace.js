@@ -43,7 +43,7 @@ export function TraceTree({ id }) {
   const trace = useLive("trace", { id }, 4000);
   return html`<${Live} of=${trace}>
     ${({ trace_id, spans, missing, incomplete }) => html`<${Missing} members=${missing}>Spans from there are not shown.<//>
-      ${incomplete && html`<p class="missing">Some spans are missing: a member keeps only its latest ones, in memory.</p>`}
+      ${incomplete && html`<p class="missing">Spans may be missing: a member keeps only its latest ones, and a busy one records only some.</p>`}
       ${spans.length
         ? html`<${Waterfall} rows=${rowsOf(spans)} />
             <footer class="more">

@@ -176,7 +176,7 @@ async def test_markup_stays_text_in_every_view_which_fits_a_phone(tab: Tab, tmp_
             (".side a", "Tasks", ["task", "question"]),
             ("#tasks a", "task", ["task", "step", "error", "node", "question"]),
             ("#history summary", "step", ["error"]),
-            ("#history a", "Trace", ["step", "error", "node"]),
+            ("#history a", "Trace", ["step step", "error", "node"]),
             (".side a", "Traces", ["task"]),
             (".side a", "Agents", ["agent", "call", "about", "node"]),
             ("td a", "call", ["choice", "about", "node"]),

@@ -11,11 +11,12 @@ from hypothesis import strategies as st
 from mesh.web.excerpts import excerpt
 from mesh.web.json_values import dumps, loads
 
+floats = st.floats(allow_nan=False, allow_infinity=False)
 values = st.recursive(
-    st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False, allow_infinity=False) | st.text() | st.binary(),
+    st.none() | st.booleans() | st.integers() | floats | st.text() | st.binary(),
     lambda inner: st.lists(inner) | st.dictionaries(st.text("ab"), inner),
     max_leaves=12,
-)  # fmt: skip
+)
 
 
 def through_javascript(text: str) -> str:
