@@ -36,7 +36,7 @@ test: $(STAMP)
 
 soak: $(STAMP)
 	GOSSAMER_PATIENCE=1 GOSSAMER_KILLS=100 GOSSAMER_TASKS=10000 $(BIN)/python -m pytest -m 'soak or not soak' \
-	  tests/lan tests/mesh/messaging tests/mesh/tasks tests/mesh/gateway tests/crdt tests/fuzz \
+	  tests/lan tests/mesh/messaging tests/mesh/tasks tests/mesh/gateway tests/mesh/web tests/crdt tests/fuzz \
 	  tests/mesh/protocol/test_laws.py tests/sim/test_scenarios.py
 
 fuzz: $(STAMP)

@@ -23,10 +23,11 @@ FLAGS = (
     "--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
     "--disable-component-update", "--disable-sync", "--disable-dev-shm-usage", "--no-proxy-server",
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",  # the page has to work offline
-    "--remote-debugging-port=0",
+    "--remote-debugging-port=0", "--disable-extensions", "--disable-default-apps", "--window-size=400,300",
+    "--disable-features=SpareRendererForSitePerProcess,BackForwardCache,WebUIOmniboxPopup,WebUIOmniboxAimPopup",
 )  # fmt: skip
 KEYS = {"Enter": (13, "\r"), "Tab": (9, ""), " ": (32, " ")}
-POLL_S = 0.05
+POLL_S = 0.1
 
 
 @contextmanager
@@ -107,7 +108,7 @@ class Tab:
 
     async def resize(self, width: int) -> None:
         await self.send(
-            "Emulation.setDeviceMetricsOverride", width=width, height=800, deviceScaleFactor=1, mobile=False
+            "Emulation.setDeviceMetricsOverride", width=width, height=200, deviceScaleFactor=1, mobile=False
         )
 
 
@@ -117,18 +118,17 @@ def _first(selector: str, text: str) -> str:
 
 
 @asynccontextmanager
-async def new_tab(devtools: str) -> AsyncIterator[Tab]:
-    """A tab that must have no problems."""
+async def attached(devtools: str) -> AsyncIterator[Tab]:
+    """The one tab of the browser, since a new one is slow. It must have no problems."""
     async with aiohttp.ClientSession() as http, http.ws_connect(devtools) as socket:
         tab = Tab(socket)
-        target = await tab.send("Target.createTarget", url="about:blank")
-        tab.session = await tab.send("Target.attachToTarget", flatten=True, **target)
+        first = next(each for each in (await tab.send("Target.getTargets"))["targetInfos"] if each["type"] == "page")
+        tab.session = await tab.send("Target.attachToTarget", flatten=True, targetId=first["targetId"])
         await tab.send("Runtime.enable")
         await tab.send("Log.enable")
-        await tab.resize(1280)
+        await tab.resize(900)
         try:
             yield tab
         finally:
-            tab.session = {}
-            await tab.send("Target.closeTarget", **target)
+            await tab.open("about:blank")
         assert not tab.problems

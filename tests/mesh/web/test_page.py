@@ -16,7 +16,7 @@ from mesh.cli.demo_nodes import Cluster
 from mesh.cli.demo_web import Playground
 from mesh.cli.web import WebOptions, open_page
 from tests.lan.lan import NEVER_S
-from tests.mesh.web.browser import CHROMIUM, Tab, chromium, new_tab
+from tests.mesh.web.browser import CHROMIUM, Tab, attached, chromium
 from tests.mesh.web.served import served
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not CHROMIUM, reason="needs Chromium: apt-get install chromium")]
@@ -36,7 +36,7 @@ def devtools(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.fixture
 async def tab(devtools: str) -> AsyncIterator[Tab]:
-    async with new_tab(devtools) as opened:
+    async with attached(devtools) as opened:
         yield opened
 
 
@@ -111,6 +111,7 @@ async def test_a_question_is_answered_in_the_form_of_its_schema(tab: Tab, tmp_pa
         await tab.shows("#history", "answered by web page")
 
 
+@pytest.mark.soak
 async def test_a_task_is_submitted_and_steered(tab: Tab, tmp_path: Path) -> None:
     agent, runs = Agent("mill"), list[int]()
 
@@ -193,6 +194,7 @@ async def test_markup_stays_text_in_every_view_which_fits_a_phone(tab: Tab, tmp_
         await task.cancel()
 
 
+@pytest.mark.soak
 async def test_a_token_opens_a_page_that_is_read_only_and_silent_while_hidden(tab: Tab, tmp_path: Path) -> None:
     (tmp_path / "tokens").write_text("0123456789abcdef kim\n")
     async with served(tmp_path, tokens=tmp_path / "tokens") as page:
@@ -219,6 +221,7 @@ async def test_a_token_opens_a_page_that_is_read_only_and_silent_while_hidden(ta
         assert sent[0] == 0 < sent[1]
 
 
+@pytest.mark.soak
 async def test_charts_add_up_members_that_sample_at_different_moments(tab: Tab, tmp_path: Path) -> None:
     members = [
         {"end_ms": 100_000, "series": {"calls_per_s": [1, None, 3], "latency_s": [5, None, 1]}},
