@@ -22,8 +22,11 @@ from mesh.control.extension import ClientsExtension
 from mesh.core.node import CoreNode
 from mesh.gateway.extension import GatewayExtension
 from mesh.keepers.extension import KeepersExtension
+from mesh.metrics.extension import MetricsExtension
 from mesh.records.extension import RecordsExtension
 from mesh.tasks.extension import TasksExtension
+from mesh.tracing.extension import TracingExtension
+from mesh.web.extension import WebExtension
 from mesh.work import Work
 
 if TYPE_CHECKING:
@@ -67,12 +70,15 @@ class Node(CoreNode, Work):
     """
 
     _EXTENSIONS = (
+        TracingExtension,
+        WebExtension,
         QuotaExtension,
         KeepersExtension,
         RecordsExtension,
         AgentsExtension,
         TasksExtension,
         ClientsExtension,
+        MetricsExtension,
     )
 
     def __enter__(self) -> BlockingNode:
@@ -88,6 +94,10 @@ class Node(CoreNode, Work):
         from mesh.core.blocking import end
 
         end(self._blocking)
+
+    def metrics(self) -> str:
+        """The current metrics of this node in the text format of Prometheus, as ``/metrics`` serves them."""
+        return self._use(MetricsExtension, "node.metrics()").text()
 
     # -- agents -------------------------------------------------------------------------------------------------------
 

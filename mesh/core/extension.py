@@ -15,16 +15,18 @@ from mesh.base.errors import Closed
 from mesh.core.config import NodeConfig
 from mesh.core.handles import OWN_SPACES
 from mesh.core.metrics import Metrics
+from mesh.core.node_metrics import declare_metrics, declare_queues
 from mesh.core.runtime import Runtime
 from mesh.messaging.calls.hooks import OWN
 from mesh.messaging.content.handler import RequestHandler
+from mesh.messaging.content.spans import Spans
 from mesh.protocol.effects import Announce
 from mesh.protocol.facts import Fact
 from mesh.protocol.members import MemberState
 from mesh.protocol.record import PROTOCOL_VERSION, Status
 from mesh.state.space import Space
 from mesh.state.store import Store
-from mesh.transport.base import MILLISECOND, SECOND, Link
+from mesh.transport.base import MILLISECOND, SECOND, Link, Timer
 from mesh.transport.identity import Mesh, NodeId
 from mesh.transport.offload import offloaded
 
@@ -125,6 +127,8 @@ class Context:
     ) -> None:
         self._runtime, self._env = runtime, runtime.env
         self.node, self.config, self.metrics = node, config, Metrics()
+        declare_metrics(self.metrics, runtime)
+        declare_queues(self.metrics, runtime, config)
         self.id = runtime.identity.id
         self.spawn: Spawn = runtime.env.spawn
         self.began = self.clock()
@@ -144,6 +148,10 @@ class Context:
         """Wall time of this machine, which may be wrong and may jump."""
         return self._env.now() // MILLISECOND
 
+    def call_later(self, delay_s: float, callback: Callable[[], None]) -> Timer:
+        """Call ``callback`` once, without a task. The extension cancels the timer when it closes."""
+        return self._env.call_at(self._env.mono() + int(delay_s * SECOND), callback)
+
     def rng(self, stream: str) -> Random:
         """The random numbers of that name."""
         return self._env.rng(stream)
@@ -151,6 +159,20 @@ class Context:
     async def offload(self, work: Callable[[], T]) -> T:
         """The result of ``work``, which runs off the event loop and must be short."""
         return await offloaded(self._env, work)
+
+    @property
+    def spans(self) -> Spans:
+        """What records the spans of this node: ``with context.spans.span("verb", name):``."""
+        spans = self.node._registry.hooks.spans
+        assert spans is not None
+        return spans
+
+    @property
+    def is_simulated(self) -> bool:
+        """Whether the node runs in a simulated world, from which nothing may reach the real one."""
+        from mesh.transport.system import SystemEnv
+
+        return not isinstance(self._env, SystemEnv)
 
     def emit(self, event: Fact) -> None:
         """Log an event, and pass it to ``node.events()`` and the observers."""

@@ -30,6 +30,7 @@ from mesh.tasks.errors import Fatal, UnfitValue
 from mesh.tasks.format_2 import NEWER_FORM
 from mesh.tasks.ownership import Ownership
 from mesh.tasks.replay import STEP_CHARS_MAX
+from mesh.tasks.spans import task_span
 from mesh.tasks.status import Status
 from mesh.tasks.submission import encoded
 from mesh.tasks.tracebacks import traceback_of
@@ -64,6 +65,7 @@ class Run:
     ) -> None:
         self._node, self._context, self._functions, self._offer, self._me = node, context, functions, offer, me
         self._engine = engine
+        self.metrics = engine.metrics.functions.of(offer.namespace, offer.name)  # an agent here has that name
         self._children: Children | None = None
         self.own, self._journal = own, own.journal
         self.attempt: Attempt | None = None
@@ -90,7 +92,8 @@ class Run:
         journal.on_update, journal.on_conflict, journal.on_lost = self.update, self._on_conflict, self._on_lost
         try:
             if is_granted or await self._open():
-                await self._own(must_record_start=not is_granted or is_own_offer)
+                with task_span(self._context.spans, journal):
+                    await self._own(must_record_start=not is_granted or is_own_offer)
             else:
                 await self._unhurried(journal.update_head())
         except (UnknownRecord, Closed):
@@ -196,8 +199,11 @@ class Run:
         try:
             written = self._journal.write(entry, decision=True)
         except UnfitValue as wrong:
-            written = self._journal.write(self._failed(wrong), decision=True)
+            entry = self._failed(wrong)
+            written = self._journal.write(entry, decision=True)
         await self._unhurried(written)
+        if isinstance(entry, Ended):
+            self.metrics.ends[entry.state] += 1
 
     # -- attempts ----------------------------------------------------------------------------------------------------
 
@@ -215,9 +221,11 @@ class Run:
         own.request_slot(force=True)
         attempt = self.attempt = Attempt(own, function.timeout, function.stalled, retries=function.retries)
         context = TaskContext(attempt, self.children, restored, is_plain=not threads.is_async(function.call))
+        began = self._context.clock()
         try:
             main = await attempt.run(function.call, function.parameters.read(values.decode(arguments), context))
         finally:
+            self.metrics.processing_time.observe(self._context.clock() - began)
             self.attempt = None
             own.notify()
         if attempt.why == "fenced" or self._journal.is_lost:
@@ -280,6 +288,7 @@ class Run:
         own = self.own
         own.flush_reports()
         await self._unhurried(self._journal.write(failed))
+        self.metrics.retries += 1
         own.give_slot()
 
         def is_wanted() -> bool:

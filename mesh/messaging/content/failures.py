@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import NamedTuple
 
 from mesh.base.callbacks import write
@@ -47,25 +48,27 @@ class Fault(NamedTuple):
 def fault_of(wrong: Exception, what: str, context: Context) -> Fault:
     """What ``wrong`` means, raised by a handler at ``what``; logged, under its trace."""
     where = f" (trace {context.trace.id})" if context.trace else ""
+    note = partial(write, log, extra={"gossamer_fields": {"trace.id": context.trace.id}} if context.trace else None)
     match wrong:
         case BodyRefused():
-            write(log, logging.WARNING, "%s%s is not what the handler takes: %s", what, where, wrong)
+            note(logging.WARNING, "%s%s is not what the handler takes: %s", what, where, wrong)
             return Fault(BODY, str(wrong))
         case ValueRefused():
-            write(log, logging.WARNING, "%s%s: %s", what, where, wrong)
+            note(logging.WARNING, "%s%s: %s", what, where, wrong)
             return Fault(INVALID, str(wrong))
         case OutOfTime():
-            write(log, logging.WARNING, "%s%s: %s", what, where, wrong)
+            note(logging.WARNING, "%s%s: %s", what, where, wrong)
             return Fault(LATE, str(wrong))
         case SpaceReadOnly() | BacklogFull() | StorageFailed():  # this node's disk, not the message
-            write(log, logging.WARNING, "the handler failed on %s%s: %s", what, where, wrong)
+            note(logging.WARNING, "the handler failed on %s%s: %s", what, where, wrong)
             return Fault(DISK, str(wrong))
-    write(log, logging.ERROR, "the handler failed on %s%s", what, where, wrong=wrong)
+    note(logging.ERROR, "the handler failed on %s%s", what, where, wrong=wrong)
     return Fault(FAILED, shortened(f"{type(wrong).__name__}: {wrong}"))
 
 
 def shortened(words: str) -> str:
     """At most ``WORDS_MAX`` characters: the beginning, and the end, where the first cause of a chain of them stands."""
+    words = words.encode(errors="backslashreplace").decode()  # a lone surrogate could not be sent
     if len(words) <= WORDS_MAX:
         return words
     return words[: WORDS_MAX // 2 - 2] + " … " + words[-(WORDS_MAX // 2 - 2) :]
