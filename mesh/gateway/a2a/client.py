@@ -18,7 +18,7 @@ from mesh.gateway.backends.conversation_state import ConversationState
 from mesh.gateway.backends.imported import Connection, Failure, Imported, NotSent
 from mesh.gateway.backends.tool_list import Tool
 from mesh.gateway.base.external_functions import TIMEOUT_S
-from mesh.gateway.base.values import NONE, PART_FIELDS, as_parts
+from mesh.gateway.base.values import NONE, NOTHING, PART_FIELDS, as_parts
 from mesh.gateway.http.outbound import Token, without_secrets
 from mesh.messaging.content.part import Part
 
@@ -158,7 +158,7 @@ def value_of(reply: Reply) -> Any:
 
 def _value(part: Part) -> Any:
     """The value that a part stands for, or else the part itself."""
-    if part.text == "" and NONE in part.metadata:
+    if part.text == "" and not part.metadata.keys().isdisjoint((NONE, NOTHING)):
         return None
     if part.text is not None and not part.filename:
         return part.text

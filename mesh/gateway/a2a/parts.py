@@ -20,7 +20,7 @@ from google.protobuf.json_format import ParseDict
 from google.protobuf.struct_pb2 import Struct, Value
 
 from mesh.gateway.base.numbers import SAFE_MAX, may_be_rounded
-from mesh.gateway.base.values import NONE, to_json
+from mesh.gateway.base.values import NOTHING, to_json
 from mesh.messaging.content.part import Part
 
 EXACT = "gossamer.exact"  # data and metadata as MessagePack
@@ -30,7 +30,7 @@ def to_a2a(part: Part) -> Any:
     """Convert a part to its A2A form."""
     made = A2APart(filename=part.filename, media_type=part.media_type)
     metadata = dict(part.metadata)
-    if metadata.pop(NONE, False) and part.text == "":
+    if metadata.pop(NOTHING, False) and part.text == "":
         made.data.null_value = 0
     elif part.text is not None:
         made.text = part.text
@@ -54,7 +54,7 @@ def from_a2a(part: Any) -> Part:
     data, metadata = _read(part)
     fields: dict[str, Any] = {"filename": part.filename, "media_type": part.media_type, "metadata": metadata}
     if kind == "data" and data is None:
-        return Part(text="", **{**fields, "metadata": {**metadata, NONE: True}})
+        return Part(text="", **{**fields, "metadata": {**metadata, NOTHING: True}})
     if kind is None:
         return Part(text="", **fields)
     fields[kind] = data if kind == "data" else getattr(part, kind)

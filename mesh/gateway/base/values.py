@@ -25,10 +25,11 @@ REQUEST_BYTES_MAX = 2 * VALUE_BYTES_MAX  # holds the largest value as JSON, wher
 PART_FIELDS = frozenset(Part.__struct_fields__)
 RAW = "$a2a"  # the key of a value that carries an event of an ``AgentExecutor``
 DECLARED = "gossamer.result"  # in the metadata of a last part: its data is the declared result, and files came with it
+NOTHING = "gossamer.null"  # in the metadata of an empty text: it stands for data that is null, which a ``Part`` lacks
 TEXT, PARTS = "text", "parts"  # parameters of these names are meant for the content of a message
 SIMILAR = 0.8  # from this likeness on, a key counts as a misspelt name; "dryRun" and "dry_run" have 0.92
 KEYS_MAX = 100  # of a data part are compared in that way, which is slow
-NONE = "gossamer.none"  # in the metadata of an empty text: it stands for None or null data, which a ``Part`` lacks
+NONE = "gossamer.none"  # in the metadata of an empty text: it stands for None
 
 
 class NoParameter(ValueError):
@@ -189,7 +190,7 @@ def _as_value(parts: Sequence[Part], schema: Schema) -> Any:
 
 
 def _is_null(parts: Sequence[Part]) -> bool:
-    return len(parts) == 1 and parts[0].text == "" and bool(parts[0].metadata.get(NONE))
+    return len(parts) == 1 and parts[0].text == "" and bool(parts[0].metadata.get(NOTHING))
 
 
 def _bytes_of(part: Part) -> bytes | str | None:
