@@ -85,7 +85,11 @@ nav:
       - Messages: messages.md
       - Blobs: blobs.md
       - Private records: store.md
-      - Events and traces: observing.md
+      - The live page: web.md
+      - Metrics and alerts: metrics.md
+      - Traces: traces.md
+      - Logs: logs.md
+      - Events and hooks: observing.md
       - A cluster on a LAN: lan-cluster.md
       - A2A: a2a.md
       - MCP: mcp.md
@@ -100,6 +104,7 @@ nav:
           - All names: reference/api.md  # docs/hooks/reference.py adds the other pages
       - Settings: reference/settings.md
       - Errors: reference/errors.md
+      - Metrics: reference/metrics.md
       - Command line: command-line.md
       - Values:
           - All types: values.md

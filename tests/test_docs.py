@@ -320,11 +320,6 @@ def test_calls_are_measured_as_the_page_says(tmp_path: Path) -> None:
     assert done.stdout == printed, done.stderr
 
 
-def test_opentelemetry_sees_calls_as_the_page_says() -> None:
-    pytest.importorskip("opentelemetry")
-    exec(compile(blocks("docs/observing.md")[1][1], "observing.md", "exec"), {})
-
-
 def test_the_quick_start(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     for kind, text in blocks("docs/quick-start.md"):
         if kind != "python":

@@ -16,6 +16,7 @@ import msgspec
 from mesh.cli import crew_data
 from mesh.cli.crew_file import Crew, Role, node_names, read_crew
 from mesh.cli.crew_settings import AGENT_VARIABLE, NODE_VARIABLE, AgentSettings, NodeSettings
+from mesh.cli.logs import json_streams
 from mesh.cli.options import GRACE_S, GRACE_VARIABLE, Seconds
 from mesh.cli.output import complain
 from mesh.cli.program import file_of
@@ -81,7 +82,12 @@ class Member:
 
     async def _print(self, output: asyncio.StreamReader) -> None:
         while line := await self._next_line(output):
-            self._say(show_lines(line.decode(errors="replace").rstrip()))
+            text = line.decode(errors="replace").rstrip()
+            if json_streams() is None:
+                self._say(show_lines(text))
+            else:  # the line names its node
+                with suppress(OSError):
+                    print(text)
 
     async def _next_line(self, output: asyncio.StreamReader) -> bytes:
         """Empty at the end of ``output``. Of a line over ``LINE_BYTES_MAX`` only the last part is left."""

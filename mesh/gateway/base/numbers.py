@@ -86,7 +86,8 @@ def _with_number_keys(value: dict[Any, Any], options: Sequence[Schema], root: Sc
     kinds = _kinds([option for each in objects for option in options_of(each.get("propertyNames", True), root)])
     if kinds and kinds <= {"integer", "number"}:
         with suppress(msgspec.ValidationError):  # the function's own check names the key
-            found = msgspec.convert(value, dict[int, Any] if kinds == {"integer"} else dict[float, Any], str_keys=True)
+            wanted: Any = dict[int, Any] if kinds == {"integer"} else dict[float, Any]
+            found: dict[Any, Any] = msgspec.convert(value, wanted, str_keys=True)
             return found if len(found) == len(value) else value
     return value
 
