@@ -117,7 +117,9 @@ class Parameters:
             if self.has_structures:
                 _refuse_subclasses(shaped, found)
         except (Mismatch, RecursionError) as wrong:
-            raise ArgumentsRefused(f"{wrong}{self._hint(arguments)}") from None
+            lacks_context = "required field `ctx`" in str(wrong) and self._types.get("ctx") is Any
+            hint = "; annotate it as `TaskContext` to get a task's context" if lacks_context else self._hint(arguments)
+            raise ArgumentsRefused(f"{wrong}{hint}") from None
         if self._single:
             given = {self._names[0]: found}
         else:

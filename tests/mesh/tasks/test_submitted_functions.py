@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from mesh import Agent, TaskContext, UnfitValue
+from mesh.agents.parameters import ArgumentsRefused, Parameters
 from sim import World
 from tests.mesh.tasks.support import result_of, start, submit
 from tests.mesh.tasks.test_faithful_values import Cat
@@ -30,3 +31,8 @@ def test_an_unknown_key_is_refused_for_a_function_and_ignored_for_a_name(world: 
         world.run(node.node.submit(pet, {"nmae": "x"}))
     assert result_of(world, node, submit(world, node, "pet", nmae="x")) == ""
     assert result_of(world, node, submit(world, node, "parent")) == "Tom"
+
+
+def test_a_context_without_its_annotation_is_explained() -> None:
+    with pytest.raises(ArgumentsRefused, match="annotate it as `TaskContext`"):
+        Parameters(lambda ctx, n: n).read({"n": 1}, None)
