@@ -104,7 +104,8 @@ class Node(CoreNode, Work):
     def add(self, agent: A) -> A:
         """Run ``agent`` on this node, so that every member can call it, and return it.
 
-        If the node is not running yet, the agent starts with it.
+        If the node is not running yet, the agent starts with it. Raises ``ValueError`` for an agent that exceeds a
+        limit of the directory, such as 256 capabilities. The node's other agents are not affected.
         """
         if self._runtime is not None:
             self._running("node.add()")

@@ -12,7 +12,7 @@ from datetime import timedelta, tzinfo
 from typing import Any, TypeVar
 
 from mesh.agents.parameters import Parameters
-from mesh.agents.records import Capability, check_word
+from mesh.agents.records import Capability, Entry, check_word
 from mesh.agents.task_function import RETRIES, TaskFunction, declare
 from mesh.base.durations import to_seconds
 from mesh.core.blocking import live_object
@@ -64,7 +64,7 @@ class Agent:
 
     Every duration of its decorators is a number of seconds or a ``timedelta``.
 
-    Internal: ``functions``, ``tasks``, ``loops``, ``starts``, ``warmups``, ``checks``, ``problem``.
+    Internal: ``functions``, ``tasks``, ``loops``, ``starts``, ``warmups``, ``checks``, ``problem``, ``entry``.
     """
 
     _is_value = True  # not bound to a node's loop: the blocking form returns it without a proxy
@@ -200,6 +200,20 @@ class Agent:
         """
         self.checks.append(check)
         return check
+
+    def entry(self) -> Entry:
+        """Return its entry for the directory, without the state that it has on a node."""
+        return Entry(
+            self.name,
+            self.namespace,
+            self.type,
+            self.tags,
+            limit=self.max_concurrency,
+            callers=self.callers,
+            capabilities=tuple(each.offer for each in self.functions.values() if each.offer is not None),
+            tasks=tuple(each.offer for each in self.tasks),
+            problem=self.problem,
+        )
 
     def _register(
         self, name: str, timeout: float | timedelta, limit: int | None, offer: Capability | None

@@ -58,6 +58,10 @@ class AgentsExtension(Extension):
         if agent not in self._added:
             if self._context is not None:
                 self.host.add(agent)
+            else:
+                from mesh.agents.records import check_listable
+
+                check_listable(agent.entry(), [each.entry() for each in self._added])
             self._added.append(agent)
         return agent
 

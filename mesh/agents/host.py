@@ -14,6 +14,7 @@ from mesh.agents.agent import Agent, Function
 from mesh.agents.caller import Caller
 from mesh.agents.directory import SPACE, Directory
 from mesh.agents.metrics import AgentMetrics
+from mesh.agents.records import check_listable
 from mesh.agents.runner import Runner
 from mesh.agents.wire import DRAIN, LOAD, handler_name
 from mesh.core.extension import Context
@@ -56,6 +57,7 @@ class Host:
             return
         if any((each.namespace, each.name) == (agent.namespace, agent.name) for each in self.runners):
             raise ValueError(f"this node has an agent {agent.name!r} in the namespace {agent.namespace!r} already")
+        check_listable(agent.entry(), [each.entry() for each in self.runners])
         runner = self.runners[agent] = Runner(self._context, agent, self.publish, self.directory.on_node)
         self._serve(agent)
         self._task_runner().add(runner)

@@ -10,12 +10,14 @@ from typing import Annotated, Any, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
+from crdt.core.errors import InvalidValue
+from crdt.core.value import pack
 from mesh.core.membership import Member
 
 State: TypeAlias = Literal["active", "draining", "maintenance", "disconnected"]
 WORD_CHARS_MAX = 64
 AGENTS_MAX = 1024  # of one node
-CAPABILITIES_MAX = 256  # of one agent
+CAPABILITIES_MAX = 256  # of one agent, and as many tasks
 DESCRIPTION_CHARS_MAX = 1000
 TITLE_CHARS_MAX = 200
 PROBLEM_CHARS_MAX = 400
@@ -82,7 +84,7 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     limit: int | None = None
     callers: Words | None = None
     capabilities: Annotated[tuple[Capability, ...], Meta(max_length=CAPABILITIES_MAX)] = ()
-    tasks: Annotated[tuple[Capability, ...], Meta(max_length=256)] = ()
+    tasks: Annotated[tuple[Capability, ...], Meta(max_length=CAPABILITIES_MAX)] = ()
     problem: Annotated[str, Meta(max_length=PROBLEM_CHARS_MAX)] = ""  # it is not ready then, also for older nodes
 
 
@@ -103,6 +105,27 @@ def encode(entries: list[Entry]) -> list[Any]:
 def decode(value: Any) -> list[Entry]:
     """Decode another node's record. Raises ``msgspec.ValidationError`` if it does not describe agents."""
     return msgspec.convert(value, Entries)
+
+
+def check_listable(entry: Entry, others: list[Entry]) -> None:
+    """Raise a ``ValueError`` unless every member could read the record of a node with ``others`` and ``entry``."""
+    refusal = f"the agent {entry.name!r} was not added"
+    for what, count in (("capabilities", len(entry.capabilities)), ("tasks", len(entry.tasks))):
+        if count > CAPABILITIES_MAX:
+            raise ValueError(f"{refusal}: it has {count} {what}, and the limit is {CAPABILITIES_MAX}. Split it in two")
+    if len(others) >= AGENTS_MAX:
+        raise ValueError(f"{refusal}: a node has at most {AGENTS_MAX} agents. Run it on another node")
+    try:
+        msgspec.convert(encode([entry])[0], Entry)
+    except (msgspec.ValidationError, TypeError, ValueError, OverflowError) as wrong:
+        raise ValueError(f"{refusal}, since other nodes could not read it. Correct this value: {wrong}") from None
+    try:  # in their longest state, so that a later change of state fits too
+        pack(encode([msgspec.structs.replace(each, state="maintenance", is_ready=True) for each in (entry, *others)]))
+    except InvalidValue as wrong:
+        raise InvalidValue(
+            f"{refusal}, since the directory cannot store this node's agents: {wrong}. Use smaller schemas and "
+            "descriptions, or run it on another node"
+        ) from None
 
 
 @dataclass(frozen=True, slots=True)

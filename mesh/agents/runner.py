@@ -64,13 +64,8 @@ class Runner:
 
     def entry(self) -> Entry:
         """Return the agent's entry for the directory."""
-        agent = self.agent
-        offers = tuple(each.offer for each in agent.functions.values() if each.offer is not None)
-        is_ready = self._is_warm and self._is_healthy and not agent.problem
-        return Entry(
-            agent.name, agent.namespace, agent.type, agent.tags, self.state, is_ready,
-            agent.max_concurrency, agent.callers, offers, tuple(each.offer for each in agent.tasks), agent.problem,
-        )  # fmt: skip
+        is_ready = self._is_warm and self._is_healthy and not self.agent.problem
+        return msgspec.structs.replace(self.agent.entry(), state=self.state, is_ready=is_ready)
 
     @property
     def is_available(self) -> bool:

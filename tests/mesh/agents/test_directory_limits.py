@@ -1,0 +1,56 @@
+"""``add`` refuses an agent that other nodes could not read, since that would hide all agents of its node."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from mesh import Agent, Node
+from mesh.agents import records
+from sim import World
+
+
+def agent(name: str = "odd", capabilities: int = 1, tasks: int = 0, doc: str = "", **options: Any) -> Agent:
+    async def one() -> int:
+        return 1
+
+    one.__doc__, offer = doc, options.pop("offer", {})
+    made = Agent(name, **options)
+    for number in range(capabilities):
+        made.capability(f"c{number}", **offer)(one)
+    for number in range(tasks):
+        made.task(f"t{number}")(one)
+    return made
+
+
+REFUSED: tuple[tuple[dict[str, Any], str], ...] = (
+    ({"capabilities": 257}, "257 capabilities"),
+    ({"tasks": 257}, "257 tasks"),
+    ({"type": "x" * 65}, "type"),
+    ({"tags": [""]}, "tags"),
+    ({"tags": [1]}, "tags"),
+    ({"tags": ["x"] * 65}, "tags"),
+    ({"tags": [object()]}, "object"),
+    ({"callers": ["x" * 65]}, "callers"),
+    ({"max_concurrency": 1 << 64}, "Correct this value"),
+    ({"offer": {"version": "x" * 65}}, "version"),
+    ({"offer": {"idempotent": 1}}, "idempotent"),
+    ({"capabilities": 100, "doc": "語" * 1000}, "bytes"),
+)
+
+
+def test_an_agent_that_members_could_not_read_is_refused_and_hides_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(records, "AGENTS_MAX", 2)
+    with World(seed=1) as world:
+        reader, running = (each.node for each in world.spawn(2))
+        for node in (running, Node(listen="127.0.0.1:0", discovery=False)):
+            node.add(agent("first"))
+            for options, words in REFUSED:
+                with pytest.raises(ValueError, match=f"'odd' was not added.*{words}"):
+                    node.add(agent(**options))
+            node.add(agent("full", capabilities=256, tags=["x" * 64] * 64))
+            with pytest.raises(ValueError, match="at most 2 agents"):
+                node.add(agent())
+        world.run_for(3)
+        assert [each.name for each in reader.agents()] == ["first", "full"]
