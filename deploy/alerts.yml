@@ -12,8 +12,14 @@ groups:
           summary: "Members of {{ $labels.job }} that crashed or are unreachable: {{ $value }}."
           description: "`gossamer members` names them. Start them again, or run `gossamer retire` for one that will not return."
 
+      # A job is a mesh if a node of it has answered in the last day, or if its targets are down since this alert began.
       - alert: GossamerMeshUnreachable
-        expr: max by (job) (up) == 0 and on (job) last_over_time(gossamer_node_info[1d])
+        expr: |
+          group by (job) (
+            last_over_time(gossamer_node_info[1d])
+            or up == 0 and on (job) last_over_time(ALERTS{alertname="GossamerMeshUnreachable"}[1d])
+          )
+          unless on (job) up == 1
         for: 1m
         labels:
           severity: critical
@@ -21,11 +27,20 @@ groups:
           summary: "No node of {{ $labels.job }} answers Prometheus."
           description: "Check that the nodes run with `--web`, and the errors on the page of targets."
 
-      # Not `increase`, which would miss damage that a node finds before its first scrape.
+      # `increase` alone misses damage that a node finds while it starts. So the second part compares with the last
+      # earlier value, if there is one, and the third covers a restart after which the counter has its former value.
       - alert: GossamerDataLost
         expr: |
-          gossamer_events_total{event=~"state.lost|state.damaged|writes.lost"} > 0
-          unless gossamer_events_total == gossamer_events_total offset 10m
+          increase(gossamer_events_total{event=~"state.lost|state.damaged|writes.lost"}[10m]) > 0
+          or (
+            max_over_time(gossamer_events_total{event=~"state.lost|state.damaged|writes.lost"}[10m]) > 0
+            unless max_over_time(gossamer_events_total{event=~"state.lost|state.damaged|writes.lost"}[10m])
+              == last_over_time(gossamer_events_total{event=~"state.lost|state.damaged|writes.lost"}[1d] offset 10m)
+          )
+          or (
+            gossamer_events_total{event=~"state.lost|state.damaged|writes.lost"} > 0
+            and on (job, instance) resets(gossamer_cpu_usage_seconds_total[10m]) > 0
+          )
         labels:
           severity: critical
         annotations:
@@ -92,11 +107,14 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the calls of {{ $labels.agent }}/{{ $labels.capability }} fail."
           description: "The logs of the agent's nodes have the exceptions."
 
+      # The series of an agent ends with its last node, so the agents of the last day count.
       - alert: GossamerAgentUnavailable
-        expr: max by (job, namespace, agent) (gossamer_agent_availability) == 0
+        expr: |
+          group by (job, namespace, agent) (last_over_time(gossamer_agent_availability[1d]))
+          unless on (job, namespace, agent) gossamer_agent_availability == 1
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "The agent {{ $labels.agent }} accepts no work on any node."
-          description: "`gossamer agents` shows its state."
+          description: "`gossamer agents` shows its state. If you have removed the agent, silence this alert for a day."

@@ -67,6 +67,39 @@ def test_each_alert_fires_for_its_trouble_only() -> None:
     assert code == 0, output
 
 
+DAMAGE, CPU = 'gossamer_events_total{job="a", event="state.damaged"}', 'gossamer_cpu_usage_seconds_total{job="a"}'
+UP, INFO, AGENT = 'up{job="a"}', 'gossamer_node_info{job="a"}', 'gossamer_agent_availability{job="a", agent="b"}'
+# An alert, its series with one value a step, the minutes of a step, and at which steps it fires (#).
+GAPS = (
+    ("DataLost", {DAMAGE: "1x5 stale 1x5"}, 3, "####........"),
+    ("DataLost", {DAMAGE: "0x1 1 stale 0x5"}, 3, "..####...."),
+    ("DataLost", {DAMAGE: "0 stale _x4 1x5"}, 3, "......####.."),
+    ("DataLost", {DAMAGE: "5x5 0 1x5"}, 3, "####...####.."),
+    ("DataLost", {DAMAGE: "1x12", CPU: "1+1x5 1+1x6"}, 3, "####..###...."),
+    ("DataLost", {DAMAGE: "1x5 0x6", CPU: "1+1x5 1+1x6"}, 3, "####........."),
+    ("MeshUnreachable", {UP: "1 0x7 1", INFO: "1 stale _x7 1"}, 300, "..#######."),
+    ("MeshUnreachable", {UP: "1 stale", INFO: "1 stale"}, 300, "..###..."),
+    ("AgentUnavailable", {AGENT: "1 stale _ _ 1"}, 5, "..##."),
+    ("AgentUnavailable", {AGENT: "1 stale"}, 300, "..###..."),
+)
+
+
+@needs("promtool")
+def test_alerts_outlast_failed_scrapes_restarts_and_series_that_end(tmp_path: Path) -> None:
+    for number, (alert, series, minutes, firing) in enumerate(GAPS):
+        query = f'count(ALERTS{{alertname="Gossamer{alert}", alertstate="firing"}}) or vector(0)'
+        checks = [
+            {"expr": query, "eval_time": f"{step * minutes}m", "exp_samples": [{"value": int(mark == "#")}]}
+            for step, mark in enumerate(firing)
+        ]
+        inputs = [{"series": name, "values": values} for name, values in series.items()]
+        case = {"interval": f"{minutes}m", "input_series": inputs, "promql_expr_test": checks}
+        whole = {"rule_files": [str(RULES)], "evaluation_interval": f"{minutes}m", "tests": [case]}
+        (tmp_path / f"{number}.json").write_text(json.dumps(whole))
+    code, output = promtool("test", "rules", *map(str, sorted(tmp_path.glob("*.json"))))
+    assert code == 0, output
+
+
 class Prometheus:
     """Scrapes ``nodes`` each second, with the rules as they are shipped."""
 
