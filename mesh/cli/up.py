@@ -30,7 +30,7 @@ from mesh.cli.gateways import Gateways, prepare
 from mesh.cli.output import EventLines, complain
 from mesh.cli.stopping import LINGER_S, exit_soon, handle_signals
 from mesh.cli.values import show
-from mesh.cli.web import OwnNode, WebOptions, open_page
+from mesh.cli.web import WebOptions, open_page
 from mesh.control import data_directories
 from mesh.control.errors import ControlError, Misused
 from mesh.control.server import ControlServer
@@ -41,6 +41,7 @@ from mesh.transport.base import StorageFault, StorageInUse
 from mesh.transport.errors import KeyFileUnsafe, TransportError
 from mesh.transport.keyfile import KEY_FILE
 from mesh.transport.mesh_keys import spelled, text_of
+from mesh.web.own_node import OwnNode
 
 SECRET_BYTES_MAX = 4096
 SECRET_CHARS_LEAST = 12  # a shorter secret causes a warning; length alone cannot show that a phrase is strong
@@ -262,7 +263,7 @@ async def _run(
         await starting.aclose()
         link = data_directories.announce(data)
         urls = await gateways.enter_async_context(open_gateways(node))
-        own.data = data
+        own.on_ready(data, node.metrics)
         reached_at = next(each.addresses for each in node.members() if each.id == node.id)
         lines.event(
             {"event": "ready", "id": str(node.id), "name": node.name, "mesh": node.mesh_name,
@@ -289,7 +290,7 @@ async def _run(
         over_ctrl_c = "\r" if sys.stdout.isatty() else ""
         lines.say(f"{over_ctrl_c}stopping; its state stays in {escape(str(data))}")
     finally:
-        own.data = None
+        own.on_stopping()
         if link is not None:
             link.unlink(missing_ok=True)
         await gateways.aclose()

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from mesh.cli.output import Output, complain
 from mesh.cli.stopping import handle_signals
-from mesh.control.errors import ControlError, Misused, NoNode
+from mesh.control.errors import ControlError, Misused
 from mesh.transport.address import is_loopback, read_address
 
 if TYPE_CHECKING:
@@ -44,17 +44,6 @@ class WebOptions:
             return cls(address=read_address(address), **given)
         except ValueError as wrong:
             raise Misused(f"--web: {wrong}", "for this machine alone, use 127.0.0.1:8088") from None
-
-
-class OwnNode:
-    """Locates the node of this process. Its page opens first and closes last, so that /healthz always answers."""
-
-    data: Path | None = None
-
-    def __call__(self) -> Path:
-        if self.data is None:
-            raise NoNode("the node is starting or stopping")
-        return self.data
 
 
 @asynccontextmanager

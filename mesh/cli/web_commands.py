@@ -22,7 +22,7 @@ _OPTIONS: dict[str, dict[str, Any]] = {
     "tls-cert": {**_FILE, "help": "Serve the page over TLS, with this certificate (PEM)."},
     "tls-key": {**_FILE, "help": "Its private key, if that is in another file."},
     "client-ca": {**_FILE, "help": "Who may use the page: all with a certificate that these authorities have signed."},
-    "host": {"metavar": "NAME", "multiple": True, "help": "A further host name of the page. May be repeated."},
+    "host": {"metavar": "NAME[:PORT]", "multiple": True, "help": "A further host name of the page. May be repeated."},
 }
 
 

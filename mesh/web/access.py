@@ -7,19 +7,24 @@ import socket
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Literal, TypeAlias
 
 from aiohttp import web
 from cryptography.x509 import load_der_x509_certificate
 
 from mesh.gateway.http.admission import Admission, Limits, Refused
 from mesh.gateway.http.callers import Anyone, Callers, Tokens
-from mesh.gateway.http.proxies import without_port
+from mesh.gateway.http.proxies import HOST, without_port
 from mesh.gateway.http.request_checks import LOOPBACK_HOSTS
 from mesh.gateway.http.tls import CLIENT, Certificates, Tls, name_in
 from mesh.transport.address import host_of, is_loopback
 
 # A page sends about 3 requests a second, and 25 when it loads. The control socket takes 512 at once, for all commands.
 LIMITS = Limits(requests_per_s=100.0, burst=1000, open_max=64, open_total_max=256)
+DEFAULT_PORTS = {"http": 80, "https": 443}
+
+# Only "callers" need a token. "probes" also have no limits: a process whose probe is refused gets restarted.
+Audience: TypeAlias = Literal["callers", "anyone", "probes"]
 
 
 class Unprotected(ValueError):
@@ -27,9 +32,9 @@ class Unprotected(ValueError):
 
 
 class Access:
-    """The checks for a server at ``address``. ``hosts`` are further names under which it is reached.
+    """The checks for a server at ``address``. ``hosts`` are further names under which it is reached, as NAME[:PORT].
 
-    Raises ``Unprotected``, ``ValueError`` for an invalid file of tokens, and ``OSError`` for an unreadable one.
+    Raises ``Unprotected``, ``ValueError`` for an invalid host or token file, and ``OSError`` for an unreadable file.
     """
 
     def __init__(
@@ -44,18 +49,21 @@ class Access:
         elif not self._is_local:
             raise Unprotected(f"anyone who reaches {address} could read all tasks and state")
         self._admission = Admission(callers, LIMITS)
-        self._named = {without_port(each) for each in hosts}
-        self._hosts = {*LOOPBACK_HOSTS, host_of(address).lower(), *self._named}
+        self._named = {each.lower() for each in hosts}
+        if wrong := sorted(each for each in self._named if not HOST.fullmatch(each)):
+            raise ValueError(f"--web-host {wrong[0]!r}: give NAME or NAME:PORT, such as mesh.example.com:8443")
+        self._hosts = {*LOOPBACK_HOSTS, host_of(address).lower(), *map(without_port, self._named)}
         if not self._is_local:
             self._hosts.add(socket.gethostname().lower())
 
     @asynccontextmanager
-    async def admitted(self, request: web.Request, *, is_public: bool) -> AsyncIterator[str]:
-        """Count the request as open, and yield its caller's name, or "". Raises ``Refused``.
-
-        ``is_public``: it needs no token, since its answer has nothing of the mesh.
-        """
+    async def admitted(self, request: web.Request, audience: Audience) -> AsyncIterator[str]:
+        """Count the request as open, and yield its caller's name, or "". Raises ``Refused``."""
         self._check_site(request)
+        if audience == "probes":
+            yield ""
+            return
+        is_public = audience == "anyone"
         headers = {name.lower(): value for name, value in request.headers.items()}
         headers["authorization"] = headers.get("authorization", "").encode(errors="replace").decode()
         scope = {"client": (request.remote or "", 0), "state": {CLIENT: _certificate_name(request)}}
@@ -69,13 +77,24 @@ class Access:
         """Another site can point its own name at this address, and can make a browser send requests here."""
         host = request.headers.get("Host", "").lower()
         bare = without_port(host)
-        if bare not in self._hosts and (self._is_local or not _is_ip_address(bare)):
-            raise Refused(421, "this page is not reached under that name: add it with --web-host")
-        if (origin := request.headers.get("Origin")) is not None:
-            site = origin.lower().partition("://")[2]
-            is_proxy = without_port(site) in self._named and without_port(site) != bare
-            if site != host and not is_proxy and site not in self._named:  # another port is another site
-                raise Refused(403, "pages of other sites may not use this one")
+        # A browser always sends a host. The health checks of some load balancers do not.
+        if host and bare not in self._hosts and (self._is_local or not _is_ip_address(bare)):
+            raise Refused(421, f"this page is not reached under the name {bare!r:.300}: add it with --web-host")
+        if (origin := request.headers.get("Origin")) is not None and not self._is_own(origin.lower(), host):
+            raise Refused(
+                403,
+                f"pages of {origin!r:.300} may not use this one. If that is its proxy, add it: --web-host NAME:PORT",
+            )
+
+    def _is_own(self, origin: str, host: str) -> bool:
+        """Whether ``origin`` is the request's host, or a named one that a proxy has replaced. Ports must match too."""
+        scheme, _, site = origin.partition("://")
+        if scheme not in DEFAULT_PORTS or not site:
+            return False
+        own = self._named - {without_port(host)}  # for the request's own name, its host has the port
+        if host in self._named or host not in map(without_port, self._named):  # or else a proxy has removed the port
+            own.add(host)
+        return site in own or f"{site}:{DEFAULT_PORTS[scheme]}" in own
 
 
 def _is_ip_address(host: str) -> bool:

@@ -10,8 +10,9 @@ from typing import Any, TypeAlias
 
 from mesh.control.async_client import AsyncClient
 from mesh.control.connection import TASK_WAIT_S
-from mesh.control.errors import Unanswered
+from mesh.control.errors import ControlError, NoNode, Unanswered, UnknownRequest
 from mesh.gateway.http.admission import Refused
+from mesh.web.own_node import OwnNode
 
 READS = frozenset((
     "status", "topology", "findings", "metrics-history", "task-list", "task-show", "questions", "trace", "traces",
@@ -22,6 +23,8 @@ WRITES = SIGNED | {"task-submit-2", "call", "call-stream"}  # a call may have an
 
 ITEMS_MAX, STREAM_S = 200, 30.0  # of a stream that the page tries; then it is cancelled
 UNNAMED = "web page"
+PROBE_S = 5.0  # for /readyz and /metrics; Prometheus waits 10 s by default
+PROBES_AT_ONCE = 8  # probes have no rate limit, and must not fill the control socket. Further ones wait, within PROBE_S
 
 Action: TypeAlias = Callable[[dict[str, Any]], Awaitable[Any]]
 
@@ -36,6 +39,8 @@ class Api:
         self, locate: Callable[[], Path], *, may_write: bool = False, actions: Mapping[str, Action] | None = None
     ) -> None:
         self._locate, self._may_write, self._actions = locate, may_write, actions or {}
+        self._own = locate if isinstance(locate, OwnNode) else None
+        self._probes = asyncio.Semaphore(PROBES_AT_ONCE)
 
     async def answer(self, name: str, fields: dict[str, Any], caller: str) -> Any:
         """The answer to a request of the page. Raises ``Refused`` and ``ControlError``."""
@@ -52,6 +57,26 @@ class Api:
         if name in SIGNED:
             fields = {**fields, "by": caller[:256] or UNNAMED}
         return await (self._items(name, fields) if name == "call-stream" else self.ask(name, fields))
+
+    async def readiness(self) -> str:
+        """Why the node is not ready, or "". The answer is public, so it never has an error's text, with its paths."""
+        if self._own is not None and self._own.absence:
+            return self._own.absence
+        try:
+            async with asyncio.timeout(PROBE_S), self._probes:
+                return str(await self.ask("readiness", {}))
+        except UnknownRequest:
+            return ""  # a node of an older release, which answers
+        except NoNode:
+            return "the node is not running"
+        except (TimeoutError, ControlError):
+            return "the node does not answer"
+
+    async def metrics(self) -> str:
+        """The node's metrics as text. Raises ``ControlError``."""
+        if self._own is not None:
+            return self._own.metrics()
+        return str((await self.ask("metrics", {}, PROBE_S))["text"])
 
     async def ask(self, name: str, fields: dict[str, Any], wait_s: float = TASK_WAIT_S) -> Any:
         """Send any request to the node. Raises ``ControlError``."""

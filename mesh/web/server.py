@@ -15,7 +15,7 @@ from mesh.control.connection import REQUEST_BYTES_MAX
 from mesh.gateway.http.admission import Refused
 from mesh.transport.address import ALL_INTERFACES, join_address, split_address
 from mesh.web import json_values
-from mesh.web.access import Access
+from mesh.web.access import Access, Audience
 from mesh.web.api import Api
 
 STATIC = Path(__file__).with_name("static")
@@ -24,7 +24,6 @@ PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 
 BODY_S = 30.0  # time limit for a body to arrive
 IDLE_S = 75.0  # a connection without a request is closed after this long
-READY_S = 5.0  # a node that takes longer to answer is not ready
 STOP_S = 0.5  # for open requests when the server stops; then they are cancelled
 
 # Even if markup from a peer reached the page, the browser would neither run it nor load anything from elsewhere.
@@ -77,19 +76,19 @@ class _Routes:
 
     def application(self) -> web.Application:
         app = web.Application(client_max_size=REQUEST_BYTES_MAX)
-        app.router.add_get("/healthz", self._checked(self._health, is_public=True))
-        app.router.add_get("/readyz", self._checked(self._readiness, is_public=True))
+        app.router.add_get("/healthz", self._checked(self._health, "probes"))
+        app.router.add_get("/readyz", self._checked(self._readiness, "probes"))
         app.router.add_get("/metrics", self._checked(self._metrics))
         app.router.add_post("/api/{name}", self._checked(self._request))
-        app.router.add_get("/{file:.*}", self._checked(self._file, is_public=True))
+        app.router.add_get("/{file:.*}", self._checked(self._file, "anyone"))
         return app
 
     def _checked(
-        self, handler: Handler, *, is_public: bool = False
+        self, handler: Handler, audience: Audience = "callers"
     ) -> Callable[[web.Request], Awaitable[web.Response]]:
         async def handle(request: web.Request) -> web.Response:
             try:
-                async with self._access.admitted(request, is_public=is_public) as caller:
+                async with self._access.admitted(request, audience) as caller:
                     response = await handler(request, caller)
             except Refused as refused:
                 response = _json({"error": str(refused), "remedy": ""}, refused.status)
@@ -106,17 +105,12 @@ class _Routes:
         return web.Response(text="ok\n")
 
     async def _readiness(self, request: web.Request, caller: str) -> web.Response:
-        try:
-            reason = await self._api.ask("readiness", {}, READY_S)
-        except errors.UnknownRequest:
-            reason = ""  # a node of an older release, which answers
-        except errors.ControlError:  # its text may have a path, and this answer is public
-            reason = "the node is starting, is stopping or does not answer"
+        reason = await self._api.readiness()
         return web.Response(text=f"{reason or 'ok'}\n", status=503 if reason else 200)
 
     async def _metrics(self, request: web.Request, caller: str) -> web.Response:
-        found = await self._api.ask("metrics", {})
-        return web.Response(body=found["text"].encode(), headers={"Content-Type": PROMETHEUS})
+        text = await self._api.metrics()
+        return web.Response(body=text.encode(), headers={"Content-Type": PROMETHEUS})
 
     async def _request(self, request: web.Request, caller: str) -> web.Response:
         if request.content_type != "application/json":  # other sites can send only other types without asking first

@@ -33,6 +33,7 @@ def status_of(url: str) -> int:
     ("given", "words"),
     [
         ({"web_write": True}, "add --web HOST:PORT"),
+        ({"web": "127.0.0.1:0", "web_host": ("https://mesh.example",)}, "NAME:PORT"),
         ({"web": "8088"}, "127.0.0.1:8088"),
         ({"web": "0.0.0.0:0"}, "--web-tokens"),
         ({"web": "127.0.0.1:0", "web_client_ca": Path("ca.pem")}, "need --web-tls-cert"),
@@ -78,6 +79,7 @@ def test_a_node_that_stops_is_healthy_and_not_ready_in_its_process_and_beside_it
         for url in urls:
             until(lambda url=url: status_of(url + "readyz") == 503)
             assert status_of(url + "healthz") == 200
+        assert [status_of(url + "metrics") for url in urls] == [200, 503]
         nodes.end_step()
         beside.send_signal(signal.SIGINT)
         assert node.wait(NEVER_S) == beside.wait(NEVER_S) == 0

@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import ssl
 from collections.abc import AsyncIterator
+from contextlib import closing
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import aiohttp
 import pytest
 
 from mesh import Agent, TaskContext
+from mesh.control.async_client import AsyncClient
 from mesh.control.connection import REQUEST_BYTES_MAX
+from mesh.control.errors import NoNode
 from mesh.control.requests import CORE, requests_in
 from mesh.core.extension import Extension
+from mesh.gateway.http.admission import Limits
 from mesh.web import api, control
 from mesh.web.access import Access, Unprotected
+from mesh.web.own_node import OwnNode
 from mesh.web.server import STATIC, serving
 from tests.lan.lan import NEVER_S
 from tests.mesh.gateway.certificates import Authority
@@ -29,7 +36,7 @@ def bearer(token: str) -> dict[str, str]:
 
 
 async def test_other_sites_are_refused(tmp_path: Path) -> None:
-    async with served(tmp_path, host=("mesh.example",)) as page:
+    async with served(tmp_path, host=("mesh.example", "Proxy.example:8443", "tls.example:443")) as page:
         own = page.url.removeprefix("http://").rstrip("/")
         for host, origin, status in (
             (own, None, 200),
@@ -43,12 +50,36 @@ async def test_other_sites_are_refused(tmp_path: Path) -> None:
             (own, "http://other.example", 403),
             (own, "http://127.0.0.1:1", 403),
             ("mesh.example:8088", "http://mesh.example:1", 403),
+            ("mesh.example:8088", "http://mesh.example", 403),
+            (own, "http://mesh.example:1", 403),
+            ("mesh.example", "https://mesh.example", 200),
+            ("mesh.example:443", "https://mesh.example", 200),
+            ("tls.example", "https://tls.example", 200),
+            ("tls.example", "http://tls.example", 403),
+            *(  # a proxy passes the host on, removes its port, or replaces it
+                (host, f"https://proxy.example{port}", 200 if port == ":8443" else 403)
+                for host in ("proxy.example:8443", "proxy.example", own)
+                for port in (":8443", ":1", "")
+            ),
             (own, "null", 403),
             (own, "", 403),
         ):
             headers = {"Host": host} if origin is None else {"Host": host, "Origin": origin}
             found = [(await page.get(path, headers=headers))[0] for path in ("", "metrics", "healthz")]
             assert [*found, (await page.post("status", headers=headers))[0]] == [status] * 4, headers
+        assert "'other.example'" in (await page.get("", headers={"Host": "other.example:1"}))[1]
+
+
+async def test_probes_need_no_host_and_are_not_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.web.access.LIMITS", Limits(requests_per_s=1e-9, burst=1))
+    async with served(tmp_path) as page:
+        assert [(await page.get(each))[0] for each in ("healthz", "", "", "healthz")] == [200, 200, 429, 200]
+        probes = (page.get("readyz") for _ in range(2 * api.PROBES_AT_ONCE))
+        assert {*await asyncio.gather(*probes)} == {(200, "ok\n")}
+        reader, writer = await asyncio.open_connection("127.0.0.1", urlsplit(page.url).port)
+        with closing(writer):
+            writer.write(b"GET /healthz HTTP/1.0\r\n\r\n")
+            assert (await reader.read()).startswith(b"HTTP/1.0 200")
 
 
 @pytest.mark.parametrize("address", ["0.0.0.0:1", "*:1", "[::]:1", "192.0.2.1:1", "mesh.example:1"])
@@ -73,6 +104,8 @@ async def test_only_what_has_nothing_of_the_mesh_is_served_without_a_token(tmp_p
         for headers, status in (({}, 401), (bearer("wrong é"), 401), (bearer(f"{TOKEN}-2"), 403), (bearer(TOKEN), 200)):
             assert (await page.get("metrics", headers=headers))[0] == status
             assert (await page.post("session", headers=headers))[0] == status
+        async with page.http.get(page.url + "metrics") as refused:
+            assert refused.headers["WWW-Authenticate"] == "Bearer"
         tokens.write_text(f"{TOKEN}-3 kim\n")
         assert (await page.post("status", headers=bearer(TOKEN)))[0] == 401
 
@@ -146,7 +179,35 @@ async def test_probes_and_metrics_follow_the_node(tmp_path: Path) -> None:
         assert "# TYPE gossamer_" in (await page.get("metrics"))[1]
         await page.control.stop()
         assert [(await page.get(each))[0] for each in ("healthz", "readyz", "metrics")] == [200, 503, 503]
-        assert str(tmp_path) not in (await page.get("readyz"))[1]
+        assert (await page.get("readyz"))[1] == "the node is not running\n"
+
+
+async def test_probes_and_metrics_do_not_wait_for_a_frozen_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(api, "PROBE_S", 0.0)
+    monkeypatch.setattr(AsyncClient, "ask", lambda *_: asyncio.Event().wait())
+    async with served(tmp_path) as page:
+        for path in ("readyz", "metrics"):
+            status, text = await page.get(path)
+            assert status == 503 and "the node does not answer" in text
+
+
+async def test_the_page_of_a_node_reports_its_start_and_its_stop(tmp_path: Path) -> None:
+    async with served(tmp_path) as page:
+        asked, node = api.Api(own := OwnNode()), page.nodes[0]
+        assert await asked.readiness() == "the node is starting"
+        with pytest.raises(NoNode, match="starting"):
+            await asked.metrics()
+        own.on_ready(tmp_path, node.metrics)
+        assert await asked.readiness() == ""
+        own.on_stopping()
+        await page.control.stop()
+        assert await asked.readiness() == "the node is stopping"
+        assert "# TYPE gossamer_" in await asked.metrics()
+        await node.stop(0)
+        with pytest.raises(NoNode, match="stopping"):
+            await asked.metrics()
 
 
 async def test_an_endless_stream_is_cut(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,39 @@
+"""What a page knows of the node in its own process."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from mesh.base.errors import Closed
+from mesh.control.errors import NoNode
+
+
+class OwnNode:
+    """Locates the node of this process. Its page opens first and closes last, so that /healthz always answers."""
+
+    def __init__(self) -> None:
+        self.absence = "the node is starting"  # why it takes no requests now, or ""
+        self._data = Path()
+        self._metrics: Callable[[], str] | None = None
+
+    def on_ready(self, data: Path, metrics: Callable[[], str]) -> None:
+        """The node answers at the control socket in ``data``."""
+        self.absence, self._data, self._metrics = "", data, metrics
+
+    def on_stopping(self) -> None:
+        """The node closes its control socket, and lets running steps finish."""
+        self.absence = "the node is stopping"
+
+    def __call__(self) -> Path:
+        if self.absence:
+            raise NoNode(self.absence)
+        return self._data
+
+    def metrics(self) -> str:
+        """The node's metrics, also during its grace period. Raises ``NoNode``."""
+        if self._metrics is not None:
+            with suppress(Closed):
+                return self._metrics()
+        raise NoNode(self.absence)
