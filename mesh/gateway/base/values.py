@@ -194,7 +194,7 @@ def _is_null(parts: Sequence[Part]) -> bool:
 
 
 def _bytes_of(part: Part) -> bytes | str | None:
-    """The content of a file. Any other text is base64, as the schema says, and the function's node decodes it."""
+    """The content of a file. Any other text is base64, which the node of the function decodes."""
     return part.raw if part.text is None else part.text.encode() if part.filename else part.text
 
 
