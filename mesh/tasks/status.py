@@ -56,7 +56,7 @@ from mesh.tasks.entries import (
     shown,
 )
 from mesh.tasks.errors import AlreadyAnswered, NotAsked, NotUncertain, TaskOver
-from mesh.tasks.timeline import CAUSES, ENTRIES_MAX, TIMED, TimelineEntry, timeline
+from mesh.tasks.timeline import CAUSES, ENTRIES_MAX, TIMED, TimelineEntry, command_text, timeline
 
 State: TypeAlias = Literal[
     "created", "pending", "scheduled", "initializing", "processing", "checkpointing", "paused", "waiting_input",
@@ -178,7 +178,7 @@ class Status:
     ``is_retried``, ``was_resolved``, ``backoff``, ``released``, ``end``, ``waiting_state``, ``left``, ``wishes``,
     ``sealed_keep_ms``, ``head``, ``show``, ``refusal``, ``has_failed``, ``apply``, ``child_records``, ``attached``,
     ``retries``, ``failed_tries``, ``timed``, ``omitted``, ``omitted_owner``, ``is_joining``, ``is_stale``,
-    ``digests``, ``is_backing_off``.
+    ``digests``, ``is_backing_off``, ``retry_text``.
     """
 
     id: str
@@ -235,6 +235,7 @@ class Status:
     is_orphaned: bool = False  # its owner no longer runs it
     is_migrated: bool = False  # from format 2
     is_retried: bool = False  # it was sent again, and has not started since
+    retry_text: str = ""  # of the event of the next start, while ``is_retried``
     was_resolved: bool = False  # the last retry came with a ``Resolved``
     backoff: AttemptFailed | None = None
     released: Released | None = None
@@ -471,7 +472,7 @@ class Status:
             self.is_final = True  # a failed task has had a part of its time, or all
             self.keep_ms = max(1, (self.ended_ms or 0) + (self.keep_ms or KEEP_MS) - entry.at_ms)
         elif not self.is_final and isinstance(entry, Started):  # format 2 keeps the request for a retry elsewhere
-            self._retry()
+            self._retry(CAUSES["retry"])
             self._apply(entry)
 
     def _note_time(self, entry: Any) -> None:
@@ -598,10 +599,10 @@ class Status:
                 else:
                     self.outcomes[name] = Outcome(self.count, StepCompleted(name, command.stored))
                     self.resolved.add(name)
-                self._retry()
+                self._retry(command_text(command))
                 self.was_resolved = True
             case Requested(do="retry"):
-                self._retry()
+                self._retry(command_text(command))
                 self.request = command
             case Requested() if self.request.do != "cancel":
                 self.request = command
@@ -615,8 +616,9 @@ class Status:
         self._leave_attempt()
         self.epoch, self.starts = (entry.epoch, entry.node), self.starts + 1
         self.began_ms, self.version = self.began_ms or entry.at_ms, entry.version or self.version or None
+        text = self.retry_text if self.is_retried else CAUSES.get(entry.cause, entry.cause)
         self.released, self.is_retried, self.keep_ms = None, False, entry.keep_ms
-        self._event(CAUSES.get(entry.cause, entry.cause))
+        self._event(text)
 
     def _leave_attempt(self) -> None:
         """Open operations stay in the journal, and are waited for again when the function reaches them."""
@@ -634,13 +636,13 @@ class Status:
             self.attempts.append(Attempt(entry.error, entry.at_ms, entry.step, entry.traceback))
         self._event(entry.error, entry)
 
-    def _retry(self) -> None:
+    def _retry(self, text: str) -> None:
         assert self.end is not None
         self._forget(self.end.clears, with_children=True)
         self.child_records.reopen()
         self.failed_tries.clear()
         self.retries += 1
-        self.end, self.is_retried, self.request = None, True, NO_REQUEST
+        self.end, self.is_retried, self.retry_text, self.request = None, True, text, NO_REQUEST
         self.tries, self.deaths, self.silent = 0, 0, ()
 
     def _forget(self, operations: tuple[str, ...], *, with_children: bool = False) -> None:

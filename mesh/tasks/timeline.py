@@ -21,6 +21,8 @@ from mesh.tasks.entries import (
     Ended,
     OnceStarted,
     Released,
+    Requested,
+    Resolved,
     Started,
     StepCompleted,
     StepFailed,
@@ -35,7 +37,7 @@ ENTRIES_MAX = 2000  # that a status holds for its timeline; beyond it the older 
 
 TIMED = frozenset({
     Answered, AnswerSeen, Asked, AttemptFailed, Cancelled, ChildEnded, ChildStarted, Cleared, Ended, OnceStarted,
-    Released, Started, StepCompleted, StepFailed, TimedOut, TimerFired, TimerStarted, TryFailed,
+    Released, Requested, Resolved, Started, StepCompleted, StepFailed, TimedOut, TimerFired, TimerStarted, TryFailed,
 })  # fmt: skip
 
 CAUSES = {
@@ -48,7 +50,7 @@ CAUSES = {
 
 Kind: TypeAlias = Literal[
     "submitted", "omitted", "started", "released", "step", "once", "try", "question", "sleep", "child", "attempt",
-    "ended",
+    "command", "ended",
 ]  # fmt: skip
 
 
@@ -58,12 +60,15 @@ class TimelineEntry:
 
     - ``kind``: "try" is a try of a step that failed and was repeated, and "attempt" a failed attempt of the task.
       "started" and "released" mean that a node began or gave up the task. "omitted" stands for older lines.
-    - ``name``: of the step, question, sleep or child. For "attempt" and "ended", the step whose error caused it.
+      "command" is a pause, resume, cancel, retry or resolve. It has no time.
+    - ``name``: of the step, question, sleep, child or command.
+      For "attempt" and "ended", the step whose error caused it.
     - ``at_ms``: when it began, in milliseconds since 1970 by the clock of its node. None if that was not recorded.
     - ``duration_ms``: None while it is open, if it has no duration, or if that was not recorded.
     - ``outcome``: "open", "completed", "failed", "canceled", "rejected", "timeout", or "".
     - ``node``: the id of the node that owned the task, or "".
-    - ``text``: the error or the reason; for "submitted" and an answered question, who did it.
+    - ``text``: the error or the reason; for "submitted" and an answered question, who did it. For "command", a
+      sentence with who gave it.
     - ``task``: the id of a child.
     """
 
@@ -80,6 +85,14 @@ class TimelineEntry:
     def as_dict(self) -> dict[str, Any]:
         """Return the fields as a dict of plain values, suitable for JSON."""
         return asdict(self)
+
+
+def command_text(command: Requested | Resolved) -> str:
+    """What a command did, and who gave it."""
+    by = f" by {command.by}" if command.by else ""
+    if isinstance(command, Resolved):
+        return f"{command.name!r} was resolved{by}: {'it runs again' if command.run_again else 'it had its effect'}"
+    return (CAUSES["retry"] if command.do == "retry" else "requested") + by
 
 
 def timeline(task: Submitted, entries: Iterable[AnyEntry], omitted: int, node: str) -> list[TimelineEntry]:
@@ -101,6 +114,8 @@ class _Lines:
         self._node, self._attempt_ms = node, 0
         self._open: dict[str, int] = {}  # by operation
         self._answered: dict[str, int] = {}
+        self._commands: set[str] = set()  # their ids, since one may be written twice
+        self._has_ended = False  # then only a retry starts it, whatever became of its owner
 
     def add(self, kind: Kind, name: str = "", at_ms: int = 0, duration_ms: int | None = None, **fields: Any) -> None:
         fields.setdefault("node", self._node)
@@ -126,7 +141,12 @@ class _Lines:
         match entry:
             case Started():
                 self._node, self._attempt_ms = entry.node, entry.at_ms
-                self.add("started", "", entry.at_ms, text=CAUSES.get(entry.cause, entry.cause))
+                cause, self._has_ended = "retry" if self._has_ended else entry.cause, False
+                self.add("started", "", entry.at_ms, text=CAUSES.get(cause, cause))
+            case Requested() | Resolved() if not entry.id or entry.id not in self._commands:
+                self._commands.add(entry.id)
+                command = entry.do if isinstance(entry, Requested) else "resolve"
+                self.add("command", command, text=command_text(entry), node="")
             case Released():
                 self.add("released", "", entry.at_ms, text=entry.reason)
             case OnceStarted():
@@ -167,6 +187,7 @@ class _Lines:
                 self.add("attempt", entry.step, self._attempt_ms, max(0, entry.at_ms - self._attempt_ms), **failure)
                 self._attempt_ms = entry.next_ms
             case Ended():
+                self._has_ended = True
                 for operation in [*self._open]:
                     self._end(operation, "", 0, text="it was open when the task ended")
                 end = {"outcome": entry.state, "text": entry.error, "traceback": entry.traceback}

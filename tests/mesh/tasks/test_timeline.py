@@ -5,9 +5,21 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
+import pytest
+
 from gossamer import Agent, TaskContext
 from gossamer.sim import World
-from mesh.tasks.entries import NOTHING, Started, StepCompleted, Submitted
+from mesh.tasks.entries import (
+    NOTHING,
+    Command,
+    Ended,
+    OnceStarted,
+    Requested,
+    Resolved,
+    Started,
+    StepCompleted,
+    Submitted,
+)
 from mesh.tasks.status import Status
 from tests.mesh.tasks.support import owner_of, result_of, start, submit
 
@@ -53,6 +65,32 @@ def test_the_timeline_has_what_happened_with_durations_and_nodes(world: World) -
     assert [each.at_ms for each in lines] == sorted(each.at_ms for each in lines)
     assert (lines[3].task, lines[6].text, lines[7].text) == (task.status.children[0].id, "ann", "its node ended")
     assert lines[2].node == str(first.node.id) != lines[8].node
+
+
+@pytest.mark.parametrize(
+    ("command", "name", "text"),
+    [
+        (Requested("retry", "kim"), "retry", "it was sent again by kim"),
+        (Resolved("pay", NOTHING, False, "kim"), "resolve", "'pay' was resolved by kim: it had its effect"),
+        (Resolved("pay", NOTHING, True, "kim"), "resolve", "'pay' was resolved by kim: it runs again"),
+    ],
+)
+def test_the_history_names_who_gave_each_command(command: Command, name: str, text: str) -> None:
+    status = Status("id", [])
+    for entry in (
+        *(Submitted("job", "default", NOTHING, 1, "ann"), Started(2), OnceStarted("pay"), Ended("failed", 3), command),
+        *(Requested("pause", "lee", "1"), Requested("pause", "lee", "1"), Requested("resume", "max", "2")),
+        *(Started(4, "left"), Started(5, "left")),  # the coordinator reports a task without an owner as "left"
+    ):
+        status.apply(entry)
+    assert [(each.name, each.text) for each in status.timeline[4:]] == [
+        (name, text),
+        ("pause", "requested by lee"),
+        ("resume", "requested by max"),
+        ("", "it was sent again"),
+        ("", "its node left"),
+    ]
+    assert [(each.seq, each.text) for each in (status.events or ())[4:]] == [(5, text), (6, "its node left")]
 
 
 def test_the_timeline_of_a_long_task_says_what_it_omits() -> None:
