@@ -69,6 +69,7 @@ class Status(ControlRequest, frozen=True, tag="status"):
             "id": str(node.id), "name": node.name, "mesh": node.mesh_name, "addresses": list(node.addresses),
             "data": str(process.data), "pid": os.getpid(), "version": process.version, "members": states,
             "loopback_only": node.is_loopback_only, "chaos": process.chaos, "metrics": process.metrics(),
+            "has_secret_file": bool(process.invitation.get("secret_file")),
         }  # fmt: skip
 
 

@@ -83,12 +83,13 @@ def diagnose(
 
 
 def _first_remedy(status: Row) -> str:
-    if status.get("loopback_only"):
-        return (
-            "this node listens on this machine only. To reach others, start it with --secret-file (or --listen on an "
-            "address of the network)"
-        )
-    return ""
+    if not status.get("loopback_only"):
+        return ""
+    secret = "" if status.get("has_secret_file") else "with --secret-file, and "
+    return (
+        f"this node listens on this machine only. To reach others, start it {secret}without a loopback address in "
+        "--listen"
+    )
 
 
 def whom(node: str | None, hosts: Sequence[str]) -> str:

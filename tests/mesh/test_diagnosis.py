@@ -58,8 +58,11 @@ def test_a_cause_is_named_with_its_remedy(row: dict[str, Any], words: str, remed
     assert remedy in found[0].remedy
 
 
-def test_loopback_only_is_the_first_thing_said() -> None:
-    assert "this machine only" in bad(loopback_only=True)[0].remedy
+@pytest.mark.parametrize("has_secret_file", [False, True])
+def test_loopback_only_is_the_first_thing_said(has_secret_file: bool) -> None:
+    remedy = bad(loopback_only=True, has_secret_file=has_secret_file)[0].remedy
+    assert "this machine only" in remedy and "--listen" in remedy
+    assert ("--secret-file" in remedy) != has_secret_file
 
 
 def test_who_was_named_and_refuses_is_bad_though_others_were_found() -> None:
