@@ -84,7 +84,8 @@ class ListTraces(ControlRequest, frozen=True, tag="traces"):
 
     async def answer(self, node: CoreNode) -> Any:
         reports, missing = await _ask_members(TracingExtension.of(node).context, LATEST, (self.limit, self.failed))
-        found = [pair for each in reports for pair in each.spans]
+        by_end = sorted((pair for each in reports for pair in each.spans), key=lambda pair: pair[1].end_ns)
+        found = [*{(id, each.span_id): (id, each) for id, each in by_end}.values()]  # of a task, its last owner's
         found.sort(key=lambda pair: (pair[1].parent_id is not None, pair[1].start_ns), reverse=True)
         first: dict[str, SpanRecord] = dict(found)
         newest = sorted(first.items(), key=lambda pair: pair[1].start_ns, reverse=True)[: self.limit]

@@ -50,7 +50,8 @@ def latest(context: Context, count: int, *, has_failed: bool) -> Report:
     """The outermost span on this node of each of its last ``count`` traces; or of the last ones that failed here."""
     found: dict[str, Span] = {}
     for each in islice(context.spans.latest(has_failed=has_failed), SEARCHED_MAX):
-        if (known := found.get(each.trace_id)) is None or each.start_ns < known.start_ns:
+        known = found.get(each.trace_id)  # a task that returns to this node has the same span again, and that counts
+        if known is None or (each.start_ns < known.start_ns and each.span_id != known.span_id):
             found[each.trace_id] = each
     return _report(context, nlargest(count, found.values(), key=lambda each: each.start_ns))
 

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from gossamer import Agent, CallInfo, Fatal, HandlerFailed, NodeConfig, Request, TaskContext, TaskFailed, Trace
 from gossamer.sim import World
+from mesh.agents.wire import DRAIN
 from mesh.cli.trace_command import tree_lines
 from mesh.core.control_request import NotSo
 from mesh.messaging.content.span_buffer import CHUNK_SPANS, SpanBuffer
@@ -102,6 +103,19 @@ def test_a_task_that_moves_is_one_tree_with_the_steps_of_the_killed_node(world: 
     ]
     assert trace["missing"] == [killed.name]
     assert not any(OPEN in each["attributes"] for each in trace["spans"])
+
+
+def test_a_task_that_was_handed_over_is_listed_as_its_last_owner_has_it(world: World) -> None:
+    nodes = start(world, 2, Shop())
+    task = submit(world, nodes[0], asks=True)
+    for _ in range(2):  # there and back
+        world.run_until(lambda: task.question)
+        owner = owner_of(world, task)
+        for is_drained in (True, False):
+            world.run(nodes[0].node.request(owner.node.id, DRAIN, is_drained))
+            world.run_for(2.0)
+        (listed,) = latest(world, nodes[0].node)
+        assert listed["node"] == owner_of(world, task).name != owner.name and OPEN in listed["attributes"]
 
 
 def test_children_continue_the_trace_in_which_their_parent_was_submitted(world: World) -> None:
