@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from pathlib import Path
 from typing import Any, TypeAlias
 
 from mesh.control.async_client import AsyncClient
 from mesh.control.connection import TASK_WAIT_S
-from mesh.control.errors import Unanswered
+from mesh.control.errors import ControlError, Unanswered
 from mesh.gateway.http.admission import Refused
+from mesh.web.json_values import as_line, as_text
 
 READS = frozenset((
     "status", "topology", "findings", "metrics-history", "task-list", "task-show", "questions", "trace", "traces",
@@ -19,6 +20,17 @@ READS = frozenset((
 ))  # fmt: skip
 SIGNED = frozenset(("task-answer", "task-wish", "task-resolve"))  # the task records who did it
 WRITES = SIGNED | {"task-submit-2", "call", "call-stream"}  # a call may have any effect
+
+# Where the answers have values of programs, which the page receives as text. A list stands for each of its items.
+_QUESTIONS = {"questions": [{"data": lambda data: None if data is None else as_text(data)}]}
+VALUES: dict[str, Any] = {
+    "call": as_text,
+    "call-stream": {"items": as_text},
+    "task-show": {"arguments": as_text, "result": as_text, **_QUESTIONS},
+    "questions": {"tasks": [_QUESTIONS]},
+    "space-value": {"value": as_text},
+    "space-content": {"rows": [{"value": as_line}], "conflict_rows": [{"shown": as_line, "others": [as_line]}]},
+}
 
 ITEMS_MAX, STREAM_S = 200, 30.0  # of a stream that the page tries; then it is cancelled
 UNNAMED = "web page"
@@ -51,7 +63,8 @@ class Api:
             raise Refused(400, "the name of a request belongs in its path: leave out the field 'do'")
         if name in SIGNED:
             fields = {**fields, "by": caller[:256] or UNNAMED}
-        return await (self._items(name, fields) if name == "call-stream" else self.ask(name, fields))
+        found = await (self._items(name, fields) if name == "call-stream" else self.ask(name, fields))
+        return _with_texts(found, VALUES[name]) if name in VALUES else found
 
     async def ask(self, name: str, fields: dict[str, Any], wait_s: float = TASK_WAIT_S) -> Any:
         """Send any request to the node. Raises ``ControlError``."""
@@ -64,7 +77,8 @@ class Api:
     async def _items(self, name: str, fields: dict[str, Any]) -> dict[str, Any]:
         items: list[Any] = []
         client = AsyncClient(self._locate())
-        with suppress(TimeoutError):
+        found: dict[str, Any] = {"items": items, "is_cut": True, "error": None}
+        try:
             async with (
                 asyncio.timeout(STREAM_S),
                 aclosing(client.stream(name, **fields)) as stream,
@@ -74,5 +88,20 @@ class Api:
                         break
                     items.append(item)
                 else:
-                    return {"items": items, "is_cut": False}
-        return {"items": items, "is_cut": True}
+                    found["is_cut"] = False
+        except TimeoutError:
+            pass
+        except ControlError as failed:
+            if not items:
+                raise
+            found |= {"is_cut": False, "error": {"message": failed.text, "remedy": failed.remedy}}
+        return found | {"count": len(items)}
+
+
+def _with_texts(found: Any, places: Any) -> Any:
+    """``found`` with the functions in ``places`` applied at their places."""
+    if isinstance(places, list):
+        return [_with_texts(each, places[0]) for each in found]
+    if isinstance(places, dict):
+        return found | {key: _with_texts(found[key], each) for key, each in places.items() if key in found}
+    return places(found)

@@ -1,7 +1,8 @@
-"""The JSON between the page and its server, in which no value changes. Pure.
+"""The JSON that the page receives, in which no value changes. Pure.
 
 As on the command line, bytes are ``{"$bytes": BASE64}`` and infinity is ``{"$float": "inf"}``. JavaScript rounds large
-integers, so the page receives one as ``{"$int": DIGITS}``, and sends what a person typed as ``{"$json": TEXT}``.
+integers, so the page receives one as ``{"$int": DIGITS}``. It also sorts keys and has no 1.0, so the page receives the
+values of programs as finished text.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import Any
 
 SAFE_INTEGER_MAX = (1 << 53) - 1
 DEPTH_MAX = 200  # deeper parts are shown as "…"
+LINE_CHARS = 60  # a longer list or dict has a line for each item
 
 
 def dumps(value: Any) -> str:
@@ -21,12 +23,31 @@ def dumps(value: Any) -> str:
     return json.dumps(_plain(value, 0), separators=(",", ":"))
 
 
-def loads(text: str | bytes) -> Any:
-    """The value that the page sent. Raises ``ValueError``."""
-    try:
-        return json.loads(text, object_hook=_from_page)
-    except RecursionError:
-        raise ValueError("it is nested too deeply") from None
+def as_text(value: Any) -> str:
+    """``value`` for a person to read: like JSON, but keys keep their types, and a text by itself keeps its lines."""
+    return f'"""\n{value}\n"""' if isinstance(value, str) and "\n" in value else _text(value, "", 0)
+
+
+def as_line(value: Any) -> str:
+    """The same in one line."""
+    return _text(value, None, 0)
+
+
+def _text(value: Any, indent: str | None, depth: int) -> str:
+    inner = None if indent is None else f"{indent}  "
+    if depth > DEPTH_MAX:
+        return "…"
+    if isinstance(value, Mapping):
+        items = value.items()
+        ends, parts = "{}", [f"{_text(key, None, depth + 1)}: {_text(each, inner, depth + 1)}" for key, each in items]
+    elif isinstance(value, list | tuple):
+        ends, parts = "[]", [_text(each, inner, depth + 1) for each in value]
+    else:
+        return json.dumps(value if isinstance(value, int) else _plain(value, 0), ensure_ascii=False)
+    line = ", ".join(parts)
+    if indent is not None and (len(line) >= LINE_CHARS or "\n" in line):
+        line = ",".join(f"\n{inner}{each}" for each in parts) + f"\n{indent}"
+    return ends[0] + line + ends[1]
 
 
 def _plain(value: Any, depth: int) -> Any:
@@ -43,17 +64,3 @@ def _plain(value: Any, depth: int) -> Any:
     if isinstance(value, Mapping):
         return {str(key): _plain(each, depth + 1) for key, each in value.items()}
     return [_plain(each, depth + 1) for each in value] if isinstance(value, list | tuple) else repr(value)
-
-
-def _from_page(fields: dict[str, Any]) -> Any:
-    match fields:
-        case {"$json": str(text)} if len(fields) == 1:
-            return json.loads(text, object_hook=_with_bytes)
-    return _with_bytes(fields)
-
-
-def _with_bytes(fields: dict[str, Any]) -> Any:
-    match fields:
-        case {"$bytes": str(text)} if len(fields) == 1:
-            return base64.b64decode(text, validate=True)
-    return fields

@@ -14,7 +14,7 @@ from mesh.control import errors
 from mesh.control.connection import REQUEST_BYTES_MAX
 from mesh.gateway.http.admission import Refused
 from mesh.transport.address import ALL_INTERFACES, join_address, split_address
-from mesh.web import json_values
+from mesh.web import json_values, typed_values
 from mesh.web.access import Access
 from mesh.web.api import Api
 
@@ -123,7 +123,7 @@ class _Routes:
             raise Refused(415, "send JSON, with Content-Type: application/json")
         try:
             async with asyncio.timeout(BODY_S):
-                fields = json_values.loads(await request.read())
+                fields = typed_values.loads(await request.read())
         except TimeoutError:
             raise Refused(408, "the request did not arrive in time") from None
         except web.HTTPRequestEntityTooLarge:

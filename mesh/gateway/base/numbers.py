@@ -25,6 +25,13 @@ class Rounded(ValueError):
     """A number may be an integer that has lost digits. It is the client's error."""
 
 
+class Written(float):
+    """A number with the ``text`` that it had in JSON, since a ``Decimal`` needs all of its digits."""
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+
+
 def may_be_rounded(number: float) -> bool:
     """Whether this float may have been another integer."""
     return SAFE_MAX < abs(number) <= INTEGER_MAX
@@ -33,12 +40,17 @@ def may_be_rounded(number: float) -> bool:
 def with_integers(value: Any, schema: Schema | None, doubtful: Container[float] = ()) -> Any:
     """``value`` with an ``int`` where ``schema`` wants one, and it has a whole float or a large integer as text.
 
+    A ``Written`` becomes its text where a ``Decimal`` is wanted.
     A number in ``doubtful`` raises ``Rounded`` where an integer is wanted, and is logged where no type is.
     """
     root = schema or {}
 
     def read(value: Any, options: list[Schema], path: str) -> Any:
         match value:
+            case Written() if any(each.get("format") == "decimal" for each in options):
+                return value.text
+            case Written():
+                return read(float(value), options, path)
             case float() if value in doubtful and _kinds(options) & {"integer", "number"} != {"number"}:
                 problem = (
                     f"the number at `{path:.200}` may have lost digits, since A2A carries integers exactly only up to "

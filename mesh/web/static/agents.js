@@ -2,7 +2,7 @@
 
 import { Session, useAction, useLive } from "./api.js";
 import { SchemaForm } from "./form.js";
-import { count, counted, duration, largest, names, percent, seconds, sum } from "./format.js";
+import { count, counted, duration, json, largest, names, percent, seconds, sum } from "./format.js";
 import {
   Badge, Card, Empty, Guard, Heading, Live, LongTable, Missing, Notice, Problem, ReadOnly, Search, Table, Tiles, Value,
 } from "./parts.js";
@@ -124,11 +124,14 @@ function Outcome({ offer, action: { data, tookMs } }) {
   if (offer.kind === "task") {
     return html`<${Notice} tone="good">Submitted: <a href=${link("task", { id: data.id })}><code>${data.id}</code></a><//>`;
   }
-  const what = offer.streams ? counted(data.items.length, "item") : "Answered";
-  return html`<${Notice} tone="good">
+  const error = offer.streams && data.error;
+  const what = offer.streams ? counted(data.count, "item") : "Answered";
+  return html`<${Notice} tone=${error ? "warn" : "good"}>
       ${what} in ${duration(tookMs)}${offer.streams && data.is_cut && ". The stream had not ended, and was cancelled"}
+      ${error && ". Then the stream failed"}
     <//>
-    <${Value} value=${offer.streams ? data.items : data} />`;
+    <${Value} text=${offer.streams ? data.items : data} />
+    <${Problem} error=${error} />`;
 }
 
 function Try({ offer }) {
@@ -191,8 +194,8 @@ export function Offer({ query }) {
               <//>
               <${Card} title="Schemas">
                 <div class="body">
-                  <details><summary>Arguments</summary><${Value} value=${offer.arguments} /></details>
-                  <details><summary>Result</summary><${Value} value=${offer.result} /></details>
+                  <details><summary>Arguments</summary><${Value} text=${json(offer.arguments)} /></details>
+                  <details><summary>Result</summary><${Value} text=${json(offer.result)} /></details>
                 </div>
               <//>
             </div>

@@ -7,6 +7,11 @@ const IDLE_FACTOR = 10; // after two slow answers in a row, the pause is this ma
 const SLOWDOWN_MAX = 5; // and at most this many times the usual pause
 const SKEW_MIN_MS = 3000; // the header Date has whole seconds
 
+// Time limits. The server cancels the work of a request that the page gives up.
+const PULSES = ["status", "session"]; // a node answers these at once, so a late answer is an outage
+const [PULSE_MS, READ_MS] = [8000, 30_000];
+const WRITE_MS = 130_000; // the server reports its own limit first
+
 /** Reports "changed" after a write, and "unauthorized" if a token is needed. */
 export const events = new EventTarget();
 
@@ -44,8 +49,10 @@ function withLargeIntegers(_, value) {
   return isTagged ? BigInt(value.$int) : value;
 }
 
-/** The answer to one request. Throws a Failure. */
-export async function ask(name, fields = {}, signal) {
+/** The answer to one request, within `limitMs` or until the signal `stopped` of a read. Throws a Failure. */
+async function ask(name, fields, limitMs, stopped) {
+  const late = AbortSignal.timeout(limitMs);
+  const signal = stopped ? AbortSignal.any([stopped, late]) : late;
   const headers = { "Content-Type": "application/json" };
   if (hasToken()) headers.Authorization = `Bearer ${sessionStorage.getItem(TOKEN)}`;
   let response, text;
@@ -53,7 +60,10 @@ export async function ask(name, fields = {}, signal) {
     response = await fetch(`api/${name}`, { method: "POST", headers, body: JSON.stringify(fields), signal });
     text = await response.text();
   } catch {
-    throw new Failure(0, "the server of this page does not answer", "check that it still runs");
+    if (!late.aborted) throw new Failure(0, "the server of this page does not answer", "check that it still runs");
+    const text = `the node has not answered for ${limitMs / 1000} s`;
+    const remedy = stopped ? "it may be frozen or overloaded" : "check whether this had its effect before you repeat it";
+    throw new Failure(PULSES.includes(name) ? 0 : 408, text, remedy);
   }
   const skew = Date.parse(response.headers.get("Date")) - Date.now();
   skewMs = Math.abs(skew) > SKEW_MIN_MS ? skew : 0;
@@ -70,7 +80,8 @@ export async function ask(name, fields = {}, signal) {
 
 /**
  * The latest `data` and `error` of a request that is repeated about every `everyMs`, and less often if it is slow.
- * A hidden page sends nothing. The former data stays during an error, and while `isLoading` other fields.
+ * A hidden page sends nothing, nor does a `name` of null.
+ * The former data stays during an error, and while `isLoading` other fields.
  */
 export function useLive(name, fields = {}, everyMs = 2000) {
   const key = JSON.stringify([name, fields]);
@@ -84,17 +95,17 @@ export function useLive(name, fields = {}, everyMs = 2000) {
     };
     async function load() {
       stop();
-      if (document.hidden) return;
+      if (document.hidden || name === null) return;
       const { signal } = (running = new AbortController());
       const began = performance.now();
-      const outcome = await ask(name, fields, signal).then(
+      const outcome = await ask(name, fields, PULSES.includes(name) ? PULSE_MS : READ_MS, signal).then(
         (data) => ({ data, error: undefined }),
         (error) => ({ error }),
       );
       if (signal.aborted) return;
       setState((former) => ({ ...former, ...outcome, key }));
       const formerMs = tookMs;
-      tookMs = performance.now() - began;
+      tookMs = outcome.error?.isOutage ? 0 : performance.now() - began;
       const rest = Math.min(IDLE_FACTOR * Math.min(formerMs, tookMs), SLOWDOWN_MAX * everyMs);
       timer = setTimeout(load, Math.max(everyMs, rest));
     }
@@ -116,7 +127,7 @@ export function useAction() {
   async function run(name, fields) {
     setState({ isBusy: true });
     const began = performance.now();
-    const outcome = await ask(name, fields).then(
+    const outcome = await ask(name, fields, WRITE_MS).then(
       (data) => ({ data, isDone: true, tookMs: performance.now() - began }),
       (error) => ({ error }),
     );

@@ -54,6 +54,15 @@ function InboxCount() {
   return data?.tasks.length > 0 && html`<span class="count">${data.tasks.length}${data.has_more && "+"}</span>`;
 }
 
+/** A double click, or Enter held down, counts once. The second one may also meet another button in the same place. */
+function ignoreRepeat(event) {
+  const { type, detail, repeat, key, target } = event;
+  const isRepeat = type === "click" ? detail > 1 && target.closest("button") : repeat && key === "Enter" && !target.matches("textarea");
+  if (!isRepeat) return;
+  event.preventDefault();
+  event.stopPropagation();
+}
+
 function Frame({ session }) {
   const { view, query } = useRoute();
   const status = useLive("status", {}, 3000);
@@ -82,8 +91,8 @@ function Frame({ session }) {
         )}
       </nav>
       <footer>
-        <p class="pulse ${status.error ? "bad" : "good"}">
-          ${status.error ? "Not connected" : html`Live from <bdi>${status.data?.name}</bdi>`}
+        <p class="pulse ${status.error ? "bad" : status.data ? "good" : "idle"}">
+          ${status.error ? "Not connected" : status.data ? html`Live from <bdi>${status.data.name}</bdi>` : "Connecting…"}
         </p>
         <p class="wide">
           ${[session.caller, session.may_write ? "may write" : "read-only", status.data?.version].filter(Boolean).join(" · ")}
@@ -92,7 +101,8 @@ function Frame({ session }) {
         ${hasToken() && html`<button class="quiet" onClick=${() => setToken("")}>Sign out</button>`}
       </footer>
     </aside>
-    <main ref=${main} tabindex="-1" class=${status.error ? "outdated" : null}>
+    <main ref=${main} tabindex="-1" class=${status.error ? "outdated" : null}
+      onClickCapture=${ignoreRepeat} onKeyDownCapture=${ignoreRepeat}>
       ${status.error &&
       html`<${Notice} tone="bad">
         <b>Not connected:</b> ${status.error.message}. What you see may be out of date. The page keeps trying.

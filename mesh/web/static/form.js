@@ -68,8 +68,9 @@ function read(field, data) {
   const text = data.get(field.name) ?? "";
   if (text === "") return field.isRequired ? null : undefined;
   if (field.kind === "choice") return { $json: json(field.choices[text]) };
+  if (field.kind === "string" && field.schema.format === "decimal") return text.trim();
   if (field.kind === "string") return field.schema.contentEncoding === "base64" ? { $bytes: text } : text;
-  if (field.schema.takesText && LONG_DECIMAL.test(text)) return text; // pydantic's Decimal is a number or a text
+  if (field.schema.takesText && LONG_DECIMAL.test(text.trim())) return text.trim(); // an imported Decimal has no format
   return field.kind === "any" && !isJson(text) ? text : { $json: text };
 }
 
@@ -131,7 +132,7 @@ export function SchemaForm({ schema, label, submit, isBusy, onSubmit, children }
   const field = isRaw ? { ...made, kind: "json", schema: {} } : made;
   function send(event) {
     event.preventDefault();
-    if (!isBusy) onSubmit(read(field, new FormData(event.target)));
+    if (!isBusy) onSubmit({ $form: read(field, new FormData(event.target)), $schema: key });
   }
   return html`<form class="form" onSubmit=${send} key=${`${isRaw} ${key}`}>
     <${Field} field=${field} isTop />

@@ -1,6 +1,6 @@
 // The parts that all views are made of.
 
-import { ago, count, json, moment, names, sentence } from "./format.js";
+import { ago, count, moment, names, sentence } from "./format.js";
 import { html, useErrorBoundary, useLayoutEffect, useRef, useState } from "./preact.js";
 
 const VALUE_CHARS = 4000; // are shown of a value, until the reader asks for all
@@ -110,10 +110,9 @@ export const Search = ({ label, value, onSearch }) =>
   html`<input type="search" aria-label=${label} placeholder=${label} value=${value} maxlength="256"
     onInput=${(event) => onSearch(event.target.value)} />`;
 
-/** Any value. A text is shown without quotes. */
-export function Value({ value }) {
+/** A long text, such as a traceback, or a value as the server has written it. */
+export function Value({ text }) {
   const [isWhole, setWhole] = useState(false);
-  const text = typeof value === "string" && value ? value : json(value);
   const isCut = !isWhole && text.length > VALUE_CHARS;
   return html`<pre tabindex="0">${isCut ? `${text.slice(0, VALUE_CHARS)}…` : text}</pre>
     ${isCut && html`<button onClick=${() => setWhole(true)}>Show all ${count(text.length)} characters</button>`}`;

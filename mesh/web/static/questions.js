@@ -7,8 +7,9 @@ import { html, useContext, useRef, useState } from "./preact.js";
 import { link } from "./route.js";
 
 const FIRST = 20;
+const EVERY_MS = 3000;
 
-export function Question({ task, question, aside, onInput, onAnswered }) {
+export function Question({ task, question, aside, warning, onInput, onAnswered }) {
   const action = useAction();
   async function answer(value) {
     if (await action.run("task-answer", { id: task.id, question: question.name, value })) onAnswered?.();
@@ -16,7 +17,8 @@ export function Question({ task, question, aside, onInput, onAnswered }) {
   return html`<div class="question" onInput=${onInput}>
     <${Card} title=${question.text} aside=${aside}>
       <div class="body">
-        ${question.data != null && html`<${Value} value=${question.data} />`}
+        ${warning && html`<${Notice}>${warning}<//>`}
+        ${question.data != null && html`<${Value} text=${question.data} />`}
         ${useContext(Session).may_write
           ? html`<${Guard}>
               <${SchemaForm} schema=${question.schema} label="Answer" submit="Answer" onSubmit=${answer}
@@ -40,17 +42,26 @@ function useSteadyOrder(tasks, edited) {
   return shown.current;
 }
 
+/** A question in the inbox. If its task is no longer listed, it asks the task whether it is still open. */
+function Listed({ isListed, ...props }) {
+  const { data, error, isLoading } = useLive(isListed ? null : "task-show", { id: props.task.id }, EVERY_MS);
+  const isClosed = data && !data.questions.some((each) => each.name === props.question.name);
+  const warning = error?.message ?? (isClosed && `This question is no longer open. Its task is ${data.state.replace("_", " ")}.`);
+  return html`<${Question} ...${props} warning=${!isListed && !isLoading && warning} />`;
+}
+
 export function Inbox() {
   const [limit, setLimit] = useState(FIRST);
   const [answered, setAnswered] = useState(null);
-  const inbox = useLive("questions", { limit }, 3000);
+  const inbox = useLive("questions", { limit }, EVERY_MS);
   const edited = useRef(new Set()).current;
   const tasks = useSteadyOrder(inbox.data?.tasks ?? [], edited);
   function cards(task) {
     const aside = html`<a href=${link("task", { id: task.id })}>${task.name}</a> · submitted <${When} ms=${task.at_ms} />`;
     if (task.error) return html`<${Notice} key=${task.id} tone="bad">${aside}: ${task.error}<//>`;
     return task.questions.map(
-      (question) => html`<${Question} key=${task.id + question.name} task=${task} question=${question} aside=${aside}
+      (question) => html`<${Listed} key=${task.id + question.name} task=${task} question=${question} aside=${aside}
+        isListed=${inbox.data.tasks.includes(task)}
         onInput=${() => edited.add(task.id)} onAnswered=${() => (edited.delete(task.id), setAnswered({ task, question }))} />`,
     );
   }

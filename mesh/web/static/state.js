@@ -41,7 +41,7 @@ function OneValue({ query, isLarge }) {
     aside=${html`<a href=${link("space", { ...query, key: "" })}>Close</a>`}>
     <${Live} of=${found}>
       ${({ value, is_cut }) => html`<div class="body">
-        <${Value} value=${value} />
+        <${Value} text=${value} />
         ${is_cut && html`<p class="hint">This is its beginning. <code>gossamer get</code> prints all of it.</p>`}
       </div>`}
     <//>
@@ -54,8 +54,8 @@ const Conflicts = ({ space }) =>
     <${Table} rows=${space.conflict_rows} keyOf=${(each) => json(each.path)} columns=${[
       ["Place", (each) => each.path.join(" › ")],
       ["Types", (each) => each.types.join(", "), "wide"],
-      ["Visible value", (each) => html`<code>${json(each.shown, null)}</code>`],
-      ["Written concurrently", (each) => each.others.map((other) => html`<div><code>${json(other, null)}</code></div>`)],
+      ["Visible value", (each) => html`<code>${each.shown}</code>`],
+      ["Written concurrently", (each) => each.others.map((other) => html`<div><code>${other}</code></div>`)],
     ]} />
     <footer class="more">The next write to a place replaces all of its values.</footer>
   <//>`;
@@ -66,7 +66,7 @@ export function Space({ query }) {
   const [measure, setMeasure] = useState(false);
   const found = useLive("space-content", { space: query.name, search, limit, measure }, measure ? LARGE_EVERY_MS : EVERY_MS);
   const onSearch = (text) => (setMeasure(false), setSearch(text)); // or each letter would measure again
-  const preview = (row) => ("value" in row ? html`<code>${json(row.value, null)}${row.is_cut && " …"}</code>` : "open it to read");
+  const preview = (row) => ("value" in row ? html`<code>${row.value}${row.is_cut && " …"}</code>` : "open it to read");
   // The slash lets the empty key have an address too.
   const keyLink = ({ key }) => html`<a href=${link("space", { ...query, key: `/${key}` })} onClick=${() => scrollTo(0, 0)}>${key || '""'}</a>`;
   return html`<${Heading} title=${query.name ?? ""} above=${{ href: link("state"), text: "State" }} />

@@ -53,7 +53,8 @@ function Unresolved({ task, step }) {
 }
 
 function noteOf({ kind, outcome, text }) {
-  if (kind === "submitted" || !text) return "";
+  if (kind === "submitted") return "";
+  if (!text) return outcome === "timeout" ? "timed out" : outcome === "canceled" && kind !== "ended" ? outcome : "";
   return kind === "question" && outcome === "completed" ? `answered by ${text}` : text;
 }
 
@@ -80,7 +81,7 @@ function timelineRows(task) {
           ["Node", line.node],
           ["Child", line.task && taskLink(line.task)],
         ]} />
-        ${(line.traceback || line.text) && html`<${Value} value=${line.traceback || line.text} />`}`,
+        ${(line.traceback || line.text) && html`<${Value} text=${line.traceback || line.text} />`}`,
     };
   });
 }
@@ -101,13 +102,13 @@ const Children = ({ task }) =>
 
 function Outcome({ task }) {
   if (task.state === "completed") {
-    return html`<${Card} title="Result" id="result"><div class="body"><${Value} value=${task.result} /></div><//>`;
+    return html`<${Card} title="Result" id="result"><div class="body"><${Value} text=${task.result} /></div><//>`;
   }
-  const last = task.timeline.findLast((line) => line.traceback);
+  const traceback = task.timeline.findLast((line) => line.kind === "ended")?.traceback;
   return task.error && html`<${Card} title="Error" id="error">
     <div class="body">
       <p class="error">${task.error}</p>
-      ${last && html`<${Value} value=${last.traceback} />`}
+      ${traceback && html`<${Value} text=${traceback} />`}
     </div>
   <//>`;
 }
@@ -145,7 +146,7 @@ function Details({ task, query }) {
     ${task.questions.map((each) => html`<${Question} key=${each.name} task=${task} question=${each} />`)}
     ${task.unresolved.map((step) => html`<${Unresolved} key=${step} task=${task} step=${step} />`)}
     <div class="halves">
-      <${Card} title="Arguments" id="arguments"><div class="body"><${Value} value=${task.arguments} /></div><//>
+      <${Card} title="Arguments" id="arguments"><div class="body"><${Value} text=${task.arguments} /></div><//>
       <${Outcome} task=${task} />
     </div>
     <${Card} title="History" id="history" aside=${tabs}>

@@ -34,7 +34,7 @@ function rowsOf(spans) {
         ["Span", html`<code>${span.span_id}</code>`],
         ...Object.entries(span.attributes).map(([key, value]) => [key, typeof value === "string" ? value : json(value)]),
       ]} />
-      ${span.error && html`<${Value} value=${span.error} />`}`,
+      ${span.error && html`<${Value} text=${span.error} />`}`,
   }));
 }
 
@@ -58,8 +58,16 @@ export const Trace = ({ query }) =>
   html`<${Heading} title="Trace" above=${{ href: link("traces"), text: "Traces" }} />
     <${Card} id="trace"><${TraceTree} id=${query.id} /><//>`;
 
+/** A node that gives up a task ends its span without a state, and the task is still open. */
+function outcomeOf({ name, error, attributes }) {
+  if (attributes["gossamer.task.state"]) return attributes["gossamer.task.state"];
+  if (error) return "failed";
+  if ("gossamer.open" in attributes || /^(task|retry) /.test(name)) return "open";
+  return "gossamer.cancelled" in attributes ? "canceled" : "ok";
+}
+
 const COLUMNS = [
-  ["Outcome", (each) => html`<${Badge} state=${each.error ? "failed" : "ok"} />`, "tight"],
+  ["Outcome", (each) => html`<${Badge} state=${outcomeOf(each)} />`, "tight"],
   ["First span", (each) => html`<a href=${link("trace", { id: each.trace_id })}>${each.name}</a>`],
   ["Error", (each) => html`<span class="error">${each.error}</span>`, "wide rest"],
   ["Node", (each) => each.node, "wide"],

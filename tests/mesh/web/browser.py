@@ -106,6 +106,15 @@ class Tab:
         await self.focus(selector, text)
         await self.press("Enter")
 
+    async def click(self, selector: str, text: str = "", *, count: int = 1) -> None:
+        """With the mouse. A ``count`` of 2 is the second click of a double click."""
+        await self.focus(selector, text)
+        place = await self.evaluate(
+            "(({x, y}) => ({x: x + 9, y: y + 9}))(document.activeElement.getBoundingClientRect())"
+        )
+        for kind in ("mousePressed", "mouseReleased"):
+            await self.send("Input.dispatchMouseEvent", type=kind, button="left", clickCount=count, **place)
+
     async def resize(self, width: int) -> None:
         await self.send(
             "Emulation.setDeviceMetricsOverride", width=width, height=200, deviceScaleFactor=1, mobile=False

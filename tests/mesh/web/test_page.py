@@ -1,9 +1,10 @@
-"""The page in Chromium, with real nodes. Every test uses the keyboard alone."""
+"""The page in Chromium, with real nodes. Tests use the keyboard alone, unless the mouse is their subject."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, Literal
@@ -147,6 +148,55 @@ async def test_a_task_is_submitted_and_steered(tab: Tab, tmp_path: Path) -> None
         assert {*runs} == {7}
 
 
+REFRESH = "document.dispatchEvent(new Event('visibilitychange'))"
+
+
+async def test_a_double_click_counts_once_and_a_closed_question_says_so(tab: Tab, tmp_path: Path) -> None:
+    agent = Agent("desk")
+
+    @agent.task("review")
+    async def review(ctx: TaskContext) -> None:
+        with suppress(KeyError):
+            await ctx.options(retries=0).step("look", {}.__getitem__, "handled")
+        await ctx.ask("Good?", returns=str)
+
+    async with served(tmp_path, [agent], write=True) as page:
+        await tab.open(page.url + "#/offer?agent=desk&kind=task&name=review")
+        for count in (1, 2):
+            await tab.click("#try button", "Submit", count=count)
+            await tab.shows("#try", "Submitted")
+        (listed,) = (await page.post("task-list"))[1]["tasks"]
+        task = page.nodes[0].task(listed["id"])
+        await anext(each async for each in task.events() if each.question)
+        await tab.use(".side a", "Traces")
+        await tab.shows("#traces .badge", "open")
+
+        await tab.use(".side a", "Inbox")
+        await tab.focus(".question textarea")
+        await tab.type("half a")
+        await task.cancel()
+        await anext(each async for each in task.events() if each.state == "canceled")
+        await tab.evaluate(REFRESH)
+        await tab.shows(".question", "no longer open")
+        await tab.use(".question a")
+        await tab.shows("#error", "canceled")
+        await tab.counts("#error pre", 0)
+        await tab.use(".side a", "Traces")
+        await tab.shows("#traces .badge", "canceled")
+
+
+async def test_a_node_that_does_not_answer_is_not_live(tab: Tab, tmp_path: Path) -> None:
+    async with served(tmp_path) as page:
+        await tab.open(page.url + "#/state")
+        await tab.shows(".pulse", "Live")
+        await tab.evaluate("window.real = AbortSignal.timeout; AbortSignal.timeout = () => AbortSignal.abort()")
+        await tab.evaluate(REFRESH)
+        await tab.shows(".pulse", "Not connected")
+        await tab.shows("main .notice", "has not answered for 8 s")
+        await tab.evaluate(f"AbortSignal.timeout = real; {REFRESH}")
+        await tab.shows(".pulse", "Live")
+
+
 async def test_markup_stays_text_in_every_view_which_fits_a_phone(tab: Tab, tmp_path: Path) -> None:
     agent = Agent(marked("agent"))
 
@@ -209,6 +259,9 @@ async def test_a_token_opens_a_page_that_is_read_only_and_silent_while_hidden(ta
             await tab.press("Enter")
             await tab.shows(selector, text)
         await tab.shows(".heading button:disabled", "Pause")
+        await tab.resize(360)
+        await tab.until("document.querySelector('.brand b').getClientRects().length === 1")
+        await tab.until("document.documentElement.scrollWidth <= innerWidth")
 
         requests_when = """hidden => {
             let sent = 0, real = fetch;

@@ -161,7 +161,20 @@ async def test_an_endless_stream_is_cut(tmp_path: Path, monkeypatch: pytest.Monk
     async with served(tmp_path, [agent], write=True) as page:
         for count, is_cut in ((3, False), (10**12, True)):
             found = await page.post("call-stream", {"capability": "ones", "arguments": {"count": count}})
-            assert found == (200, {"items": [1, 1, 1], "is_cut": is_cut})
+            assert found == (200, {"items": "[1, 1, 1]", "count": 3, "is_cut": is_cut, "error": None})
+
+
+async def test_a_stream_that_fails_keeps_its_items(tmp_path: Path) -> None:
+    agent = Agent("source")
+
+    @agent.capability("half")
+    async def half() -> AsyncIterator[float]:
+        yield 1.0
+        raise ValueError("broken")
+
+    async with served(tmp_path, [agent], write=True) as page:
+        _, found = await page.post("call-stream", {"capability": "half"})
+        assert found["items"] == "[1.0]" and "broken" in found["error"]["message"]
 
 
 async def test_a_large_space_is_measured_only_on_request(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -173,6 +186,6 @@ async def test_a_large_space_is_measured_only_on_request(tmp_path: Path, monkeyp
         found = (await page.post("space-content", {"space": "main", "limit": 2}))[1]
         assert found["rows"] == [{"key": "a"}, {"key": "b"}] and found["has_more"]
         found = (await page.post("space-content", {"space": "main", "measure": True}))[1]
-        assert [each.get("value") for each in found["rows"]] == [1, None, 2] and found["bytes"] > 200_000
+        assert [each.get("value") for each in found["rows"]] == ["1", None, "2"] and found["bytes"] > 200_000
         found = (await page.post("space-value", {"space": "main", "key": "b"}))[1]
-        assert found["is_cut"] and len(found["value"]) <= control.VALUE_CHARS
+        assert found["is_cut"] and len(found["value"]) <= control.VALUE_CHARS + 2

@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mesh.web.excerpts import excerpt
-from mesh.web.json_values import dumps, loads
+from mesh.web.json_values import as_line, as_text, dumps
+from mesh.web.typed_values import loads
 
 floats = st.floats(allow_nan=False, allow_infinity=False)
 values = st.recursive(
@@ -32,6 +34,46 @@ def through_javascript(text: str) -> str:
 @given(values)
 def test_a_value_returns_unchanged(value: Any) -> None:
     assert loads(through_javascript(dumps(value))) == value
+
+
+@settings(max_examples=30)
+@given(values)
+def test_the_text_of_a_value_is_json_that_has_the_same_value(value: Any) -> None:
+    for text in (as_line(value), as_text([value])[1:-1]):
+        assert repr(loads(text)) == repr(value)
+
+
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [
+        ({1: 0, "1": 0, (1, 2): 0}, '{1: 0, "1": 0, [1, 2]: 0}'),
+        ({"10": 1.0, "2": 1}, '{"10": 1.0, "2": 1}'),
+        ({"$int": "5"}, '{"$int": "5"}'),
+        ("42", '"42"'),
+        ("[\n]", '"""\n[\n]\n"""'),
+    ],
+)
+def test_values_that_javascript_confuses_are_shown_as_they_are(value: Any, text: str) -> None:
+    assert as_text(value) == text
+
+
+DECIMAL = {"anyOf": [{"type": "number"}, {"type": "string", "format": "decimal"}]}
+
+
+@pytest.mark.parametrize(
+    ("schema", "typed", "value"),
+    [
+        (DECIMAL, "19.90 ", "19.90"),
+        ({"type": "array", "items": DECIMAL}, "[0.00000010, 2]", ["0.00000010", 2]),
+        ({"type": "object", "properties": {"a": DECIMAL}}, '{"a": 1.10, "b": 1.10}', {"a": "1.10", "b": 1.1}),
+        ({"anyOf": [{"type": "number"}, {"type": "string"}]}, "1.10", 1.1),
+        ({"type": "object", "propertyNames": {"type": "integer"}}, '{"1": "2"}', {1: "2"}),
+        (None, '{"1": 1.0}', {"1": 1.0}),
+        ({"properties": 5}, '{"a": 1.5}', {"a": 1.5}),
+    ],
+)
+def test_what_was_typed_is_read_by_its_schema(schema: Any, typed: str, value: Any) -> None:
+    assert repr(loads(json.dumps({"$form": {"$json": typed}, "$schema": json.dumps(schema)}))) == repr(value)
 
 
 def test_what_json_lacks_is_shown() -> None:
