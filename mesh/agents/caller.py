@@ -295,8 +295,6 @@ class Caller:
         if isinstance(failed, msgspec.ValidationError):
             raise HandlerFailed(offer[0], offer[2].name, f"its answer cannot be read: {failed}") from None
         assert isinstance(failed, MeshError)
-        if isinstance(failed, NoHandler) and failed.instead:
-            failed = NoHandler(failed.node, offer[2].name, f"stream={failed.instead == 'node.stream'}")
         tries.failed = failed
         if isinstance(failed, SAFE):
             return

@@ -273,7 +273,8 @@ class NoHandler(MeshError):
     def __init__(self, node: NodeId, request: str, instead: str = "") -> None:
         is_message = request == ON_MESSAGE
         super().__init__(
-            f"{request!r} at {node.short} has to be called with {instead}. The handler did not run"
+            f"{request!r} at {node.short} has to be called with {instead}, or by node.call with "
+            f"stream={instead == 'node.stream'}. The handler did not run"
             if instead
             else f"{node.short} has no handler for {'messages' if is_message else repr(request)}. "
             f"Register one there with @node.{'on_message' if is_message else f'on({request!r})'}"
