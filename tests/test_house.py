@@ -63,6 +63,8 @@ DOORS = (
     "mesh/core/reserved_loop.py",  # for threads of the program, which the simulator does not have
     "mesh/client.py", "mesh/remote/background.py",  # the same
     "mesh/cli/stopping.py",  # the time between two signals, also while the loop is blocked
+    "mesh/cli/logs.py", "mesh/cli/json_logs.py",  # which thread of the program prints, or has crashed
+    "mesh/cli/output_thread.py",  # how long a real reader is waited for
     "mesh/cli/times.py",  # what `--since 1d` means now
     "mesh/gateway/http/tls.py",  # whether a certificate has expired
     "mesh/gateway/http/token_file.py",  # how long ago a real file has changed

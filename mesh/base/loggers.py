@@ -7,6 +7,8 @@ from contextlib import suppress
 
 from mesh.base.escaping import escape_lines
 
+FIELDS = "gossamer_fields"  # the attribute of a record with further fields for a line of JSON
+
 
 def escaping_logger(name: str) -> logging.Logger:
     """The logger of that name. Its records reach the program's handlers with control characters escaped."""

@@ -28,7 +28,9 @@ def run(arguments: list[str] | None = None) -> int:
     except KeyboardInterrupt:
         return INTERRUPTED  # commands that normally end by Ctrl-C (up, watch) catch it and return 0
     except (BrokenPipeError, SystemExit) as ended:
-        if isinstance(ended, SystemExit) and sys.stdout is stdout:
+        from mesh.cli.logs import json_streams
+
+        if isinstance(ended, SystemExit) and sys.stdout in (stdout, *(json_streams() or ())):
             raise
         _discard_output()  # the reader (head, less) closed the pipe; click then replaces stdout, and exits with 1
         return OK

@@ -6,14 +6,20 @@ and stops at 1,000 fields. So values of the application go into one string.
 
 from __future__ import annotations
 
+import asyncio
 import io
 import json
 import logging
+import math
+import os
+import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from contextvars import Context
 from datetime import UTC, datetime
-from typing import Any, TextIO
+from typing import Any, TextIO, TypeAlias
 
+from mesh.base.loggers import FIELDS
 from mesh.messaging.content.received import at_work, handling
 from mesh.messaging.content.spans import ACTIVE, current_parent
 from mesh.protocol.facts import Fact
@@ -21,8 +27,13 @@ from mesh.protocol.facts import Fact
 ECS_VERSION = "8.11.0"
 BEGINNING = '{"@timestamp":'
 TEXT_CHARS_MAX = 30_000  # of a field; a longer text loses its middle
-OWN = "gossamer_fields"  # the attribute of a record with further fields of ours
-USUAL = frozenset({*vars(logging.makeLogRecord({})), "message", "asctime", "color_message", OWN})
+BEGUN_MAX = 200  # lines without an end; beyond that the oldest is written as it is
+DEPTH_MAX = 30  # of data that is no JSON as it is; deeper parts are left out
+USUAL = frozenset({*vars(logging.makeLogRecord({})), "message", "asctime", "color_message", FIELDS})
+
+Printer: TypeAlias = "asyncio.Task[Any] | threading.Thread"
+
+_encode = json.JSONEncoder(default=str, ensure_ascii=False, allow_nan=False).encode
 
 
 class EcsFormatter(logging.Formatter):
@@ -33,7 +44,7 @@ class EcsFormatter(logging.Formatter):
         self.node: dict[str, str] = {}
 
     def format(self, record: logging.LogRecord) -> str:
-        fields = {
+        fields: dict[str, Any] = {
             "@timestamp": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")[:-6] + "Z",
             "log.level": record.levelname.lower(),
             "message": _message(record),
@@ -43,21 +54,31 @@ class EcsFormatter(logging.Formatter):
             "service.type": "gossamer",
             **self.node,
             **_trace_fields(),
-            **getattr(record, OWN, {}),
+            **getattr(record, FIELDS, {}),
         }
+        if stack := fields.get("error.stack_trace"):  # a line about a task ends with it, for those who read text
+            fields["message"] = fields["message"].removesuffix(f"\n{stack}")
         if record.exc_info and (error := record.exc_info[1]) is not None:
             fields["error.type"], fields["error.message"] = type(error).__name__, _text(str, error)
             fields["error.stack_trace"] = record.exc_text or self.formatException(record.exc_info)
         elif record.stack_info:
             fields["error.stack_trace"] = record.stack_info
         if extra := {name: value for name, value in vars(record).items() if name not in USUAL}:
-            fields["gossamer.data"] = _text(_as_json, extra)
+            fields["gossamer.data"] = _data(extra)
         return json.dumps({name: _cut(each) if isinstance(each, str) else each for name, each in fields.items()})
 
-    def line(self, logger: str, level: int, text: str, own: Mapping[str, Any] | None = None) -> str:
+    def line(
+        self,
+        logger: str,
+        level: int,
+        text: str,
+        own: Mapping[str, Any] | None = None,
+        error: BaseException | None = None,
+    ) -> str:
         """A line for text that did not come through ``logging``."""
-        record = logging.LogRecord(logger, level, "", 0, text, None, None)
-        setattr(record, OWN, own or {})
+        raised = None if error is None else (type(error), error, error.__traceback__)
+        record = logging.LogRecord(logger, level, "", 0, text, None, raised)
+        setattr(record, FIELDS, own or {})
         return self.format(record) + "\n"
 
     def event_line(self, fields: Mapping[str, Any], text: str | None) -> str:
@@ -69,41 +90,63 @@ class EcsFormatter(logging.Formatter):
         level = next((each.level for each in _kinds(Fact) if each.name == action), "info")
         if action in ("refused", "dropped") or (action == "member" and data["state"] in ("suspect", "down")):
             level = "warning"
-        own = {"event.action": action, "gossamer.data": _text(_as_json, data)}
+        own = {"event.action": action, "gossamer.data": _data(data)}
         return self.line("gossamer.events", logging.getLevelNamesMapping()[level.upper()], text or action, own)
 
 
 class JsonStream(io.TextIOBase):
-    """Replaces ``sys.stdout`` or ``sys.stderr``, and makes an object of each line that is printed.
+    """Replaces ``sys.stdout`` or ``sys.stderr``, and makes an object of each line that a task or thread prints.
 
     ``put`` writes finished lines. A running node replaces it, so that a slow reader cannot block the node.
     """
 
     def __init__(self, stream: TextIO, name: str, level: int, formatter: EcsFormatter) -> None:
-        self.stream, self._name, self._level, self.formatter = stream, name, level, formatter
+        self.stream, self._name, self.level, self.formatter = stream, name, level, formatter
         self.put: Callable[[str], None] = self.put_now
-        self._begun = ""  # of a line without its end
-        self._lock = logging.Handler()  # for its lock, which is safe across ``fork``
+        self._begun: dict[Printer, str] = {}  # lines without their end
+        self._is_forked = False
+        os.register_at_fork(after_in_child=self._on_fork)
+
+    def _on_fork(self) -> None:
+        self._begun, self._is_forked = {}, True
 
     def put_now(self, lines: str) -> None:
         self.stream.write(lines)
         self.stream.flush()
 
     def write(self, text: str) -> int:
-        self._lock.acquire()
-        try:
-            whole, _, self._begun = (self._begun + text).rpartition("\n")
-            if len(self._begun) > TEXT_CHARS_MAX:
-                whole, self._begun = f"{whole}\n{self._begun}".lstrip("\n"), ""
-        finally:
-            self._lock.release()
-        if whole.strip():
-            self.put(whole + "\n" if _is_ecs(whole) else self.formatter.line(self._name, self._level, whole))
+        if text.endswith("\n") and _is_ecs(text[:-1]):
+            self.put(text)
+            return len(text)
+        printer = _printer()
+        whole, _, rest = (self._begun.pop(printer, "") + text).rpartition("\n")
+        if len(rest) > TEXT_CHARS_MAX:
+            whole, rest = f"{whole}\n{rest}".lstrip("\n"), ""
+        for at, each in enumerate(others := [*self._begun]):
+            if len(others) - at >= BEGUN_MAX or (
+                not each.is_alive() if isinstance(each, threading.Thread) else each.done()
+            ):
+                self._end_line(each)
+        if rest:
+            self._begun[printer] = rest
+        self._print(whole)
         return len(text)
 
     def finish(self) -> None:
-        """Write a last line that has no end."""
-        self.write("\n")
+        """Write the last lines that have no end."""
+        for each in [*self._begun]:
+            self._end_line(each)
+
+    def _end_line(self, printer: Printer) -> None:
+        Context().run(self._print, self._begun.pop(printer, ""))  # not under the trace of the code that runs now
+
+    def _print(self, text: str) -> None:
+        if text.strip():
+            self.put(text + "\n" if _is_ecs(text) else self.formatter.line(self._name, self.level, text))
+
+    def flush(self) -> None:
+        if self._is_forked:  # a worker process flushes, and then ends without any clean-up
+            self.finish()
 
     def writable(self) -> bool:
         return True
@@ -117,6 +160,13 @@ class JsonStream(io.TextIOBase):
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.stream, name)  # such as ``buffer`` and ``reconfigure``
+
+
+def _printer() -> Printer:
+    with suppress(RuntimeError):  # this thread has no loop
+        if (task := asyncio.current_task()) is not None:
+            return task
+    return threading.current_thread()
 
 
 def _trace_fields() -> dict[str, str]:
@@ -152,11 +202,33 @@ def _message(record: logging.LogRecord) -> str:
         return f"{_text(str, record.msg)} {_text(repr, record.args)}"
 
 
-def _as_json(value: Any) -> str:
+def _data(values: dict[str, Any]) -> str:
+    """A JSON object that fits a field. In one that is too long, the long values become texts without their middle."""
     try:
-        return json.dumps(value, default=str, ensure_ascii=False)
-    except (TypeError, ValueError):  # a key that is no text, or a circle
-        return repr(value)
+        text = _encode(values)
+    except Exception:  # noqa: BLE001 - methods of the application raise anything
+        text = _encode(values := _plain(values, ()))
+    if len(text) <= TEXT_CHARS_MAX:
+        return text
+    share = TEXT_CHARS_MAX // 3 // len(values)  # escaping a text of JSON again may double it
+    parts = {name: _encode(each) for name, each in values.items()}
+    shorter = _encode({name: values[name] if len(each) <= share else _cut(each, share) for name, each in parts.items()})
+    return shorter if len(shorter) <= TEXT_CHARS_MAX else _encode({"…": _cut(text, TEXT_CHARS_MAX // 3)})
+
+
+def _plain(value: Any, above: tuple[int, ...]) -> Any:
+    """``value`` with text for all that JSON lacks. ``above`` has the ids of its containers."""
+    with suppress(Exception):  # as above
+        if isinstance(value, dict | list | tuple):
+            if id(value) in above or len(above) >= DEPTH_MAX:
+                return "…"
+            above = (*above, id(value))
+            if isinstance(value, dict):
+                return {_text(str, key): _plain(each, above) for key, each in value.items()}
+            return [_plain(each, above) for each in value]
+        if value is None or isinstance(value, str) or (isinstance(value, int | float) and math.isfinite(value)):
+            return value
+    return _text(str, value)
 
 
 def _text(convert: Callable[[Any], str], value: Any) -> str:
@@ -166,9 +238,9 @@ def _text(convert: Callable[[Any], str], value: Any) -> str:
         return f"<unprintable {type(value).__name__}>"
 
 
-def _cut(text: str) -> str:
+def _cut(text: str, chars_max: int = TEXT_CHARS_MAX) -> str:
     """Also without lone surrogates, which are no valid Unicode."""
-    if (more := len(text) - TEXT_CHARS_MAX) > 0:
-        half = TEXT_CHARS_MAX // 2
-        text = f"{text[:half]} … ({more} characters left out) … {text[-half:]}"
+    if (more := len(text) - chars_max) > 0:
+        half = chars_max // 2
+        text = f"{text[:half]} … ({more} characters left out) … {text[len(text) - half :]}"
     return text.encode(errors="backslashreplace").decode()

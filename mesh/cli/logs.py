@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import atexit
 import logging
 import sys
+import threading
+from collections.abc import Iterator
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -21,9 +24,13 @@ class _StandardError(logging.Handler):
     """Writes to the current ``sys.stderr``, which a running node replaces so that a slow reader cannot block it."""
 
     def emit(self, record: logging.LogRecord) -> None:
+        has_own_setup = any(not isinstance(each, logging.NullHandler) for each in logging.root.handlers)
+        if has_own_setup and self in _handlers(record.name):
+            return
         try:
-            sys.stderr.write(escape_lines(self.format(record)) + "\n")
-            sys.stderr.flush()
+            if not any(_printing(record.name)):
+                sys.stderr.write(escape_lines(self.format(record)) + "\n")
+                sys.stderr.flush()
         except Exception:  # noqa: BLE001 - as in every handler: a log line never fails its caller
             self.handleError(record)
 
@@ -38,7 +45,8 @@ class _Json(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
-            self.streams[1].put(self.format(record) + "\n")
+            if not any(_printing(record.name)):
+                self.streams[1].put(self.format(record) + "\n")
         except Exception:  # noqa: BLE001 - as above
             self.handleError(record)
 
@@ -48,46 +56,89 @@ def json_streams() -> tuple[JsonStream, JsonStream] | None:
     return logging.lastResort.streams if isinstance(logging.lastResort, _Json) else None
 
 
+def _handlers(name: str) -> Iterator[logging.Handler]:
+    """The handlers that get the records of a logger."""
+    logger: Any = logging.root.manager.loggerDict.get(name, logging.root)
+    while isinstance(logger, logging.Logger):
+        yield from logger.handlers
+        logger = logger.propagate and logger.parent
+
+
+def _printing(name: str) -> Iterator[logging.StreamHandler[Any]]:
+    """Those that write to standard output or standard error."""
+    standard = sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__
+    for each in _handlers(name):
+        if isinstance(each, logging.StreamHandler) and each.stream is not None and each.stream in standard:
+            yield each
+
+
+def _install(handler: logging.Handler) -> None:
+    """Put it above the root logger. There it gets all records, and ``basicConfig`` still finds no handler."""
+    logging.root.parent = logging.Logger("gossamer command")
+    logging.root.parent.addHandler(handler)
+    logging.lastResort = handler  # for loggers that do not propagate
+
+
 def _show_as_json() -> None:
-    """From now on all output of the process is JSON, also that of the handlers which the program has set up."""
+    """From now on all output of the process is JSON."""
     from mesh.cli.json_logs import EcsFormatter, JsonStream
 
-    if (streams := json_streams()) is None:
-        formatter = EcsFormatter()
-        streams = (
-            JsonStream(sys.stdout, "stdout", logging.INFO, formatter),
-            JsonStream(sys.stderr, "stderr", logging.WARNING, formatter),
-        )
-        sys.stdout, sys.stderr = streams
-        logging.lastResort = _Json(*streams)
-        click.get_current_context().call_on_close(partial(_finish, *streams))
-    root = logging.getLogger()
-    if root.handlers and not any(isinstance(each, _Json) for each in root.handlers):
-        printing = [each for each in root.handlers if getattr(each, "stream", None) in streams]
-        root.addHandler(handler := _Json(*streams))
-        handler.setLevel(min((each.level for each in printing), default=logging.NOTSET))
-        for each in printing:
-            handler.filters += each.filters  # they may hide secrets
-            root.removeHandler(each)
+    formatter = EcsFormatter()
+    stdout = JsonStream(sys.stdout, "stdout", logging.INFO, formatter)
+    stderr = JsonStream(sys.stderr, "stderr", logging.WARNING, formatter)
+    sys.stdout, sys.stderr = stdout, stderr
+    _install(_Json(stdout, stderr))
+    _report_crashes(stderr)
+    atexit.register(stdout.finish)
+    atexit.register(stderr.finish)
+    click.get_current_context().call_on_close(partial(_on_end, stderr))
+    make_record = logging.getLogRecordFactory()
+
+    def convert_handlers(name: str, *others: Any, **named: Any) -> logging.LogRecord:
+        """This runs before each record, since a program may add a handler at any time: ``logging.info`` does."""
+        for each in _printing(name):
+            each.setFormatter(formatter)
+            if not isinstance(each.stream, JsonStream):
+                each.setStream(stdout if each.stream is stdout.stream else stderr)
+        return make_record(name, *others, **named)
+
+    logging.setLogRecordFactory(convert_handlers)
 
 
-def _finish(stdout: JsonStream, stderr: JsonStream) -> None:
-    """Standard error stays JSON, for the error with which the command may end."""
-    stdout.finish()
-    stderr.finish()
-    sys.stdout = stdout.stream
+def _report_crashes(stderr: JsonStream) -> None:
+    """Make one object of each exception that Python itself would print. Hooks of other libraries stay."""
+
+    def report(level: int, text: str, error: BaseException | None) -> None:
+        stderr.put(stderr.formatter.line("stderr", level, text, error=error))
+
+    def in_thread(crash: Any) -> None:
+        if crash.exc_type is not SystemExit:
+            report(logging.ERROR, f"the thread {threading.current_thread().name!r} has crashed", crash.exc_value)
+
+    if sys.excepthook is sys.__excepthook__:
+        sys.excepthook = lambda _, error, __: report(logging.CRITICAL, "the process has crashed", error)
+    if threading.excepthook is threading.__excepthook__:
+        threading.excepthook = in_thread
+    if sys.unraisablehook is sys.__unraisablehook__:
+        sys.unraisablehook = lambda it: report(logging.ERROR, it.err_msg or "an exception was ignored", it.exc_value)
+
+
+def _on_end(stderr: JsonStream) -> None:
+    """What a command prints after it has failed is its error."""
+    if isinstance(sys.exception(), Exception | SystemExit):
+        stderr.level = logging.ERROR
 
 
 def show_logs(level: str | None, log_format: str = "text") -> None:
     """Print log lines from ``level`` on. None leaves the level to the program, whose default is "warning".
 
-    The handler is Python's last resort. So as text, a program that sets up handlers of its own keeps its format, and no
-    line is printed twice. For JSON, call this again when the program has been imported.
+    A line that a handler of the program prints is not printed again. As text, a program that gives the root logger a
+    handler decides by itself what is printed.
     """
-    if log_format == "json":
-        _show_as_json()
-    else:
-        logging.lastResort = handler = _StandardError()
+    if log_format != "json":
+        _install(handler := _StandardError())
         handler.setFormatter(logging.Formatter(FORMAT, "%Y-%m-%d %H:%M:%S"))
+    elif json_streams() is None:
+        _show_as_json()
     if level is not None:
         logging.getLogger().setLevel(level.upper())

@@ -120,7 +120,7 @@ class EventLines:
         if self._streams is None:
             sys.stderr = Errors(self._stderr, self._errors)
         else:
-            self._streams[0].put, self._streams[1].put = self._out.put, self._errors.put
+            self._streams[0].put, self._streams[1].put = self._out.put_and_wait, self._errors.put_and_wait
 
     def _dropped(self, count: int) -> str:
         if self._streams is not None and not self.json:

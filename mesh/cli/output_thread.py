@@ -6,6 +6,7 @@ import io
 import os
 import queue
 import select
+import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -16,6 +17,8 @@ from mesh.transport.system import aside
 
 BACKLOG_BYTES_MAX = 1 << 20  # of lines that wait for a slow reader
 FLUSH_S = 1.0  # how long the exit waits for the remaining output
+WAIT_S = 0.25  # the longest wait for one line; a guess, above the time for which a busy machine holds up a thread
+WAIT_SHARE = 0.05  # of the time, for all such waits together
 
 
 Lines = tuple[bytes, int]  # the data, and how many lines are lost if it cannot be written
@@ -45,7 +48,8 @@ class Writer:
     """Writes to the open file of ``stream``, in order, on a daemon thread; ``put`` never waits.
 
     Lines beyond ``BACKLOG_BYTES_MAX`` are dropped, and so are those whose write fails (a full disk, a closed terminal).
-    They are replaced by ``note(count)``, a line that reports how many are missing.
+    They are replaced by ``note(count)``, a line that reports how many are missing. A forked child has neither
+    the thread nor a node, so it writes by itself.
     """
 
     def __init__(self, stream: TextIO, note: Callable[[int], str]) -> None:
@@ -54,16 +58,35 @@ class Writer:
         self._missing = 0
         self._is_over = False
         self._is_torn = False  # the last line was written in part: the next begins with a line end
+        self._pid = os.getpid()
+        self._credit_s, self._credited_at = WAIT_S, time.monotonic()
+        self._is_behind = False  # the last wait was in vain
         self._wait = aside(self._run)
 
     def put(self, text: str) -> None:
         """Queue ``text``, which normally consists of whole lines. Characters that the encoding lacks are escaped."""
+        if os.getpid() != self._pid:
+            self._write(self._encoded(text))
+            return
         missing = self._take_missing()
         data = self._encoded(self._note(missing) + text if missing else text)
         try:
             self._waiting.put_nowait((data, missing + 1))
         except queue.Full:
             self._miss(missing + 1)
+
+    def put_and_wait(self, text: str) -> None:
+        """Also wait until it is written, so that a crash cannot lose it: within ``WAIT_S`` and ``WAIT_SHARE``."""
+        is_stalled = self._is_behind and self._waiting.unfinished_tasks > 0
+        self.put(text)
+        if is_stalled or self._is_over or os.getpid() != self._pid:
+            return
+        with (written := self._waiting.all_tasks_done):
+            began = time.monotonic()
+            credit_s = min(WAIT_S, self._credit_s + (began - self._credited_at) * WAIT_SHARE)
+            self._is_behind = not written.wait_for(lambda: not self._waiting.unfinished_tasks, credit_s)
+            self._credited_at = time.monotonic()
+            self._credit_s = credit_s - (self._credited_at - began)
 
     def close(self, within_s: float = FLUSH_S) -> None:
         """Wait until all is written, but no longer than ``within_s``. The file stays open: it is not ours."""
@@ -92,6 +115,7 @@ class Writer:
                 self._miss(lines)
             elif self._waiting.empty() and (count := self._take_missing()) and not self._write_note(count):
                 self._miss(count)
+            self._waiting.task_done()
 
     def _write_note(self, count: int) -> bool:
         return self._write(self._encoded(self._note(count)))
@@ -123,7 +147,7 @@ class Errors(io.TextIOBase):
         self._stream, self._writer = stream, writer
 
     def write(self, text: str) -> int:
-        self._writer.put(escape_lines(text))
+        self._writer.put_and_wait(escape_lines(text))
         return len(text)
 
     def writable(self) -> bool:

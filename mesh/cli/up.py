@@ -10,7 +10,6 @@ import logging
 import os
 import socket
 import sys
-import traceback
 from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -339,7 +338,7 @@ def _report_exit(lines: EventLines, failure: Exception | None, left: list[str]) 
     if isinstance(failure, ControlError):
         complain(failure.text, failure.remedy)
     elif failure is not None:
-        traceback.print_exception(failure)
+        sys.excepthook(type(failure), failure, failure.__traceback__)
     names = ", ".join(left[:LEFT_NAMED_MAX]) or "a function"
     more = f" and {len(left) - LEFT_NAMED_MAX} more" if len(left) > LEFT_NAMED_MAX else ""
     complain(

@@ -90,6 +90,19 @@ def test_the_end_waits_for_a_reader_for_a_moment_only(monkeypatch: pytest.Monkey
     assert len(next(pipe.lines())) == BACKLOG_BYTES_MAX  # which shows that it was still writing
 
 
+def test_a_line_waits_for_a_reader_that_has_stopped_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    pipe = Reader("pipe", monkeypatch)
+    monkeypatch.setattr("mesh.cli.output_thread.WAIT_S", 0.0)
+    writer = Writer(pipe.file, str)
+    writer.put_and_wait("x" * (BACKLOG_BYTES_MAX // 2) + "\n")  # more than a pipe takes
+    monkeypatch.setattr("mesh.cli.output_thread.WAIT_S", 1e6)
+    monkeypatch.setattr("mesh.cli.output_thread.WAIT_SHARE", 1e15)
+    writer.put_and_wait("next\n")
+    lines = pipe.lines()
+    assert next(lines).startswith(b"x") and next(lines) == b"next\n"
+    writer.close()
+
+
 def test_what_a_full_disk_refuses_is_counted_and_the_next_line_is_whole(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

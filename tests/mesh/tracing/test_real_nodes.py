@@ -96,7 +96,7 @@ def test_all_output_of_a_node_is_json(nodes: Nodes) -> None:
     own = [each for each in lines if each["log.logger"] == "relay" or each["message"].startswith("printed")]
     assert len(own) == 20 and len({(each["trace.id"], each["service.node.name"]) for each in own}) == 1
     assert [each["error.message"] for each in lines if "error.type" in each] == ["two\nlines"]
-    assert "secret file" in lines[-1]["message"]
+    assert "secret file" in lines[-1]["message"] and lines[-1]["log.level"] == "error"
 
 
 @pytest.mark.soak
