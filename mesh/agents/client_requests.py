@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator
-from contextlib import aclosing, nullcontext
+from contextlib import AbstractContextManager, aclosing, nullcontext
 from dataclasses import replace
 from typing import Any
 
@@ -98,6 +98,13 @@ class BaseCall(ControlRequest, frozen=True):
     selected: dict[str, Any]
     turn: Turn | None
 
+    def span(self, node: CoreNode, trace: str) -> AbstractContextManager[object]:
+        """A span below that of the client, if ``trace`` names one."""
+        parent = Parent.parse(trace) if trace else None
+        return (
+            AgentsExtension.of(node).context.spans.span("client", self.capability, parent) if parent else nullcontext()
+        )
+
 
 class ClientCall(BaseCall, frozen=True, tag="client-call"):
     """Answered with the result, and what became of the conversation."""
@@ -109,8 +116,7 @@ class ClientCall(BaseCall, frozen=True, tag="client-call"):
 
     async def answer(self, node: CoreNode) -> Any:
         agents, conversation = AgentsExtension.of(node), None if self.turn is None else self.turn.conversation()
-        parent = Parent.parse(self.trace) if self.trace else None
-        with agents.context.spans.span("client", self.capability, parent) if parent else nullcontext():
+        with self.span(node, self.trace):
             value = await agents.call(
                 self.capability, self.arguments, timeout=self.timeout, retries=self.retries, key=self.key,
                 conversation=conversation, is_external=True, **self.selected,
@@ -121,14 +127,17 @@ class ClientCall(BaseCall, frozen=True, tag="client-call"):
 class ClientStream(BaseCall, ControlStream, frozen=True, tag="client-stream"):
     """Each item in a list of its own; then None, and what became of the conversation."""
 
+    trace: str = ""  # the client's span
+
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         conversation = None if self.turn is None else self.turn.conversation()
         answers = AgentsExtension.of(node).call(
             self.capability, self.arguments, stream=True, conversation=conversation, is_external=True, **self.selected
         )
-        async with aclosing(answers):
-            async for item in answers:
-                yield [item]
+        with self.span(node, self.trace):
+            async with aclosing(answers):
+                async for item in answers:
+                    yield [item]
         yield None, _outcome(conversation)
 
 

@@ -27,6 +27,7 @@ from mesh.base.errors import AnotherThread, MeshError
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
 from mesh.messaging.content.received import Declined, Request
+from mesh.messaging.content.spans import ACTIVE
 from mesh.transport.identity import NodeId
 
 READY_EVERY_S = 5.0  # how often an agent is asked whether it is ready
@@ -133,6 +134,12 @@ class Runner:
             return f"{function.name!r} has as many calls as it takes"
         return None
 
+    def _invalid(self, wrong: ArgumentsRefused) -> list[Any]:
+        """The answer to wrong arguments. The handler's span fails with them."""
+        if (span := ACTIVE.get()) is not None:
+            span.fail(wrong)
+        return as_body(Answer(INVALID, str(wrong), self.running))
+
     async def _answer(self, function: Function, metrics: CallMetrics, request: Request[Any]) -> list[Any] | Declined:
         if (refusal := await self._refusal(function, request)) is not None:
             metrics.refusals += 1
@@ -144,7 +151,7 @@ class Runner:
             try:
                 ask, call, given = await self._read(function, request)
             except ArgumentsRefused as wrong:
-                return Declined(as_body(Answer(INVALID, str(wrong), self.running)))
+                return Declined(self._invalid(wrong))
             value, is_parts = marked(await threads.call(function.call, (), given, thread_ends.append))
             saved = [plain(call.saved)] if call.is_new else None
             answer = as_body(Answer(OK, value, self.running, saved, is_parts))
@@ -176,7 +183,7 @@ class Runner:
             try:
                 ask, call, given = await self._read(function, request)
             except ArgumentsRefused as wrong:
-                yield as_body(Answer(INVALID, str(wrong), self.running))
+                yield self._invalid(wrong)
                 return
             except NotRun as failed:
                 yield as_body(Answer(FULL, str(failed), self.running))

@@ -41,8 +41,8 @@ def trace(id: str | None, failed: bool, limit: int, data: Path | None, mesh: str
         out.value(answer, "\n".join(tree_lines(answer)))
     if answer["missing"] and not as_json:
         complain(f"no spans from {', '.join(answer['missing'])}: down, slow, or of an older version")
-    if answer.get("incomplete") and not as_json:
-        complain(INCOMPLETE)
+    if (answer.get("incomplete") or failed or answer.get("traces") == []) and not as_json:
+        complain(INCOMPLETE, "for failed tasks see gossamer task list --state failed" if failed else "")
 
 
 def _row(span: dict[str, Any]) -> dict[str, Any]:

@@ -19,7 +19,7 @@ from mesh.core.node_metrics import declare_metrics, declare_queues
 from mesh.core.runtime import Runtime
 from mesh.messaging.calls.hooks import OWN
 from mesh.messaging.content.handler import RequestHandler
-from mesh.messaging.content.spans import Spans
+from mesh.messaging.content.spans import Spans, outside_spans
 from mesh.protocol.effects import Announce
 from mesh.protocol.facts import Fact
 from mesh.protocol.members import MemberState
@@ -130,7 +130,7 @@ class Context:
         declare_metrics(self.metrics, runtime)
         declare_queues(self.metrics, runtime, config)
         self.id = runtime.identity.id
-        self.spawn: Spawn = runtime.env.spawn
+        self.spawn: Spawn = outside_spans()(runtime.env.spawn)
         self.began = self.clock()
         self.joins = joins
         self._alone_at = self.began + (JOIN_S if joins else DISCOVERY_S if discovers or remembers else 0.0)

@@ -26,7 +26,7 @@ from mesh.core.membership import Membership
 from mesh.core.messenger import Messenger
 from mesh.core.runtime import Runtime
 from mesh.messaging.content.received import Message, at_work, handling
-from mesh.messaging.content.spans import Spans
+from mesh.messaging.content.spans import Spans, outside_spans
 from mesh.state.disk.memory import open_storage
 from mesh.state.replica.secret_change import META, belong, name_of
 from mesh.transport.address import ALL_INTERFACES, is_loopback, read_address, read_addresses
@@ -140,7 +140,8 @@ class CoreNode(SharedState, Messenger, Membership):
             async with self._starting as called_off, contextlib.AsyncExitStack() as opened:
                 if env is not self._given_env:
                     opened.push_async_callback(env.close)
-                await self._start(env, opened)
+                with outside_spans():
+                    await self._start(env, opened)
                 self._opened = opened.pop_all()
         except TimeoutError:
             if called_off.expired():

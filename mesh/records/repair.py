@@ -305,7 +305,10 @@ class Repair:
             await asyncio.sleep(SETTLE_S + left * 1e-4)
         last = sum(self._members.me in row.header.config.members for row in self._store.open.values())
         if last and not self._members.usable and not self._context.peers[self._context.id].has_disk:
-            log.warning("this node has no disk, and no member stays: its open tasks (%d) are lost; use `data=`", last)
+            log.warning(
+                "this node has no disk, and no member stays: its open and failed tasks (%d) are lost; use `data=`",
+                last,
+            )
         self._keeper.is_leaving = True
         with suppress(StorageFault):
             await self._store.buffer.written()

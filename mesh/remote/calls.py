@@ -114,7 +114,9 @@ async def _stream(
     attempt = Attempt()
     while True:
         with attempt:
-            request = ClientStream(capability, plain(arguments), selected, _begin(connection, conversation))
+            request = ClientStream(
+                capability, plain(arguments), selected, _begin(connection, conversation), parent_text()
+            )
             async with connection.open(request) as channel:
                 try:
                     async for item in channel:

@@ -14,6 +14,7 @@ from msgspec import Raw
 from mesh.agents.values.hints import Unresolved
 from mesh.base.loggers import escaping_logger
 from mesh.messaging.content.part import is_parts
+from mesh.messaging.content.spans import Span
 from mesh.tasks import failures, values
 from mesh.tasks.attempt import STEP, Attempt
 from mesh.tasks.entries import (
@@ -37,7 +38,7 @@ from mesh.tasks.spans import step_span
 from mesh.tasks.status import Outcome
 from mesh.tasks.step_options import Policy
 from mesh.tasks.submission import encoded
-from mesh.tasks.tracebacks import traceback_of
+from mesh.tasks.tracebacks import log_fields, traceback_of
 from mesh.transport.tasks import start_later
 
 QUESTION_CHARS_MAX = 16_000  # a longer question with a name is cut
@@ -78,6 +79,7 @@ class Step:
             _warn_unresolved(getattr(function, "__qualname__", "a step"))
         self._raw: bytes | None = None  # what the function returned in this call
         self._error: Exception | None = None  # or raised
+        self._span: Span | None = None  # of its last try
         self._note = ""  # for ``Uncertain``
         self._began_ms = self._duration_ms = 0  # of its last try
 
@@ -149,7 +151,10 @@ class Step:
     def _log(self, error: Exception, sequel: str) -> None:
         id, text = self._attempt.status.id, failures.describe(error).text
         trace = traceback_of(error).rstrip()
-        log.warning("the step %.200r of the task %s raised %.300r%s\n%s", self._name, id, text, sequel, trace)
+        extra = log_fields(error, text, trace, self._span)
+        log.warning(
+            "the step %.200r of the task %s raised %.300r%s\n%s", self._name, id, text, sequel, trace, extra=extra
+        )
 
     async def _run_once(self) -> Outcome:
         attempt, operation = self._attempt, self._operation
@@ -193,7 +198,7 @@ class Step:
         loop = task.get_loop()
         self._began_ms, began = attempt.own.wall_ms(), loop.time()
         try:
-            with step_span(self._name, is_once=operation.is_once):
+            with step_span(self._name, is_once=operation.is_once) as self._span:
                 value = await (
                     self._call() if self._policy.timeout_s is None else self._call_within(self._policy.timeout_s)
                 )

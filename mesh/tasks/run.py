@@ -33,7 +33,7 @@ from mesh.tasks.replay import STEP_CHARS_MAX
 from mesh.tasks.spans import task_span
 from mesh.tasks.status import Status
 from mesh.tasks.submission import encoded
-from mesh.tasks.tracebacks import traceback_of
+from mesh.tasks.tracebacks import log_fields, traceback_of
 from mesh.tasks.wire import Offer
 
 if TYPE_CHECKING:
@@ -280,6 +280,7 @@ class Run:
             _place(error),
             verdict.error,
             trace.rstrip(),
+            extra=log_fields(error, verdict.error, trace.rstrip()),
         )
         return verdict
 

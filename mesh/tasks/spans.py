@@ -12,7 +12,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from hashlib import blake2b
 from typing import Protocol
 
-from mesh.messaging.content.spans import ACTIVE, TEXT_CHARS_MAX, Parent, Span, Spans
+from mesh.messaging.content.spans import ACTIVE, Parent, Span, Spans, between_in, error_text
 from mesh.tasks.status import Status
 
 STATE = "gossamer.task.state"  # the attribute of a task's span that is set when the task has ended
@@ -53,7 +53,7 @@ def attributes_of(status: Status) -> dict[str, str | int | bool]:
 
 
 def error_of(status: Status) -> str:
-    return status.error[:TEXT_CHARS_MAX] or status.state if status.state in ("failed", "rejected") else ""
+    return error_text(status.error) or status.state if status.state in ("failed", "rejected") else ""
 
 
 @contextmanager
@@ -65,6 +65,7 @@ def task_span(spans: Spans, journal: HasStatus) -> Iterator[None]:
         span = spans.span("retry", name, own)
     else:
         span = Span(spans, "task", name, own.trace_id, own.span_id, parent_id, own.task, None, own.flags, own.state)
+        span.between_id = between_in(status.task.trace) if parent_id else ""
         span.start_ns = min(spans.mono(), status.task.at_ms * 1_000_000 - spans.wall_offset_ns())
     with span:
         yield
@@ -78,7 +79,7 @@ def record_end(spans: Spans, journal: HasStatus) -> None:
         pass
 
 
-def step_span(name: str, *, is_once: bool) -> AbstractContextManager[object]:
+def step_span(name: str, *, is_once: bool) -> AbstractContextManager[Span | None]:
     """Around one try of a step."""
     active = ACTIVE.get()
     return nullcontext() if active is None else active.spans.span("once" if is_once else "step", name, active)

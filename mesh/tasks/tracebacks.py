@@ -3,6 +3,11 @@
 from __future__ import annotations
 
 import traceback
+from typing import Any
+
+from mesh.base.escaping import escape_lines
+from mesh.base.loggers import FIELDS
+from mesh.messaging.content.spans import Span
 
 BYTES_MAX = 6000  # its end is kept, where the error was raised
 FRAMES_MAX = 30
@@ -21,3 +26,14 @@ def traceback_of(error: BaseException) -> str:
         parts = traceback.format_tb(first, -FRAMES_MAX)
     raw = "".join(parts).encode(errors="backslashreplace")
     return raw.decode() if len(raw) <= BYTES_MAX else "…" + raw[3 - BYTES_MAX :].decode(errors="ignore")
+
+
+def log_fields(error: BaseException, text: str, trace: str, span: Span | None = None) -> dict[str, Any]:
+    """``extra`` for a log line about ``error``, with its recorded ``text`` and traceback. It was raised in ``span``."""
+    kind = type(error).__name__
+    fields = {
+        "error.type": kind,
+        "error.message": text.partition(f"{kind}: ")[2] or text,
+        "error.stack_trace": escape_lines(trace),
+    }
+    return {FIELDS: fields if span is None else {**fields, "span.id": span.span_id}}

@@ -86,7 +86,11 @@ class Export:
         if span.parent_id:
             state = trace.TraceState.from_header([span.state]) if span.state else None
             parent = trace.SpanContext(
-                self._ids.trace_id, int(span.parent_id, 16), True, trace.TraceFlags(span.flags), state
+                self._ids.trace_id,
+                int(span.between_id or span.parent_id, 16),
+                True,
+                trace.TraceFlags(span.flags),
+                state,
             )
         return trace.set_span_in_context(trace.NonRecordingSpan(parent))
 

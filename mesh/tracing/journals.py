@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterator
 
-from mesh.messaging.content.spans import TEXT_CHARS_MAX
+from mesh.messaging.content.spans import error_text
 from mesh.tasks.spans import attributes_of, error_of, place_of
 from mesh.tasks.status import Status
 from mesh.tracing.reports import name_of
@@ -45,7 +45,7 @@ def spans_in(
             node=node,
             start_ns=at_ms * MILLISECOND,
             end_ns=max(at_ms, now_ms if end_ms is None else end_ms) * MILLISECOND,
-            error=error[:TEXT_CHARS_MAX] or None,
+            error=error_text(error) or None,
             attributes={TASK_ID: status.id, **attributes, **({OPEN: True} if end_ms is None else {})},
         )
 

@@ -14,7 +14,7 @@ from contextlib import suppress
 from importlib.metadata import entry_points
 from typing import Any
 
-from opentelemetry.sdk.resources import Resource
+from opentelemetry.sdk.resources import OTELResourceDetector, Resource
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExporter, SpanExportResult
 
@@ -36,9 +36,10 @@ class Pipeline:
         given = Resource.create().attributes
         is_named = not str(given["service.name"]).startswith("unknown_service")
         defaults = {"service.instance.id": node_id} | ({} if is_named else {"service.name": "gossamer"})
-        self.provider = TracerProvider(resource=Resource.create(defaults), shutdown_on_exit=False)
+        resource = Resource.create(defaults).merge(OTELResourceDetector().detect())  # the variables come first
+        self.provider = TracerProvider(resource=resource, shutdown_on_exit=False)
         for each in self._exporters:
-            self.provider.add_span_processor(BatchSpanProcessor(each))
+            self.provider.add_span_processor(BatchSpanProcessor(each, max_export_batch_size=_batch_size()))
 
     def close(self) -> None:
         """Send the last spans in the background. The process waits for that only while the collector seems to work."""
@@ -86,10 +87,18 @@ class _Watched(SpanExporter):
         return True
 
 
+def _batch_size() -> int | None:
+    """The SDK refuses a queue that is smaller than a batch, even than its default one. None leaves it to the SDK."""
+    defaults = {"OTEL_BSP_MAX_EXPORT_BATCH_SIZE": 512, "OTEL_BSP_MAX_QUEUE_SIZE": 2048}  # as in the specification
+    with suppress(ValueError):
+        return min(int(os.environ.get(name) or default) for name, default in defaults.items())
+    return None
+
+
 def _exporter_names() -> list[str]:
     names = [each.strip() for each in (os.environ.get("OTEL_TRACES_EXPORTER", "").strip() or "otlp").lower().split(",")]
     variables = ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL")
-    protocol = next(filter(None, map(os.environ.get, variables)), "http/protobuf").strip()
+    protocol = next(filter(None, map(os.environ.get, variables)), "http/protobuf").strip().lower()
     if "otlp" in names and protocol not in OTLP:
         raise ValueError(f"the protocol of OTLP is {' or '.join(OTLP)}, not {protocol!r}")
     return [OTLP[protocol] if each == "otlp" else each for each in names]

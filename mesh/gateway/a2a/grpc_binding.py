@@ -25,6 +25,7 @@ from mesh.gateway.http.admission import Admission, Refused
 from mesh.gateway.http.callers import Caller
 from mesh.gateway.http.request_spans import request_span
 from mesh.gateway.http.tls import CLIENT, Tls, name_in
+from mesh.messaging.content.spans import outside_spans
 from mesh.transport.address import split_address
 
 END_S = 2.0  # how long open streams may continue when the server stops
@@ -68,7 +69,8 @@ class _Admission(grpc.aio.ServerInterceptor):
         return make(run, inner.request_deserializer, inner.response_serializer)
 
     def _span(self, method: str, context: Any) -> Any:
-        return request_span(self._node, f"a2a {method.rpartition('/')[2]}", _headers(context)) or nullcontext()
+        headers = context.invocation_metadata() or ()
+        return request_span(self._node, f"a2a {method.rpartition('/')[2]}", headers) or nullcontext()
 
     async def _admitted(self, context: Any, version: str) -> Any:
         """Return the context manager in which a call runs, or abort a call that is refused."""
@@ -168,7 +170,8 @@ async def serving_grpc(
         port = server.add_insecure_port(address) if tls is None else server.add_secure_port(address, _credentials(tls))
     except RuntimeError as failed:
         raise OSError(f"cannot listen at {address}: {failed}") from None
-    await server.start()
+    with outside_spans():
+        await server.start()
     try:
         yield f"{split_address(address)[0]}:{port}"
     finally:

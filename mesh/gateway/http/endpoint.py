@@ -23,6 +23,7 @@ from mesh.gateway.http.request_checks import LOOPBACK_HOSTS, App, RequestChecks
 from mesh.gateway.http.request_spans import traced
 from mesh.gateway.http.server import address_of, listen, serving
 from mesh.gateway.http.tls import Certificates, Tls
+from mesh.messaging.content.spans import outside_spans
 from mesh.transport.address import is_loopback, read_address, split_address
 
 log = escaping_logger("gossamer.gateway")
@@ -93,7 +94,8 @@ class Endpoint(ABC):
             listening = listen(self._address)
             opened.callback(listening.close)
             self.address = address_of(listening)
-            app = await opened.enter_async_context(self._application())
+            with outside_spans():
+                app = await opened.enter_async_context(self._application())
             admissions = OpenRequests.of(self._node).admissions
             admissions.append(self._admission)
             opened.callback(admissions.remove, self._admission)
@@ -102,7 +104,8 @@ class Endpoint(ABC):
                 proxies=self._proxies, resource=self._resource,
             )  # fmt: skip
             answer = traced(guard, self._node, self._protocol)
-            await opened.enter_async_context(serving(answer, listening, self._tls))
+            with outside_spans():
+                await opened.enter_async_context(serving(answer, listening, self._tls))
             opened.callback(self._before_close)
             self._opened = opened.pop_all()
         return self

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, MutableMapping
+from collections.abc import Iterable, Mapping, MutableMapping
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
@@ -15,7 +15,7 @@ PATH_CHARS_MAX = 200
 METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})
 
 
-def request_span(node: CoreNode, name: str, headers: Mapping[str, Any]) -> Span | None:
+def request_span(node: CoreNode, name: str, headers: Iterable[tuple[str, Any]]) -> Span | None:
     """None if the node has never run. Invalid headers begin a new trace, as the standard asks."""
     spans = TracingExtension.of(node).spans
     return None if spans is None else spans.span("gateway", name, _parent_in(headers))
@@ -25,18 +25,23 @@ def tool_span(name: str, meta: Mapping[str, Any] | None) -> AbstractContextManag
     """The span of a call of an MCP tool over HTTP. MCP clients send their trace in ``_meta``, and not in headers."""
     if (active := ACTIVE.get()) is None:
         return nullcontext()
-    return active.spans.span("tool", name, _parent_in(meta or {}))
+    return active.spans.span("tool", name, _parent_in((meta or {}).items()))
 
 
-def _parent_in(fields: Mapping[str, Any]) -> Parent | None:
-    return Parent.parse(str(fields.get("traceparent", "")), str(fields.get("tracestate", "")))
+def _parent_in(fields: Iterable[tuple[str, Any]]) -> Parent | None:
+    """Several lines of one header are one list. That is valid for ``tracestate`` only."""
+    lines: dict[str, list[str]] = {"traceparent": [], "tracestate": []}
+    for name, value in fields:
+        if name in lines:
+            lines[name].append(str(value))
+    return Parent.parse(*map(",".join, lines.values()))
 
 
 def traced(app: App, node: CoreNode, protocol: str) -> App:
     """``app`` with a span around each request. The header ``traceresponse`` of the response names that span."""
 
     async def answer(scope: Scope, receive: Receive, send: Send) -> None:
-        headers = {key.decode("latin-1"): value.decode("latin-1") for key, value in scope.get("headers", ())}
+        headers = ((key.decode("latin-1"), value.decode("latin-1")) for key, value in scope.get("headers", ()))
         method = scope["method"] if scope.get("method") in METHODS else "_OTHER"
         if scope["type"] != "http" or (span := request_span(node, f"{protocol} {method}", headers)) is None:
             await app(scope, receive, send)

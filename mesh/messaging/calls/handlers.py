@@ -52,6 +52,7 @@ OF_ONE_PEER_MAX = 512  # so that one that asks without end leaves room for other
 BYTES_MAX, BYTES_LEAST = 128 << 20, 1 << 20  # of what others said, while it is worked on: half for one peer alone …
 STREAMED = 512 << 10  # … a streamed body counted as its window and one item more
 CALLED_OFF_MAX = 4096  # questions called off that did not come yet, or were over: the oldest are forgotten
+TIMED_OUT_S = 1.0  # a caller that gives up this close to its deadline, and in its last tenth, has timed out
 PARTLY_MAX = 1024  # senders whose letter some handlers took, and others did not; the oldest are forgotten
 NONE = b"\xc0"  # None as MessagePack
 DECLINED = "declined"  # marks a reply under a key that is not stored; it is sent without this mark
@@ -253,17 +254,18 @@ class Handlers:
         for handler in self._registry.on_message:
             if handler in took or handler not in self._registry.on_message:  # one before it took it away
                 continue
+            span = None
             try:
                 message = Message(handler.wanted.read(body), peer, letter, context)
                 limit = handler.timeout or self.handler_s
                 if until < inf:
                     limit = min(limit, until - asyncio.get_running_loop().time())
-                with self._registry.hooks.handling("send", "", message):
+                with self._registry.hooks.handling("send", "", message) as span:
                     await handler.run(message, limit)
             except BodyRefused as wrong:
                 misfit = misfit or wrong
             except Exception as wrong:  # noqa: BLE001 - a user's handler may raise anything; it is logged, and told
-                failed = fault_of(wrong, f"a message of {peer.short}", context)
+                failed = fault_of(wrong, f"a message of {peer.short}", context, span)
                 fault = fault or failed
             else:
                 took.append(handler)
@@ -331,18 +333,24 @@ class Handlers:
             is_over = fault.error == LATE and not context.key and loop.time() >= deadline
             return None if is_over else Reply(number, fault.error, encode_value(fault.words))
         limit = handler.timeout or (self.handler_s if context.key else budget)
+        span = None
         try:
             body = self._items_of(peer, message, handler) if message.items else handler.wanted.read(message.body)
             request = Request(body, peer, deadline, context)
-            with self._registry.hooks.handling("request", message.name, request):
-                answer = await handler.run(request, limit if context.key else min(limit, budget))
+            with self._registry.hooks.handling("request", message.name, request) as span:
+                try:
+                    answer = await handler.run(request, limit if context.key else min(limit, budget))
+                except asyncio.CancelledError:
+                    if span is not None and deadline - loop.time() < min(budget / 10, TIMED_OUT_S):
+                        span.fail(OutOfTime(budget))
+                    raise
             if isinstance(answer, Declined):
                 return Reply(number, DECLINED if context.key else "", encode_body(answer.answer))
             return Reply(number, "", encode_body(answer))
         except OutOfTime as late:
             return None if limit >= budget and not context.key else Reply(number, FAILED, encode_value(str(late)))
         except Exception as wrong:  # noqa: BLE001 - a user's handler may raise anything; it is logged, and told
-            fault = fault_of(wrong, f"the question {message.name!r} of {peer.short}", context)
+            fault = fault_of(wrong, f"the question {message.name!r} of {peer.short}", context, span)
             return Reply(number, fault.error, encode_value(fault.words))
 
     # -- ends --------------------------------------------------------------------------------------------------------

@@ -72,8 +72,8 @@ class Hooks(Callbacks[Hook]):
             return span or nullcontext(context.about)
         return Calling(self, CallInfo(kind, name, peer, False, context.trace), span, context, variables)
 
-    def handling(self, kind: Kind, name: str, what: Message[Any] | Request[Any]) -> AbstractContextManager[object]:
-        """Around a handler's run."""
+    def handling(self, kind: Kind, name: str, what: Message[Any] | Request[Any]) -> AbstractContextManager[Span | None]:
+        """Around a handler's run; gives its span."""
         if name.startswith(OWN):
             return _NOTHING
         span = None if self.spans is None else handler_span(self.spans, name, what)
@@ -98,11 +98,11 @@ class Around:
         self._hooks, self._call, self._span, self._variables = hooks, call, span, variables
         self._inside: list[tuple[Callback[Hook], AbstractContextManager[Any]]] = []
 
-    def __enter__(self) -> object:
+    def __enter__(self) -> Any:
         if self._span is not None:
             self._span.__enter__()
         self._enter_hooks()
-        return None
+        return self._span
 
     def _enter_hooks(self) -> None:
         self._began = asyncio.get_running_loop().time()

@@ -159,7 +159,7 @@ class StreamSenders:
     # -- at work -----------------------------------------------------------------------------------------------------
 
     async def _feed(self, peer: NodeId, message: StreamOpen, handler: Handler, feed: _Feed) -> None:
-        key, context = (peer, message.number), NOTHING
+        key, context, span = (peer, message.number), NOTHING, None
         fault: Fault | None = None
         try:
             await self._begun.wait()
@@ -168,7 +168,7 @@ class StreamSenders:
             body = self._items_of(peer, message, handler) if is_streamed else handler.wanted.read(message.body)
             request = Request(body, peer, inf, context)
             hooks = self._registry.hooks.handling("stream", message.name, request) if message.name else nullcontext()
-            with hooks:  # the items of a call of ours are a part of that
+            with hooks as span:  # the items of a call of ours are a part of that
                 async with HandlerScope(request, handler.timeout or inf), aclosing(handler.call(request)) as values:
                     async for value in values:
                         await self._send_one(key, feed, encode_body(value))
@@ -176,7 +176,7 @@ class StreamSenders:
             fault = Fault(FAILED, shortened(f"{type(wrong).__name__}: {wrong}"))
         except Exception as wrong:  # noqa: BLE001 - a user's handler may raise anything; it is logged, and told
             what = f"the stream {message.name!r} of {peer.short}"
-            fault = handler.fault(wrong) if isinstance(handler, UploadStream) else fault_of(wrong, what, context)
+            fault = handler.fault(wrong) if isinstance(handler, UploadStream) else fault_of(wrong, what, context, span)
         finally:
             if not feed.is_far:
                 self._forget(key)

@@ -18,9 +18,11 @@ from mesh.base.errors import (
     SpaceReadOnly,
     StorageFailed,
 )
+from mesh.base.loggers import FIELDS
 from mesh.messaging.content.body import BodyRefused
 from mesh.messaging.content.handler import OutOfTime
 from mesh.messaging.content.metadata import Context
+from mesh.messaging.content.spans import Span
 from mesh.protocol.reasons import DropReason
 from mesh.transport.codec import decode_value
 from mesh.transport.errors import ValueRefused
@@ -45,10 +47,11 @@ class Fault(NamedTuple):
     words: str
 
 
-def fault_of(wrong: Exception, what: str, context: Context) -> Fault:
-    """What ``wrong`` means, raised by a handler at ``what``; logged, under its trace."""
+def fault_of(wrong: Exception, what: str, context: Context, span: Span | None = None) -> Fault:
+    """What ``wrong`` means, raised by a handler at ``what``; logged, under its trace and the handler's ``span``."""
     where = f" (trace {context.trace.id})" if context.trace else ""
-    note = partial(write, log, extra={"gossamer_fields": {"trace.id": context.trace.id}} if context.trace else None)
+    ids = {"trace.id": context.trace.id} if context.trace else {}
+    note = partial(write, log, extra={FIELDS: {"trace.id": span.trace_id, "span.id": span.span_id} if span else ids})
     match wrong:
         case BodyRefused():
             note(logging.WARNING, "%s%s is not what the handler takes: %s", what, where, wrong)

@@ -28,6 +28,7 @@ from mesh.transport.identity import KEY_BYTES, NodeId
 CHAIN_MAX = 16  # nodes on whose behalf: beyond it is most likely a circle of handlers that ask each other
 KEY_CHARS_MAX = 128
 STATE_CHARS_MAX = 512  # the standard asks for 512 at least
+STATE_ENTRY_CHARS = 128  # longer entries are the first to be dropped (3.3.1.5)
 MORE_BYTES_MAX = 512  # what this version does not know
 TRACE_BYTES, ID_BYTES, SPAN_BYTES = 25, 16, 8
 SAMPLED = 1  # the one flag of level 1; "other bits must be set to zero" (3.2.2.5)
@@ -56,7 +57,7 @@ class Trace:
     def parse(cls, traceparent: str, state: str = "") -> Trace | None:
         """Parse the headers ``traceparent`` and ``tracestate``. Returns None if ``traceparent`` is invalid.
 
-        A ``tracestate`` that is too long is dropped, as the standard allows.
+        A ``tracestate`` of more than 512 characters loses whole entries: the long ones first, then the last ones.
         """
         found = _PARENT.fullmatch(traceparent.strip())
         if found is None:
@@ -177,9 +178,13 @@ def read_about(about: bytes) -> Context:
 
 
 def _state_of(text: str) -> str:
-    """``text`` if it may be a header's value, else nothing."""
+    """``text`` if it may be a header's value, else nothing. See ``Trace.parse`` for one that is too long."""
     text = text.replace("\t", " ")
-    return text if len(text) <= STATE_CHARS_MAX and text.isascii() and text.isprintable() else ""
+    if len(text) > STATE_CHARS_MAX:
+        text = ",".join(each for each in map(str.strip, text.split(",")) if 0 < len(each) <= STATE_ENTRY_CHARS)
+    if len(text) > STATE_CHARS_MAX:
+        text = text[: STATE_CHARS_MAX + 1].rpartition(",")[0]
+    return text if text.isascii() and text.isprintable() else ""
 
 
 def check_key(key: str) -> str:

@@ -7,9 +7,10 @@ names and attributes are put together when a span is read.
 from __future__ import annotations
 
 import asyncio
+import re
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, nullcontext, suppress
 from contextvars import ContextVar, Token
 from dataclasses import replace
 from itertools import chain
@@ -30,6 +31,10 @@ CALLS_PER_SPAN = 100  # the first calls in a handler, task or step that has a sp
 LEFT_OUT = "gossamer.calls_left_out"  # an attribute of a span with more calls than were recorded
 CANCELLED = (asyncio.CancelledError, GeneratorExit)
 
+# Where an error of pydantic or msgspec begins to quote the value that it refuses.
+_QUOTE = re.compile(
+    r" \[type=[^,]*, input_value=|(?<=Invalid enum value) |(?:(?<=Invalid value)|(?<=Input tag)) (?=['\"\d])"
+)
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -81,6 +86,7 @@ class Span(msgspec.Struct, eq=False):
     error: str = ""
     attributes: dict[str, str | int | bool] | None = None
     calls: int = 0
+    between_id: str = ""  # a span of the application between the parent and this one, which only an export knows
     _begun: Any = None
     _token: Token[Span | None] | None = None
 
@@ -134,7 +140,7 @@ class Span(msgspec.Struct, eq=False):
         self.error = type(error).__name__
         self.note("error.type", self.error)
         with suppress(Exception):  # an application's error may fail to become text
-            self.error = f"{self.error}: {error}".removesuffix(": ")[:TEXT_CHARS_MAX]
+            self.error = error_text(f"{self.error}: {error}".removesuffix(": "))
 
 
 class Sending(Span):
@@ -223,6 +229,11 @@ class Spans:
         )  # fmt: skip
 
 
+def error_text(text: str) -> str:
+    """What a span keeps of an error. A value that was refused is an argument or a result, and may be a secret."""
+    return _QUOTE.split(text[:TEXT_CHARS_MAX], 1)[0]
+
+
 def valid(value: Any) -> Any:
     """``value`` without lone surrogates in its texts, which neither MessagePack nor Protobuf can carry."""
     if isinstance(value, str):
@@ -232,20 +243,48 @@ def valid(value: Any) -> Any:
     return tuple(map(valid, value)) if isinstance(value, tuple) else value
 
 
+def _application_span() -> Any:
+    """The ``SpanContext`` of the current span of OpenTelemetry, or None."""
+    if not hasattr(otel := sys.modules.get("opentelemetry.trace"), "get_current_span"):
+        return None
+    found = otel.get_current_span().get_span_context()  # type: ignore[union-attr]
+    return found if found.is_valid else None
+
+
 def current_parent() -> Span | Parent | None:
     """The active span, unless the application has begun another trace with OpenTelemetry."""
-    active, otel = ACTIVE.get(), sys.modules.get("opentelemetry.trace")
-    if not hasattr(otel, "get_current_span"):
-        return active
-    found = otel.get_current_span().get_span_context()  # type: ignore[union-attr]
-    if not found.is_valid or (active is not None and int(active.trace_id, 16) == found.trace_id):
+    active, found = ACTIVE.get(), _application_span()
+    if found is None or (active is not None and int(active.trace_id, 16) == found.trace_id):
         return active
     traceparent = f"00-{found.trace_id:032x}-{found.span_id:016x}-{found.trace_flags:02x}"
     return Parent.parse(traceparent, found.trace_state.to_header())
 
 
+@contextmanager
+def outside_spans() -> Iterator[None]:
+    """Background work that is started in this block does not inherit the current span, which it would outlive."""
+    otel, token = _application_span() and sys.modules["opentelemetry.trace"], ACTIVE.set(None)
+    try:
+        with otel.use_span(otel.INVALID_SPAN) if otel else nullcontext():
+            yield
+    finally:
+        with suppress(ValueError):  # the garbage collector closes its coroutine, in another context
+            ACTIVE.reset(token)
+
+
 def parent_text() -> str:
-    """``current_parent`` as text to store or send, or ""."""
+    """``current_parent`` as text to store or send, or "".
+
+    A span that the application has begun inside of it is a further field, which version 01 of ``traceparent`` allows.
+    """
     if (parent := current_parent()) is None:
         return ""
-    return f"{Trace(parent.trace_id, parent.span_id, parent.flags)} {parent.state}".rstrip()
+    text, found = str(Trace(parent.trace_id, parent.span_id, parent.flags)), _application_span()
+    if found is not None and (id := f"{found.span_id:016x}") != parent.span_id:
+        text = f"01{text[2:]}-{id}"
+    return f"{text} {parent.state}".rstrip()
+
+
+def between_in(text: str) -> str:
+    """The id of the application's span in a ``parent_text``, or ""."""
+    return "".join(text.partition(" ")[0].split("-")[4:5])

@@ -90,7 +90,9 @@ def test_a_trace_may_be_recorded_and_unknown_flags_are_dropped() -> None:
 
 
 def test_a_tracestate_that_no_header_may_have_is_left_out() -> None:
-    for state, kept in (("a=1,\tb=2", "a=1, b=2"), ("a=1\r\nSet-Cookie: x", ""), ("ä=1", ""), ("a" * 513, "")):
+    entries = [f"{each:02}={'v' * 53}" for each in range(12)]
+    too_long = ("a" * 513, ""), (f"a={'v' * 510},b=2", "b=2"), (",".join(entries), ",".join(entries[:9]))
+    for state, kept in (("a=1,\tb=2", "a=1, b=2"), ("a=1\r\nSet-Cookie: x", ""), ("ä=1", ""), *too_long):
         read = Trace.parse("00-" + "1" * 32 + "-" + "2" * 16 + "-01", state)
         assert read is not None and read.state == kept
 

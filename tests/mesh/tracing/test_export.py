@@ -6,7 +6,8 @@ import asyncio
 import os
 import socket
 import threading
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
@@ -80,7 +81,7 @@ async def test_otlp_carries_the_spans_that_the_members_keep(monkeypatch: pytest.
     async def receive(request: web.Request) -> web.Response:
         assert request.headers["key"] == "value"
         for batch in ExportTraceServiceRequest.FromString(await request.read()).resource_spans:
-            services.update(each.value.string_value for each in batch.resource.attributes if each.key == "service.name")
+            services.update(each.value.string_value for each in batch.resource.attributes if "service." in each.key)
             received.extend(span for scope in batch.scope_spans for span in scope.spans)
         return web.Response()
 
@@ -90,11 +91,14 @@ async def test_otlp_carries_the_spans_that_the_members_keep(monkeypatch: pytest.
         monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", f"http://127.0.0.1:{server.port}")
         monkeypatch.setenv("OTEL_EXPORTER_OTLP_HEADERS", "key=value")
         monkeypatch.setenv("OTEL_SERVICE_NAME", "shop")
+        monkeypatch.setenv("OTEL_RESOURCE_ATTRIBUTES", "service.instance.id=pod")
+        monkeypatch.setenv("OTEL_BSP_MAX_QUEUE_SIZE", "256")
+        monkeypatch.setenv("OTEL_EXPORTER_OTLP_PROTOCOL", "HTTP/PROTOBUF")
         async with two_nodes(shop(trace.NoOpTracer())) as (_, door):
             await (task := await door.submit("order"))
             kept = await trace_of(door, task.id)
         await exited()
-    assert services == {"shop"} and {each.trace_id.hex() for each in received} == {kept["trace_id"]}
+    assert services == {"shop", "pod"} and {each.trace_id.hex() for each in received} == {kept["trace_id"]}
     assert sorted((e.name, e.span_id.hex(), e.parent_span_id.hex(), e.status.message) for e in received) == sorted(
         (each["name"], each["span_id"], each["parent_id"] or "", each["error"] or "") for each in kept["spans"]
     )
@@ -122,6 +126,44 @@ async def test_the_provider_of_the_application_gets_one_tree(monkeypatch: pytest
     assert wanted < {*ancestry(spans)} if is_sampled else not spans
     assert int(kept["trace_id"], 16) == page.get_span_context().trace_id and not kept["incomplete"]
     assert f"task order > step ask > {call}host" in ancestry(kept["spans"])
+
+
+async def test_work_is_below_the_span_that_asks_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    exporter, provider, agent = InMemorySpanExporter(), TracerProvider(shutdown_on_exit=False), Agent("a")
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    monkeypatch.setattr(trace, "get_tracer_provider", lambda: provider)
+    span = provider.get_tracer("application").start_as_current_span
+
+    @agent.capability("items")
+    async def items() -> AsyncIterator[int]:
+        yield 1
+
+    @agent.task("child")
+    async def child(ctx: TaskContext) -> None:
+        pass
+
+    @agent.task("parent")
+    async def parent(ctx: TaskContext) -> None:
+        with span("own"):
+            await (await ctx.submit("child"))
+
+    async with AsyncExitStack() as opened:
+        with span("start"):
+            node = await opened.enter_async_context(Node("alone", **ALONE))
+            node.add(agent)
+        client = await opened.enter_async_context(Client(join=node.addresses, mesh=node.mesh_name))
+        await (task := await client.submit("parent"))
+        assert [each async for each in client.call("items", stream=True)] == [1]
+        with span("page"):
+            assert [each async for each in client.call("items", stream=True)] == [1]
+        assert "task parent > task child @alone" in ancestry((await trace_of(node, task.id))["spans"])
+    paths = ancestry([
+        {"span_id": e.context.span_id, "parent_id": e.parent and e.parent.span_id, "name": e.name, "node": ""}
+        for e in exporter.get_finished_spans()
+    ])  # fmt: skip
+    stream = "stream default/a/items @"
+    assert {stream, f"page > client items > {stream}", "task parent > own > task child @"} < {*paths}
+    assert not [each for each in paths if each.startswith("start >")]
 
 
 @pytest.mark.parametrize("collector", ["refuses", "is silent"])

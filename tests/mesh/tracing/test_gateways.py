@@ -9,6 +9,7 @@ import aiohttp
 import pytest
 
 from gossamer import Agent, TaskContext
+from mesh.gateway.http.request_spans import request_span
 from tests.mesh.gateway.agents import two_nodes
 from tests.mesh.tracing.support import ancestry, trace_of
 
@@ -47,6 +48,11 @@ async def test_a2a(node: Any) -> None:
             assert (trace["trace_id"] in traceparent) == (traceparent in TRACEPARENTS)
             assert ancestry(trace["spans"])[-1] == f"gateway a2a POST > {below}"
             assert trace["spans"][0]["attributes"]["http.response.status_code"] == 200
+
+
+async def test_several_lines_of_tracestate_are_one_list(node: Any) -> None:
+    span = request_span(node, "GET", [("tracestate", "a=1"), ("traceparent", TRACEPARENTS[0]), ("tracestate", "b=2")])
+    assert span is not None and span.state == "a=1,b=2"
 
 
 async def test_a2a_over_grpc(node: Any) -> None:

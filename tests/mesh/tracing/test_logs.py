@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 import json
 import logging
+import subprocess
+import sys
+import uuid
 from typing import Any
 
 import pytest
@@ -51,7 +55,34 @@ def test_values_of_the_application_never_add_a_field_or_change_its_type(value: A
     error = Unprintable()
     for said in ({"msg": value}, {"msg": "%s %d", "args": (value,)}, {"exc_info": (Unprintable, error, None)}):
         record = logging.makeLogRecord({"name": "own", "levelname": "INFO", "trace.id": value, **said})
-        assert "gossamer.data" in checked(EcsFormatter().format(record))
+        assert checked(EcsFormatter().format(record)) and data_in(record).keys() == {"trace.id"}
+
+
+def data_in(record: logging.LogRecord) -> Any:
+    return json.loads(json.loads(EcsFormatter().format(record))["gossamer.data"], parse_constant=pytest.fail)
+
+
+def test_data_stays_json_and_keeps_its_other_values() -> None:
+    circle: list[Any] = []
+    circle.append(circle)
+    for value in (float("nan"), {uuid.UUID(int=1): 1}, Unprintable(), circle, 10**5000, ['"\\'] * TEXT_CHARS_MAX):
+        assert data_in(logging.makeLogRecord({"odd": value, "order": 7}))["order"] == 7
+    assert "left out" in data_in(logging.makeLogRecord({f"key {each}": each for each in range(5000)}))["…"]
+
+
+async def test_tasks_that_print_in_turns_keep_their_own_lines() -> None:
+    file = io.StringIO()
+    stream = JsonStream(file, "stdout", logging.INFO, EcsFormatter())
+
+    async def say(name: str, end: str) -> None:
+        stream.write(name)
+        await asyncio.sleep(0)
+        stream.write(end)
+
+    await asyncio.gather(say("ann", " 1\n"), say("bob", " 2\n"), say("cy", " without an end"))
+    stream.write("last\n")
+    messages = [checked(each)["message"] for each in file.getvalue().splitlines()]
+    assert messages == ["ann 1", "bob 2", "cy without an end", "last"]
 
 
 def test_printed_text_becomes_objects() -> None:
@@ -92,9 +123,79 @@ def test_lines_name_their_trace_and_task(
     assert (step["trace.id"], step["gossamer.task.id"]) == (trace["trace_id"], task.id)
     assert step["span.id"] == trace["spans"][1]["span_id"]
     assert (handler["trace.id"], handler["error.type"]) == (trace["trace_id"], "ZeroDivisionError")
+    assert handler["span.id"] == trace["spans"][-1]["span_id"]
     assert "trace.id" not in outside
     monkeypatch.setattr("mesh.messaging.content.spans.CALLS_PER_S", 0)
     node.on("log")(lambda request: logging.getLogger("own").warning(request.trace.id))
     world.run(node.request("n1", "log"))
     unrecorded = checked(caplog.text.splitlines()[-1])
     assert unrecorded["trace.id"] == unrecorded["message"] and "span.id" not in unrecorded
+
+
+def test_a_failed_step_and_its_task_have_the_fields_of_the_error(
+    world: World, caplog: pytest.LogCaptureFixture
+) -> None:
+    def define(agent: Agent) -> None:
+        async def divide() -> float:
+            return 1 / 0
+
+        @agent.task("work", retries=0)
+        async def run(ctx: TaskContext) -> None:
+            await ctx.step("divide", divide)
+
+    (node,) = (each.node for each in start(world, 1, define))
+    caplog.handler.setFormatter(EcsFormatter())
+    task = world.run(node.submit("work"))
+    world.run_for(1.0)
+    lines = [*map(checked, caplog.text.splitlines())]
+    assert [each["span.id"] for each in lines] == [
+        e["span_id"] for e in world.run(trace_of(node, task.id))["spans"][1::-1]
+    ]
+    for each in lines:
+        assert (each["error.type"], each["error.message"]) == ("ZeroDivisionError", "division by zero")
+        assert "1 / 0" in each["error.stack_trace"] and "\n" not in each["message"]
+
+
+PROCESS = """
+import logging, os, sys, threading, click
+from mesh.cli.logs import show_logs
+from mesh.cli.output import EventLines
+
+logging.getLogger("early").addHandler(logging.StreamHandler())
+logging.getLogger("library").addHandler(logging.NullHandler())
+with click.Context(click.Command("run")):
+    show_logs("warning", sys.argv[1])
+    EventLines(json=False)
+    for name in ("early", "library"):
+        logging.getLogger(name).error(f"<{name}>")
+    logging.basicConfig(level="INFO")
+    logging.info("<configured>")
+    if not os.fork():
+        logging.error("<child>")
+        os._exit(0)
+    os.wait()
+    thread = threading.Thread(target=int, args=["<thread>"])
+    thread.start()
+    thread.join()
+    logging.critical("<last>")
+    os._exit(0)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("format", ["text", "json"])
+def test_each_line_of_a_process_appears_once(format: str) -> None:
+    patient = "import mesh.cli.output_thread as it; it.WAIT_S = 3600.0"
+    command = [sys.executable, "-W", "ignore", "-c", patient + PROCESS, format]
+    lines = subprocess.run(command, capture_output=True, text=True, check=True).stderr.splitlines()
+    marks = ["<early>", "<library>", "<configured>", "<child>", "<thread>", "<last>"]
+    assert [mark for line in lines for mark in marks if mark in line] == marks
+    if format == "json":
+        assert [checked(each)["log.level"] for each in lines] == [
+            "error",
+            "error",
+            "info",
+            "error",
+            "error",
+            "critical",
+        ]

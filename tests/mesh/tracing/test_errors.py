@@ -1,0 +1,53 @@
+"""Which spans have failed, and what they keep of the error."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Literal
+
+import pydantic
+import pytest
+
+from gossamer import Agent, BodyInvalid
+from gossamer.sim import World
+from mesh.tracing.extension import TracingExtension
+from tests.mesh.tasks.support import start
+
+
+class Login(pydantic.BaseModel):
+    user: str
+    password: pydantic.SecretStr
+
+
+def define(agent: Agent) -> None:
+    @agent.capability("login")
+    async def login(given: Login | None = None, kind: Literal["a", "b"] = "a") -> None:
+        await asyncio.Event().wait()
+
+
+def errors(node: Any) -> dict[str, str]:
+    spans = TracingExtension.of(node).spans
+    assert spans is not None
+    return {each.operation: each.error for each in spans.latest(has_failed=True)}
+
+
+@pytest.mark.parametrize("arguments", [{"given": {"password": "hunter2"}}, {"kind": "hunter2"}])
+def test_refused_arguments_fail_the_spans_and_are_not_in_them(world: World, arguments: dict[str, Any]) -> None:
+    (node,) = (each.node for each in start(world, 1, define))
+    with pytest.raises(BodyInvalid, match="hunter2"):
+        world.run(node.call("login", arguments))
+    assert errors(node).keys() == {"call", "handle"} and "hunter2" not in str(errors(node))
+
+
+@pytest.mark.parametrize(("cancelled_after_s", "has_failed"), [(1.0, False), (9.9, True)])
+def test_a_handler_has_failed_if_its_caller_waited_to_the_end(
+    world: World, cancelled_after_s: float, has_failed: bool
+) -> None:
+    async def call() -> None:
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(node.call("login", timeout=10.0), cancelled_after_s)
+
+    (node,) = (each.node for each in start(world, 1, define))
+    world.run(call())
+    world.run_for(1.0)
+    assert ("handle" in errors(node)) == has_failed
