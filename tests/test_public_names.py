@@ -36,7 +36,8 @@ def test_every_class_in_a_public_signature_can_be_imported() -> None:
         parts = members(thing) if isinstance(thing, type) else {"__call__": thing}
         if isinstance(thing, type) and thing.__name__ not in CREATED and not dataclasses.is_dataclass(thing):
             parts = {name: each for name, each in parts.items() if name not in ("__init__", "__new__")}
-        internal = (thing.__doc__ or "").partition("Internal: ")[2]  # the reference leaves these out
+        docs = [each.__doc__ or "" for each in getattr(thing, "__mro__", ())]
+        internal = "".join(each.partition("Internal: ")[2] for each in docs)  # the reference leaves these out
         parts = {name: each for name, each in parts.items() if f"``{name}``" not in internal}
         for name, member in () if path in OPAQUE else parts.items():
             missing |= {f"{path}.{name}: {each}" for each in named_by(member) if each not in public}
