@@ -5,6 +5,7 @@ set it: a task then begins, and may end, inside the call that makes it.
 """
 
 import asyncio
+import gc
 import os
 import signal
 import sys
@@ -73,6 +74,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         takes_a_world = "world" in getattr(each, "fixturenames", ())
         if takes_a_world or (each.nodeid.startswith(PURE) and not each.nodeid.startswith(AS_PYTHON)):
             each.add_marker("pure")
+
+
+@pytest.fixture(autouse=True, scope="module")
+def small_collections() -> None:
+    """A full collection would walk all tests and libraries, and many tests and worlds cause some."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(autouse=True)
