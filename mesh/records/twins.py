@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Collection
 from contextlib import suppress
 from itertools import islice
@@ -17,6 +18,8 @@ UNCHECKED_MAX = 10_000  # past it the oldest is not checked
 AT_ONCE = 200
 AGAIN_S = 10.0
 
+log = logging.getLogger("gossamer.records")
+
 
 class Twins:
     """Reports ``TaskDuplicated`` on the node that created the second record, if that still runs."""
@@ -24,13 +27,17 @@ class Twins:
     def __init__(self, context: Context, client: Client) -> None:
         self._context, self._client = context, client
         self._unchecked: dict[str, set[bytes]] = {}  # by key: the members that were not asked
-        self._is_running = False
+        self._is_running = self._has_warned = False
 
     def check_later(self, key: str, silent: Collection[bytes]) -> None:
         """The record under ``key`` was created without asking these members."""
         self._unchecked[key] = {*silent}
         if len(self._unchecked) > UNCHECKED_MAX:
             del self._unchecked[next(iter(self._unchecked))]
+            if not self._has_warned:
+                self._has_warned = True
+                text = "over %d tasks were submitted while members were away: duplicates of the oldest are not reported"
+                log.warning(text, UNCHECKED_MAX)
         if not self._is_running:
             self._is_running = True
             self._context.spawn(self._run(), "twins of tasks")
@@ -44,7 +51,7 @@ class Twins:
                 due = (each for each in [*self._unchecked.items()] if not present.isdisjoint(each[1]))
                 while some := [*islice(due, AT_ONCE)]:
                     await asyncio.gather(*(self._check(*each) for each in some))
-        self._is_running = False
+        self._is_running = self._has_warned = False
 
     async def _check(self, key: str, silent: set[bytes]) -> None:
         id = key.partition("/")[0]

@@ -43,7 +43,7 @@ from mesh.transport.tasks import start_later
 
 QUESTION_CHARS_MAX = 16_000  # a longer question with a name is cut
 SLEEP_RECORDED_S = 1.0  # a shorter sleep that is cut short begins anew
-CALLERS = ("mesh.work", "mesh.node", "mesh.agents.namespace")  # their methods return the type that ``returns=`` names
+CALL_MODULES = ("mesh.work", "mesh.node", "mesh.agents.namespace")  # their methods return the type of ``returns=``
 CONFIRM_AFTER_S = (0.1, 1.0, 1.0)  # a ``once`` whose start was committed longer ago asks the majority again
 
 log = escaping_logger("gossamer.tasks")
@@ -73,7 +73,7 @@ class Step:
         self._attempt, self._operation, self._name, self._policy = attempt, operation, operation.name, policy
         self._call = partial(attempt.call, operation.name, function, arguments, named)
         self._wanted = values.result_type(function)
-        if named.get("returns") is not None and getattr(function, "__module__", None) in CALLERS:
+        if named.get("returns") is not None and getattr(function, "__module__", None) in CALL_MODULES:
             self._wanted = named["returns"]
         if self._wanted is Unresolved:
             _warn_unresolved(getattr(function, "__qualname__", "a step"))

@@ -19,8 +19,8 @@ READS = frozenset((
     "status", "topology", "findings", "metrics-history", "task-list", "task-show", "questions", "trace", "traces",
     "agents", "pools", "agent-metrics", "spaces", "space-content", "space-value",
 ))  # fmt: skip
-SIGNED = frozenset(("task-answer", "task-wish", "task-resolve"))  # the task records who did it
-WRITES = SIGNED | {"task-submit-2", "call", "call-stream"}  # a call may have any effect
+WITH_CALLER = frozenset(("task-answer", "task-wish", "task-resolve"))  # the task records who did it
+WRITES = WITH_CALLER | {"task-submit-2", "call", "call-stream"}  # a call may have any effect
 
 # Where the answers have values of programs, which the page receives as text. A list stands for each of its items.
 _QUESTIONS = {"questions": [{"data": lambda data: None if data is None else as_text(data)}]}
@@ -66,7 +66,7 @@ class Api:
             raise Refused(403, "this page is read-only: start it with --web-write")
         if "do" in fields:
             raise Refused(400, "the name of a request belongs in its path: leave out the field 'do'")
-        if name in SIGNED:
+        if name in WITH_CALLER:
             fields = {**fields, "by": caller[:256] or UNNAMED}
         found = await (self._items(name, fields) if name == "call-stream" else self.ask(name, fields))
         return _with_texts(found, VALUES[name]) if name in VALUES else found
