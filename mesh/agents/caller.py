@@ -14,7 +14,7 @@ import msgspec
 from mesh.agents.conversation import Conversation
 from mesh.agents.directory import Directory, Offer
 from mesh.agents.errors import NoProvider, ProvidersBusy
-from mesh.agents.large_values import SINCE_VERSION, Transfer, Transfers, fits_message, pack
+from mesh.agents.large_values import SINCE_VERSION, Transfer, Transfers, as_message, pack
 from mesh.agents.metrics import AgentMetrics
 from mesh.agents.provider_choice import LIMIT_USUAL, SECOND, Provider, Scheduler
 from mesh.agents.records import Entry, may_call
@@ -33,6 +33,7 @@ from mesh.base.errors import (
     UnknownMember,
 )
 from mesh.core.extension import Context
+from mesh.messaging.content.body import Encoded
 from mesh.messaging.content.part import is_parts
 from mesh.transport.identity import NodeId
 
@@ -257,13 +258,16 @@ class Caller:
 
     # -- asking ------------------------------------------------------------------------------------------------------
 
-    def _body(self, selector: Selector, arguments: Any, provider: NodeId, transfer: Transfer) -> list[Any]:
+    def _body(self, selector: Selector, arguments: Any, provider: NodeId, transfer: Transfer) -> list[Any] | Encoded:
         """Large arguments go into ``transfer``, unless the provider is too old to fetch them: then sending fails."""
         peer, replace = self._context.peers.get(provider), msgspec.structs.replace
         is_current = peer is not None and peer.version >= SINCE_VERSION
-        ask = Ask(plain(arguments), is_external=selector.is_external, transfer=transfer.id if is_current else 0)
-        if not selector.is_external:  # else they are plain values already
-            ask = replace(ask, is_parts=is_parts(arguments))
+        ask = Ask(
+            plain(arguments),
+            is_external=selector.is_external,
+            transfer=transfer.id if is_current else 0,
+            is_parts=None if selector.is_external else is_parts(arguments),  # a client's are plain values already
+        )
         if (conversation := selector.conversation) is not None:
             conversation.id = conversation.id or f"{self._rng.getrandbits(128):032x}"
             conversation.sent = len(conversation.observed)
@@ -274,7 +278,9 @@ class Caller:
                 observed=plain(conversation.observed),
                 interrupted=conversation.interrupted,
             )
-        if is_current and not fits_message(as_body(ask)):
+        if is_current:
+            if (message := as_message(as_body(ask))) is not None:
+                return message
             transfer.arguments = pack(ask.arguments, "the arguments")
             ask = replace(ask, arguments=None, is_large=True)
         return as_body(ask)

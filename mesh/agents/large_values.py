@@ -17,6 +17,7 @@ import msgspec
 from mesh.base.errors import Busy
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
+from mesh.messaging.content.body import Encoded
 from mesh.messaging.content.received import Request
 from mesh.transport.codec import encode_value
 from mesh.transport.errors import ValueRefused
@@ -29,12 +30,12 @@ AGAIN_S = 0.1  # before a result is offered again to a caller that receives too 
 ARGUMENTS, RESULT = "mesh/call-arguments", "mesh/call-result"
 
 
-def fits_message(body: Any) -> bool:
+def as_message(body: Any) -> Encoded | None:
+    """``body``, ready to send; None if a message cannot carry it."""
     try:
-        encode_value(body)
+        return Encoded(encode_value(body))
     except ValueRefused:
-        return False
-    return True
+        return None
 
 
 def pack(value: Any, what: str) -> bytes:

@@ -14,7 +14,7 @@ import msgspec
 from mesh.agents import threads
 from mesh.agents.agent import HERE, Agent, Function, Loop, Work
 from mesh.agents.call import Call, NotRun
-from mesh.agents.large_values import fetch_arguments, fits_message, send_result
+from mesh.agents.large_values import as_message, fetch_arguments, send_result
 from mesh.agents.metrics import CallMetrics
 from mesh.agents.parameters import ArgumentsRefused
 from mesh.agents.provider_choice import LIMIT_USUAL
@@ -26,6 +26,7 @@ from mesh.agents.wire import FULL, INVALID, OK, SENT, Answer, Ask, as_body, hand
 from mesh.base.errors import AnotherThread, MeshError
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
+from mesh.messaging.content.body import Encoded
 from mesh.messaging.content.received import Declined, Request
 from mesh.messaging.content.spans import ACTIVE
 from mesh.transport.identity import NodeId
@@ -135,7 +136,9 @@ class Runner:
             span.fail(wrong)
         return as_body(Answer(INVALID, str(wrong), self.running))
 
-    async def _answer(self, function: Function, metrics: CallMetrics, request: Request[Any]) -> list[Any] | Declined:
+    async def _answer(
+        self, function: Function, metrics: CallMetrics, request: Request[Any]
+    ) -> list[Any] | Encoded | Declined:
         if (refusal := await self._refusal(function, request)) is not None:
             metrics.refusals += 1
             return Declined(as_body(Answer(FULL, refusal, self.running)))
@@ -151,11 +154,11 @@ class Runner:
             saved = [plain(call.saved)] if call.is_new else None
             answer = as_body(Answer(OK, value, self.running, saved, is_parts))
             # The answer under a key is stored for repeats, so it has to contain the result.
-            if ask.transfer and not request.key and not fits_message(answer):
+            if (message := as_message(answer)) is None and ask.transfer and not request.key:
                 await send_result(self._node, request.sender, ask.transfer, value)
                 answer = as_body(Answer(SENT, None, self.running, saved, is_parts))
             has_failed = False
-            return answer
+            return message or answer
         except NotRun as refused:
             return Declined(as_body(Answer(FULL, str(refused), self.running)))
         finally:
@@ -190,8 +193,8 @@ class Runner:
                     value, is_parts = marked(item)
                     if not ask.transfer:
                         yield [value] if call.conversation else value
-                    elif fits_message(body := [OK, value, is_parts]):
-                        yield body
+                    elif (message := as_message([OK, value, is_parts])) is not None:
+                        yield message
                     else:
                         await send_result(self._node, request.sender, ask.transfer, value)
                         yield [SENT, None, is_parts]

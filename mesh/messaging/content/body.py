@@ -22,9 +22,17 @@ class BodyRefused(Exception):
     """A body is not what the handler's annotation says; the text names the field."""
 
 
+class Encoded(msgspec.Struct, gc=False):
+    """A body for which ``encode_value`` was called already."""
+
+    raw: bytes
+
+
 def encode_body(body: Any) -> bytes:
     """The bytes of ``body``: a MessagePack value, in which dataclasses and msgspec structs go as dicts of their fields.
     Raises ``ValueRefused``."""
+    if type(body) is Encoded:
+        return body.raw
     try:
         return encode_value(body)
     except ValueRefused:
