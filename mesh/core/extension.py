@@ -107,7 +107,8 @@ class Extension:
         """The node will stop: take no new work, and let running work finish within ``grace_s``."""
 
     async def hand_over(self, deadline: float) -> None:
-        """All extensions have drained: give what this node holds to other members, by ``deadline`` of the clock."""
+        """All extensions have drained: give what this node holds to other members, by ``deadline`` of the clock. The
+        other extensions do so at the same time."""
 
     def close(self) -> None:
         """The node ends, also after a start that failed. It cancels what ``Context.spawn`` has started."""

@@ -261,13 +261,16 @@ class CoreNode(SharedState, Messenger, Membership):
 
     async def _hand_over(self, grace_s: float) -> None:
         """The node is about to stop, and still answers: let running work finish, and give what it holds to the members
-        that stay. An extension goes before those that it was built on."""
+        that stay. An extension drains before those that it was built on. All hand over at the same time, since the
+        slowest may need all of it."""
         assert self._context is not None
         for each in reversed([*self._extensions.values()]):
             await each.drain(grace_s)
         deadline = self._context.clock() + HAND_OVER_S
-        for each in reversed([*self._extensions.values()]):
-            await each.hand_over(deadline)
+        handing = [each.hand_over(deadline) for each in self._extensions.values()]
+        for outcome in await asyncio.gather(*handing, return_exceptions=True):
+            if isinstance(outcome, BaseException):
+                raise outcome
 
     def _extension(self, kind: type[E]) -> E:
         """See ``Extension.of``."""

@@ -16,7 +16,6 @@ from mesh.keepers.blobs import Blobs
 from mesh.keepers.placement import Placement
 from mesh.messaging.content.received import Request
 
-HAND_OVER_S = 20.0  # below the 30 s that Kubernetes leaves between SIGTERM and SIGKILL
 
 log = logging.getLogger("gossamer.keepers")
 
@@ -56,7 +55,7 @@ class Archives:
             self._blobs = Blobs(self._node, self.archive("blobs"))
         return self._blobs
 
-    async def hand_over(self, timeout_s: float = HAND_OVER_S) -> None:
+    async def hand_over(self, timeout_s: float) -> None:
         """Announce that the node stops, and send its records and blobs to the remaining members.
 
         One copy of each is sent first, then the others. Call this while the node still answers requests.

@@ -70,6 +70,7 @@ class Keeper:
         self.on_change: Callable[[str], object] = lambda key: None  # a copy changed on disk, or was removed
         self.on_verified: Callable[[str], object] = lambda key: None  # or it was compared, and may still be unverified
         self.on_behind: Callable[[str, Sequence[bytes], bool], object] = lambda key, members, is_new: None
+        self.on_wanted: Callable[[str], object] = lambda key: None  # this node will become a keeper of its copy
         self.on_twin: Callable[[str], object] = lambda id: None  # it has fetched a second record under one id
         self.unverified: set[str] = set()
         self.doubted: set[str] = set()  # see ``log.is_doubted``
@@ -146,8 +147,12 @@ class Keeper:
         if isinstance(question, Fetch):
             if self.is_leaving or (question.is_new and self._members.is_stopping(self._members.me)):
                 return REFUSED
-            self.on_behind(question.key, question.members, question.is_new)
-            return Answer(Code.DONE if row is not None and question.key not in self.unverified else Code.UNVERIFIED)
+            is_verified = row is not None and question.key not in self.unverified
+            if is_verified and question.is_new:
+                self.on_wanted(question.key)
+            else:
+                self.on_behind(question.key, question.members, question.is_new)
+            return Answer(Code.DONE if is_verified else Code.UNVERIFIED)
         if row is None:
             return Answer(Code.GONE if self.store.was_removed(question.key) else Code.MISSING)
         match question:

@@ -32,6 +32,7 @@ TICK_S = 2.0
 WAKE_EVERY = 5  # ticks: how often readers look although they were not woken
 SETTLE_S = 0.02  # changes of members often come together
 AGAIN_S = 0.1  # between looks while a member hands over
+AGAIN_EACH_S = 0.001  # and this for each open record, so that the looks take about 1 % of the time
 JOBS_MAX = 128  # records that are worked on at once
 HINTS_MAX = 100_000  # records that wait for that; past it others ask again
 LEARNING_S = 5.0  # a copy that does not name this node yet is kept for this long after the last request
@@ -63,7 +64,7 @@ class Repair:
         self.on_tick: Callable[[], object] = lambda: None
         self._unwatch = context.on_members(self._has_other_members.set)
         self._background: list[Any] = []
-        keeper.on_behind = self.compare
+        keeper.on_behind, keeper.on_wanted = self.compare, self._learn
 
     def close(self) -> None:
         """The node stops. Its store is closed from now on, so nothing that reads it may take another step."""
@@ -95,9 +96,15 @@ class Repair:
         if len(self._queue) >= HINTS_MAX + len(self._store.open):
             return
         if is_new:
-            self._learning[key] = self._context.clock() + LEARNING_S
+            is_fetching = key in self._learning and key in self._running
+            self._learn(key)
+            if is_fetching:  # the asker repeats its question until the copy is here
+                return
         self._queue[key] = (*dict.fromkeys((*members, *(self._queue.get(key) or ()))),)
         self._start_workers()
+
+    def _learn(self, key: str) -> None:
+        self._learning[key] = self._context.clock() + LEARNING_S
 
     # -- time and members --------------------------------------------------------------------------------------------
 
@@ -113,8 +120,9 @@ class Repair:
         try:
             while True:
                 is_busy = self._store.open and any(map(self._members.is_stopping, self._incarnations))
+                again_s = min(TICK_S / 2, AGAIN_S + len(self._store.open) * AGAIN_EACH_S)
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(AGAIN_S if is_busy else self._ticked + TICK_S - self._context.clock()):
+                    async with asyncio.timeout(again_s if is_busy else self._ticked + TICK_S - self._context.clock()):
                         await self._has_other_members.wait()
                     await asyncio.sleep(SETTLE_S)
                 if self._context.clock() - self._ticked >= TICK_S - SETTLE_S:
@@ -171,12 +179,14 @@ class Repair:
         """Queue the records whose keepers this node should change."""
         verdicts: dict[tuple[object, ...], bool] = {}  # whether keepers change does not depend on the id
         for key, row in self._store.open.items():
+            if key in self._running or key in self._queue:
+                continue
             config = row.header.config
             which = config.keepers, config.joining, row.header.committed < config.seq
             if (is_wanted := verdicts.get(which)) is None:
                 is_wanted = verdicts[which] = self._is_mine(config) and self._should_change(row.header)
-            if is_wanted and key not in self._running:
-                self._queue.setdefault(key, None)
+            if is_wanted:
+                self._queue[key] = None
         self._start_workers()
 
     def _is_mine(self, config: Config) -> bool:
