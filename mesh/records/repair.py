@@ -18,7 +18,7 @@ from mesh.keepers.batcher import ANSWERED_S
 from mesh.records.client import Client
 from mesh.records.events import MajorityOverridden
 from mesh.records.keeper import Keeper
-from mesh.records.log import extended, next_ballot
+from mesh.records.log import extended, next_ballot, provisional_term
 from mesh.records.members import REPLACE_S
 from mesh.records.reconciler import Reconciler
 from mesh.records.retention import Retention
@@ -182,7 +182,8 @@ class Repair:
             if key in self._running or key in self._queue:
                 continue
             config = row.header.config
-            which = config.keepers, config.joining, row.header.committed < config.seq
+            is_contested = bool(config.joining) and row.header.promised > row.header.term[0]
+            which = config.keepers, config.joining, row.header.committed < config.seq, is_contested
             if (is_wanted := verdicts.get(which)) is None:
                 is_wanted = verdicts[which] = self._is_mine(config) and self._should_change(row.header)
             if is_wanted:
@@ -196,7 +197,7 @@ class Repair:
         """Whether the keepers of a record should change, and can."""
         config = header.config
         if self._members.missing(config):
-            return self._without_majority(config) is not None
+            return self._without_majority(config) is not None or self._is_left_growing(header)
         if config.joining or header.committed < config.seq:
             return True
         return self._members.target(header.id, config.keepers) != config.keepers
@@ -214,6 +215,19 @@ class Repair:
             return (members.me,)
         rest = tuple(each for each in config.members if not members.is_retired(each))
         return rest if rest != config.members and rest and not members.missing(Config(rest)) else None
+
+    def _is_left_growing(self, header: Header) -> bool:
+        """Whether two keepers were adding a third, and the other one's process ended. This one may end the change.
+
+        Every majority of the three has one of the two, and both have all that was committed before the change. No
+        other change can be committed instead, since this keeper has promised no later ballot. So the second line of the
+        change may follow without the other keeper. It is provisional: if the other has written further, that wins.
+        """
+        config, me = header.config, self._members.me
+        if len(config.keepers) != 2 or len(config.joining) != 3 or not {me} < {*config.keepers} < {*config.joining}:
+            return False
+        (other,) = [self._members.peer(each) for each in config.keepers if each != me]
+        return other is not None and other.has_ended and header.promised <= header.term[0]
 
     # -- one record --------------------------------------------------------------------------------------------------
 
@@ -246,7 +260,9 @@ class Repair:
             return is_done
         if key in self._keeper.doubted or not self._should_change(row.header):
             return is_done
-        if self._members.missing(row.header.config):
+        if self._is_left_growing(row.header):
+            await self._finish_growing(key)
+        elif self._members.missing(row.header.config):
             await self._override(key)
         else:
             await self._change_keepers(row.header)
@@ -271,6 +287,16 @@ class Repair:
             writer.commit()
         else:
             await writer.change_keepers(target)
+
+    async def _finish_growing(self, key: str) -> None:
+        async with self._keeper.turn():
+            row = self._store.open.get(key)
+            if row is None or key in self._keeper.unverified or not self._is_left_growing(row.header):
+                return
+            term = provisional_term(row.header, next_ballot([row.header], 0))
+            line = Line(term, Kind.CONFIG, encode(Config(row.header.config.joining)))
+            self._store.put(row, extended(row.header, [line], b""), [line])
+        self.compare(key)
 
     async def _override(self, key: str) -> None:
         """Change the keepers without a majority, by a write to this copy alone."""

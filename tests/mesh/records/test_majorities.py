@@ -37,6 +37,28 @@ def test_one_of_two_keepers_continues_when_the_other_process_ends(world: World, 
     assert result_of(world, nodes[ended], task) == "pay" and shop.ran["pay"] == 1
 
 
+@pytest.mark.parametrize("ended", [0, 1])
+@pytest.mark.parametrize("seed", range(6))
+def test_the_task_goes_on_when_one_of_two_keepers_ends_while_a_third_is_added(seed: int, ended: int) -> None:
+    with World(seed) as world:
+        nodes = start(world, 3, shop := Shop())
+        nodes[2].stop()
+        world.run_for(1.0)
+        task = waiting_order(world, nodes[0])
+        nodes[2].restart()
+        step_until(
+            world, lambda: any(each.config.joining for each in inside.open_copies(nodes[seed % 2].node, task.id))
+        )
+        world.run_for(seed // 2 * 0.002)
+        nodes[ended].kill()
+        world.run_for(5.0)
+        world.run(nodes[2].node.task(task.id).answer("yes"))
+        assert result_of(world, nodes[2], task) == "pay"
+        nodes[ended].restart()
+        world.run_for(45.0)
+        assert result_of(world, nodes[ended], task) == "pay" and shop.ran["pay"] == 1
+
+
 def chaos_cut(node, other):
     node.node.chaos_cut([other.node.id])
     return node.node.chaos_heal
