@@ -18,6 +18,7 @@ from gossamer.sim import World
 from mesh.cli import message_commands
 from mesh.control.connection import Client
 from mesh.control.server import ControlServer
+from mesh.core.extension import Extension
 from sim.scenarios.split import everybody_sees_everybody
 
 PAGE = Path(__file__).resolve().parent.parent / "docs" / "contributing.md"
@@ -30,8 +31,8 @@ def greeting_node(monkeypatch: pytest.MonkeyPatch) -> type[Node]:
         module = ModuleType(f"mesh.greetings.{name}")
         monkeypatch.setitem(sys.modules, module.__name__, module)
         exec(compile(BLOCKS[f"mesh/greetings/{name}.py"], name, "exec", dont_inherit=True), vars(module))
-    members: dict[str, object] = {}
-    exec(BLOCKS["in Node"], {**vars(sys.modules["mesh.greetings.extension"]), "Node": Node}, members)
+    members: dict[str, object] = {"_EXTENSIONS": Node._EXTENSIONS}  # as in the body of the class
+    exec(BLOCKS["in Node"], {**vars(sys.modules["mesh.greetings.extension"])}, members)
     return type("GreetingNode", (Node,), members)
 
 
@@ -50,6 +51,30 @@ def test_it_serves_stores_and_reports_over_a_restart(greeting_node) -> None:
         other.node.observe(events.append)
         assert world.run_in(one, one.node.greet("again")) == {"n1": 2, "n2": 2}
         assert "greeting.received text=again" in [each.line() for each in events]
+
+
+@pytest.mark.parametrize("phase", ["drain", "hand_over"])
+@pytest.mark.parametrize("trouble", ["failed", "was cancelled"])
+def test_an_extension_that_fails_or_hangs_in_a_stop_holds_up_no_other(phase: str, trouble: str) -> None:
+    handed_over = []
+
+    async def misbehave(self, _):
+        if trouble == "failed":
+            raise TimeoutError
+        await asyncio.Event().wait()
+
+    class Good(Extension):
+        async def hand_over(self, deadline):
+            await asyncio.sleep(1.0)
+            handed_over.append(True)
+
+    with World(seed=1) as world:
+        (one,) = world.spawn(1)
+        Good.of(one.node), type("Bad", (Extension,), {phase: misbehave}).of(one.node)
+        stop = one.begin_stop()
+        world.run_until(stop.done, within=90.0)
+        assert handed_over and stop.exception() is None
+        assert f"Bad.misbehave {trouble}" in str(world.logged)
 
 
 async def test_its_command_reaches_it_and_its_metric_is_shown(greeting_node, tmp_path: Path) -> None:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-from collections.abc import Iterable
+import logging
+from collections.abc import Awaitable, Callable, Iterable
 from datetime import timedelta
 from functools import partial
 from itertools import islice
@@ -43,6 +44,9 @@ KNOWN = "known"  # a table: where others were reached
 SLEPT_NS = 5 * SECOND  # wall time that passed beside monotonic time: the machine slept, or its clock was set
 KNOWN_MAX = 256  # peers remembered for the next start
 HAND_OVER_S = 60.0  # at most, after the grace period; it ends sooner when nothing moves
+OVERDUE_S = 12.0  # a hand-over is cancelled this long after its deadline; its last request may take 10 s
+
+log = logging.getLogger("gossamer.node")
 
 E = TypeVar("E", bound=Extension)
 
@@ -265,12 +269,12 @@ class CoreNode(SharedState, Messenger, Membership):
         slowest may need all of it."""
         assert self._context is not None
         for each in reversed([*self._extensions.values()]):
-            await each.drain(grace_s)
+            await _contained(each, each.drain, grace_s, within_s=grace_s + HAND_OVER_S)
         deadline = self._context.clock() + HAND_OVER_S
-        handing = [each.hand_over(deadline) for each in self._extensions.values()]
-        for outcome in await asyncio.gather(*handing, return_exceptions=True):
-            if isinstance(outcome, BaseException):
-                raise outcome
+        limit_s = HAND_OVER_S + OVERDUE_S
+        await asyncio.gather(
+            *(_contained(each, each.hand_over, deadline, within_s=limit_s) for each in self._extensions.values())
+        )
 
     def _extension(self, kind: type[E]) -> E:
         """See ``Extension.of``."""
@@ -415,3 +419,16 @@ def system_env(*, tune_interpreter: bool = False) -> Env:
     from mesh.transport.system import SystemEnv
 
     return SystemEnv(open_storage, tune_interpreter=tune_interpreter)
+
+
+async def _contained(
+    extension: Extension, phase: Callable[[float], Awaitable[None]], argument: float, *, within_s: float
+) -> None:
+    """Run one phase of a stop. An extension that fails or hangs in it is logged, and does not hold up the others."""
+    limit = asyncio.timeout(within_s)
+    try:
+        async with limit:
+            await phase(argument)
+    except Exception:
+        outcome = f"was cancelled after {within_s:g} s" if limit.expired() else "failed"
+        log.exception("%s.%s %s; the node stops all the same", type(extension).__name__, phase.__name__, outcome)
