@@ -19,6 +19,8 @@ __all__ = [
     "AnswerLost",
     "Answers",
     "AntiEntropyConfig",
+    "Asked",
+    "Attempt",
     "Backend",
     "BacklogFull",
     "BlobDamaged",
@@ -327,6 +329,7 @@ if TYPE_CHECKING:
     from mesh.state.store import Scan, Store
     from mesh.tasks.child_records import ChildTask
     from mesh.tasks.context import TaskContext
+    from mesh.tasks.entries import Asked
     from mesh.tasks.errors import (
         AlreadyAnswered,
         Fatal,
@@ -347,8 +350,8 @@ if TYPE_CHECKING:
     )
     from mesh.tasks.handle import TaskHandle
     from mesh.tasks.listing import TaskList, TaskSummary
+    from mesh.tasks.status import Attempt, TaskEvent
     from mesh.tasks.status import Status as TaskStatus
-    from mesh.tasks.status import TaskEvent
     from mesh.tasks.step_options import StepOptions
     from mesh.tasks.timeline import TimelineEntry
     from mesh.transport.base import Env
@@ -364,6 +367,8 @@ else:
     _HOMES = {
         "Answers": "mesh.agents.caller.Answers",
         "AntiEntropyConfig": "mesh.protocol.antientropy.AntiEntropyConfig",
+        "Asked": "mesh.tasks.entries.Asked",
+        "Attempt": "mesh.tasks.status.Attempt",
         "Backend": "mesh.gateway.backends.base.Backend",
         "BlobRef": "mesh.keepers.blobs.BlobRef",
         "Blobs": "mesh.keepers.blobs.Blobs",

@@ -25,7 +25,7 @@ from crdt.types.register import Register
 from crdt.types.text import Text
 from datetime import datetime
 from datetime import timedelta
-from mesh.agents.agent import Agent
+from mesh.agent_types import Agent
 from mesh.agents.conversation import Conversation
 from mesh.agents.pools import Pool
 from mesh.agents.records import AgentRecord

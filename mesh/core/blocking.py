@@ -14,7 +14,7 @@ from contextlib import ExitStack, suppress
 from enum import Enum
 from functools import cache, cached_property, partial, wraps
 from types import GenericAlias
-from typing import Any
+from typing import Any, NoReturn
 
 from msgspec import Struct
 
@@ -171,6 +171,9 @@ class Blocking:
     def __hash__(self) -> int:
         return hash(self._live)
 
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(f"a {type(self).__name__} belongs to its node: copy or pickle plain values, such as its .value")
+
     def __reversed__(self) -> Iterator[Any]:
         yield from self._do(lambda: [*reversed(self._live)])
 
@@ -231,6 +234,8 @@ def _iterate(self: Blocking) -> Any:
 
 
 def _next(self: Blocking) -> Any:
+    if self._thread.is_here():
+        raise Misuse("a blocking iterator cannot be read inside a call to its node: pass list(…) of it")
     try:
         return self._do(anext, self._live)
     except StopAsyncIteration:

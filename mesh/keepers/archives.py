@@ -16,7 +16,6 @@ from mesh.keepers.blobs import Blobs
 from mesh.keepers.placement import Placement
 from mesh.messaging.content.received import Request
 
-
 log = logging.getLogger("gossamer.keepers")
 
 

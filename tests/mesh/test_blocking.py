@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import os
 import subprocess
 import sys
@@ -124,6 +125,15 @@ def test_the_large_value_of_an_event_is_read_on_the_nodes_thread(monkeypatch: py
         readers.clear()
         assert len(first.value) == 1002 and readers == {"gossamer"}
     assert len(second.value) == 1002
+
+
+def test_an_iterator_inside_a_call_and_a_copy_are_refused_with_a_remedy() -> None:
+    with Node(listen="127.0.0.1:0", discovery=False) as node:
+        node.store("s").put("k", 1)
+        with pytest.raises(Misuse, match="pass list"):
+            node.list("l").extend(key for key, _ in node.store("s").scan())
+        with pytest.raises(TypeError, match="plain values"):
+            copy.copy(node.map("m"))
 
 
 def test_a_block_may_end_after_the_node() -> None:
