@@ -29,7 +29,8 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
     FILE is a Python file (shop/worker.py) or a module (shop.worker). It takes the options of `gossamer up`. Run the
     same file on several machines to have several providers: calls are spread over them, and continue when one fails.
 
-    For a crew, --data is the folder that has the data directories of all its nodes.
+    For a crew, --data is the folder that has the data directories of all its nodes. They listen at the port of
+    --listen and the following ones.
     """
     import asyncio
 
@@ -37,7 +38,7 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
 
     show_logs(options["log_level"], options["log_format"])  # also for what the program logs while it is imported
     if file.suffix == ".toml":
-        for only in ("name", "listen", "a2a", "mcp"):
+        for only in ("name", "a2a", "mcp"):
             if options[only] is not None:
                 typed = "NAME" if only == "name" else f"--{only}"
                 raise click.UsageError(f"{typed} is for a single node, and a crew has several: leave it out")
@@ -49,8 +50,8 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
     if file.suffix == ".toml":
         from mesh.cli.crew import run as run_crew
 
-        grace_s, data = options.pop("grace"), options.pop("data")
-        asyncio.run(run_crew(file, _as_typed(options), grace_s, options["mesh"], data and data.absolute()))
+        grace_s, data, listen = options.pop("grace"), options.pop("data"), options.pop("listen")
+        asyncio.run(run_crew(file, _as_typed(options), grace_s, options["mesh"], data and data.absolute(), listen))
         return 0
     from mesh.cli.program import agents_in
 

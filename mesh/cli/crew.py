@@ -25,6 +25,7 @@ from mesh.cli.values import show_lines
 from mesh.cli.web_commands import PREFIX as WEB
 from mesh.control.data_directories import folder_name, state_folder
 from mesh.control.errors import Misused
+from mesh.transport.address import join_address, split_address
 
 __all__ = ["Crew", "Member", "Role", "read_crew", "run"]
 
@@ -120,11 +121,28 @@ class Member:
             print(f"{self._mark}  {text}", flush=True)
 
 
+def listen_options(listen: str | None, nodes: NodeSettings) -> dict[str, list[str]]:
+    """The ``--listen`` of each node: consecutive ports, or any free one for port 0 and for a node that only hands over
+    its data. Raises ``Misused``."""
+    if listen is None:
+        return {node: [] for node in (*nodes.staying, *nodes.leaving)}
+    try:
+        host, first = split_address(listen)
+    except ValueError as wrong:
+        raise Misused(f"--listen: {wrong}", "see gossamer run --help") from None
+    ports = {node: first and first + at for at, node in enumerate(nodes.staying)} | dict.fromkeys(nodes.leaving, 0)
+    if max(ports.values()) > 65535:
+        text = f"--listen: {len(nodes.staying)} processes need the ports {first} to {max(ports.values())}"
+        raise Misused(text, "give a lower port: the highest is 65535")
+    return {node: [f"--listen={join_address(host, port)}"] for node, port in ports.items()}
+
+
 def members_of(
     crew: Crew, path: Path, options: list[str], grace_s: float, data: Path | None, nodes: NodeSettings,
-    leaving: Mapping[str, str],
+    leaving: Mapping[str, str], listen: str | None = None,
 ) -> Iterator[Member]:  # fmt: skip
     """Each process of the crew, ready to be started. ``leaving``: the agent of each former node. Raises ``Misused``."""
+    listening = listen_options(listen, nodes)
     for at, (name, role) in enumerate(crew.agents.items()):
         environment = {
             **os.environ, GRACE_VARIABLE: str(grace_s), **role.env, NODE_VARIABLE: nodes.encode(),
@@ -145,12 +163,14 @@ def members_of(
             verb = ["up"] if node in former else ["run", str(file_of(Path(role.file), path.parent))]
             own = [] if data is None or DATA_VARIABLE in role.env else [f"--data={data / folder_name(node)}"]
             shared = [each for each in options if node == nodes.staying[0] or not each.startswith(WEB)]  # one page
-            command = [sys.executable, "-u", "-m", "mesh.cli", *verb, *shared, *own, "--", node]
+            command = [sys.executable, "-u", "-m", "mesh.cli", *verb, *shared, *own, *listening[node], "--", node]
             color = COLORS[at % len(COLORS)]
             yield Member(node, once if node in former else role, command, environment, color, own_grace_s)
 
 
-async def run(path: Path, options: list[str], grace_s: float, mesh: str, data: Path | None) -> None:
+async def run(
+    path: Path, options: list[str], grace_s: float, mesh: str, data: Path | None, listen: str | None = None
+) -> None:
     """Run the crew until all have ended, or Ctrl-C or SIGTERM. ``data`` has the data directories of its nodes."""
     crew = read_crew(path)
     folder = data or state_folder() / folder_name(mesh)
@@ -159,7 +179,7 @@ async def run(path: Path, options: list[str], grace_s: float, mesh: str, data: P
         folder, {n: each for n, each in names.items() if DATA_VARIABLE not in crew.agents[n].env}
     )
     nodes = NodeSettings(str(folder), [node for each in names.values() for node in each], [*leaving])
-    members = list(members_of(crew, path, options, grace_s, data, nodes, leaving))
+    members = list(members_of(crew, path, options, grace_s, data, nodes, leaving, listen))
     with crew_data.linked(data, nodes.staying[0]) if data else nullcontext():
         await _supervise(members, nodes.staying)
 

@@ -17,11 +17,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh import Agent, ProvidersBusy
-from mesh.cli.crew import Crew, Member, Role, read_crew
+from mesh.cli.crew import Crew, Member, Role, listen_options, read_crew
 from mesh.cli.crew_data import Plan, plan
 from mesh.cli.crew_file import node_names
-from mesh.cli.crew_settings import AgentSettings
+from mesh.cli.crew_settings import AgentSettings, NodeSettings
 from mesh.control.errors import Misused
+from mesh.core.config import PORTS_TRIED
+from mesh.transport.address import DEFAULT_PORT
 from sim import World
 from tests.mesh.cli.nodes import SHOP, Nodes, read_until, until
 from tests.test_docs import environment
@@ -122,6 +124,25 @@ def test_a_mistake_is_named(crew, was, now, said) -> None:
     assert re.search(said, f"{refused.value.text} {refused.value.remedy}")
 
 
+@pytest.mark.parametrize(
+    ("listen", "addresses"),
+    [
+        ("127.0.0.1:7000", ["127.0.0.1:7000", "127.0.0.1:7001", "127.0.0.1:0"]),
+        ("[::1]:65534", ["[::1]:65534", "[::1]:65535", "[::1]:0"]),
+        ("127.0.0.1:0", ["127.0.0.1:0"] * 3),
+    ],
+)
+def test_each_process_listens_at_a_port_of_its_own(listen: str, addresses: list[str]) -> None:
+    found = listen_options(listen, NodeSettings("", ["a", "b"], ["former"]))
+    assert [found[each] for each in ("a", "b", "former")] == [[f"--listen={each}"] for each in addresses]
+
+
+@pytest.mark.parametrize(("listen", "said"), [("7000", "has no host"), ("127.0.0.1:65535", "65535 to 65536")])
+def test_an_address_that_a_process_could_not_use_is_refused_first(listen: str, said: str) -> None:
+    with pytest.raises(Misused, match=said):
+        listen_options(listen, NodeSettings("", ["a", "b"], []))
+
+
 def test_every_value_of_toml_reaches_the_agent() -> None:
     config = tomllib.loads("a = [2026-01-01, 07:30:00, 2026-01-01T07:30:00.5]\nb.c = [2026-01-01T07:30:00+02:00, inf]")
     settings = AgentSettings("worker", "default", None, config)
@@ -195,10 +216,11 @@ def test_a_command_that_names_no_node_of_a_star_may_call_all_agents(crew) -> Non
     crew.write_text(f"topology = 'star'\ncenter = 'manager'\n{roles}")  # the first node is not the center
     volume = str(crew.parent / "volume")
     with Nodes(crew.parent) as nodes:
-        process = nodes.spawn("run", str(crew), "--no-discovery", "--data", volume)
+        process = nodes.spawn("run", str(crew), "--no-discovery", "--data", volume, "--listen", "127.0.0.1:0")
         try:
             until(lambda: nodes.run("call", "times", "4", "--data", "manager").stdout == "12\n")
             address = nodes.json("status", "--data", "analyst")["addresses"][0]
+            assert int(address.removeprefix("127.0.0.1:")) not in range(DEFAULT_PORT, DEFAULT_PORT + PORTS_TRIED)
             for options in ((), ("--data", volume), ("--join", address)):
                 assert nodes.json("call", "times", "4", *options) == 12
             assert "only" not in nodes.run("call", "times", "--explain").stdout
