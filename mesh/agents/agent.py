@@ -10,9 +10,12 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import timedelta, tzinfo
 from typing import Any, TypeVar
+from weakref import WeakKeyDictionary
+
+from msgspec.structs import replace
 
 from mesh.agents.parameters import Parameters
-from mesh.agents.records import Capability, Entry, check_word
+from mesh.agents.records import Capability, Entry, check_listable, check_word
 from mesh.agents.task_function import RETRIES, TaskFunction, declare
 from mesh.base.durations import to_seconds
 from mesh.core.blocking import live_object
@@ -64,7 +67,8 @@ class Agent:
 
     Every duration of its decorators is a number of seconds or a ``timedelta``.
 
-    Internal: ``functions``, ``tasks``, ``loops``, ``starts``, ``warmups``, ``checks``, ``problem``, ``entry``.
+    Internal: ``functions``, ``tasks``, ``loops``, ``starts``, ``warmups``, ``checks``, ``problem``, ``entry``,
+    ``added_to``.
     """
 
     _is_value = True  # not bound to a node's loop: the blocking form returns it without a proxy
@@ -85,6 +89,7 @@ class Agent:
         self.warmups: list[Work] = []
         self.checks: list[Callable[[], Any]] = []
         self.problem = ""  # why the server that it stands for cannot be used now
+        self.added_to = WeakKeyDictionary[object, list[Agent]]()  # for each node that has it: all agents there
 
     @property
     def node(self) -> Any:
@@ -162,6 +167,7 @@ class Agent:
             )
             if any((each.name, each.version) == (made.name, made.version) for each in self.tasks):
                 raise ValueError(f"the agent {self.name!r} has a task {name!r} already: give this one another version")
+            self._check_late(name, tasks=(made.offer,))
             self.tasks.append(made)
             with suppress(AttributeError):  # for tests, which are given the function
                 function.task = self, made  # type: ignore[attr-defined]
@@ -229,10 +235,24 @@ class Agent:
                 raise TypeError(f"{function!r} is a generator; one that streams is async: write `async def`")
             parameters = Parameters(function)
             listed = offer and offer.described(function, parameters, takes_call=parameters.takes_call)
+            if listed is not None:
+                self._check_late(name, capabilities=(listed,))
             self.functions[name] = Function(name, function, parameters, timeout_s, limit, listed)
             return function
 
         return register
+
+    def _check_late(
+        self, name: str, capabilities: tuple[Capability, ...] = (), tasks: tuple[Capability, ...] = ()
+    ) -> None:
+        """Repeat the check of ``node.add`` for a function that is decorated after it. Raises ``ValueError``."""
+        for agents in self.added_to.values():
+            entry = self.entry()
+            check_listable(
+                replace(entry, capabilities=entry.capabilities + capabilities, tasks=entry.tasks + tasks),
+                [each.entry() for each in agents if each is not self],
+                f"{name!r} was not added to the agent {self.name!r}",
+            )
 
     def __repr__(self) -> str:
         return f"Agent({self.name!r}, namespace={self.namespace!r})"

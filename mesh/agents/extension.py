@@ -63,6 +63,7 @@ class AgentsExtension(Extension):
 
                 check_listable(agent.entry(), [each.entry() for each in self._added])
             self._added.append(agent)
+            agent.added_to[self] = self._added
         return agent
 
     def list(

@@ -107,9 +107,9 @@ def decode(value: Any) -> list[Entry]:
     return msgspec.convert(value, Entries)
 
 
-def check_listable(entry: Entry, others: list[Entry]) -> None:
+def check_listable(entry: Entry, others: list[Entry], refusal: str = "") -> None:
     """Raise a ``ValueError`` unless every member could read the record of a node with ``others`` and ``entry``."""
-    refusal = f"the agent {entry.name!r} was not added"
+    refusal = refusal or f"the agent {entry.name!r} was not added"
     for what, count in (("capabilities", len(entry.capabilities)), ("tasks", len(entry.tasks))):
         if count > CAPABILITIES_MAX:
             raise ValueError(f"{refusal}: it has {count} {what}, and the limit is {CAPABILITIES_MAX}. Split it in two")

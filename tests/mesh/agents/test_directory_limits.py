@@ -54,3 +54,24 @@ def test_an_agent_that_members_could_not_read_is_refused_and_hides_no_other(monk
                 node.add(agent())
         world.run_for(3)
         assert [each.name for each in reader.agents()] == ["first", "full"]
+
+
+@pytest.mark.parametrize(
+    ("has", "decorator", "options", "words"),
+    [
+        ({"capabilities": 256}, "capability", {}, "257 capabilities"),
+        ({"tasks": 256}, "task", {}, "257 tasks"),
+        ({}, "capability", {"version": "x" * 65}, "version"),
+        ({}, "capability", {"tags": ["語" * 64] * 64}, "bytes"),
+    ],
+)
+def test_a_function_that_is_decorated_after_add_has_the_same_limits(
+    has: dict[str, Any], decorator: str, options: dict[str, Any], words: str
+) -> None:
+    node = Node(listen="127.0.0.1:0", discovery=False)
+    node.add(agent("other", capabilities=81 if words == "bytes" else 1, doc="語" * 1000))
+    late = node.add(agent(**has))
+    before = late.entry()
+    with pytest.raises(ValueError, match=f"'more' was not added to the agent 'odd'.*{words}"):
+        getattr(late, decorator)("more", **options)(lambda: 1)
+    assert late.entry() == before
