@@ -12,8 +12,11 @@ __all__ = ["NoQuorum"]
 
 
 class NoQuorum(KeepersUnreachable):
-    """``what`` needs a majority of the keepers of ``record``, and ``nodes`` did not take part. ``may_take_effect``:
-    some keeper may have stored it, so it can still count. Repeating it is harmless."""
+    """A call needs a majority: of the keepers of the task ``record``, or of the voters if that is empty.
+
+    ``nodes`` did not take part, and ``missing`` names them. ``may_take_effect``: one of them may have stored the
+    write, so it can still count. Repeating a call for a task is harmless.
+    """
 
     def __init__(
         self, record: str, missing: Mapping[NodeId, str], what: str, *, may_take_effect: bool, are_full: bool = False
@@ -26,6 +29,7 @@ class NoQuorum(KeepersUnreachable):
         cause = ", ".join(missing.values()) or "they are busy with other writers"
         MeshError.__init__(self, f"{what} needs a majority of the keepers of {record}: {cause}. {outcome}. {remedy}")
         self.record, self.nodes, self.may_take_effect = record, tuple(missing), may_take_effect
+        self.missing = tuple(missing.values())
 
 
 class NotWritten(MeshError):
