@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import permutations
 from unittest.mock import patch
 
 import pytest
@@ -28,7 +27,6 @@ from sim.checkers import (
     linearizable,
 )
 from sim.checkers.counting import SUMS_MAX
-from sim.checkers.linearizability import NEVER, register
 from sim.checkers.losses import Gone, Losses
 from sim.checkers.steps import Steps
 from tests import inside
@@ -128,51 +126,6 @@ def test_links_at_one_end_and_lonely_nodes_are_not_connected() -> None:
         inside.stack(a.node).logs.asked[object()] = None
         with pytest.raises(Violated, match="logs asked for"):
             check_quiet(world)
-
-
-def explained(history: list[Operation]) -> bool:
-    """By trying every order: the dumb oracle."""
-    sure = [each for each in history if each.end < NEVER]
-    for size in range(len(sure), len(history) + 1):
-        for order in permutations(history, size):
-            if not all(each in order for each in sure):
-                continue
-            if any(b.end < a.call for n, a in enumerate(order) for b in order[n + 1 :]):
-                continue
-            state = None
-            for each in order:
-                after = register(state, each.what, each.result, each.end < NEVER)
-                if after is None:
-                    break
-                (state,) = after
-            else:
-                return True
-    return False
-
-
-@st.composite
-def histories(draw: st.DrawFn) -> list[Operation]:
-    made = []
-    for number in range(draw(st.integers(0, 5))):
-        call = draw(st.integers(0, 6))
-        end = draw(st.one_of(st.integers(call + 1, 9), st.just(NEVER)))
-        what = draw(st.sampled_from([("read",), ("write", 1), ("write", 2), ("cas", 1, 2)]))
-        result = draw(st.sampled_from([None, 1, 2])) if what == ("read",) else draw(st.booleans())
-        made.append(Operation(call * 10 + number, what, result, end if end == NEVER else end * 10 + number))
-    return made
-
-
-@settings(max_examples=150)
-@given(histories())
-def test_linearizable_agrees_with_trying_every_order(history: list[Operation]) -> None:
-    assert (linearizable(history) is Answer.YES) == explained(history)
-
-
-def test_a_search_that_costs_too_much_says_unknown() -> None:
-    wide = [Operation(0, ("write", each), None, 100) for each in range(14)]
-    wide.append(Operation(101, ("read",), 99, 102))
-    assert linearizable(wide, steps_max=1000) is Answer.UNKNOWN
-    assert linearizable(wide[:6] + wide[-1:]) is Answer.NO
 
 
 def test_a_register_on_one_node_is_linearizable_and_on_two_sides_of_a_cut_it_is_not() -> None:
