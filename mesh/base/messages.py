@@ -420,6 +420,13 @@ class Relayed(LinkMessage, frozen=True, tag=51):
     ttl_ms: NUMBER = 0
 
 
+class Note(ApplicationMessage, frozen=True, tag=52):
+    """For the extension that listens to ``name``; handled at most once, without a task, and not answered."""
+
+    name: TEXT
+    body: Annotated[bytes, Meta(max_length=BODY_BYTES_MAX)]
+
+
 # -- what a newer version may say ------------------------------------------------------------------------------------
 
 

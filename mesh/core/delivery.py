@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 
 from mesh.base.dispatch import Handler, join
+from mesh.base.messages import Note
 from mesh.messaging.calls.answers import Answers
 from mesh.messaging.calls.handlers import BYTES_LEAST, BYTES_MAX, Handlers
 from mesh.messaging.calls.registry import Registry
@@ -26,6 +27,7 @@ from mesh.messaging.durable.outbox import Outbox
 from mesh.messaging.routing.expiry import LANES
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.protocol.facts import Fact
+from mesh.protocol.reasons import DropReason
 from mesh.state.spaces import Spaces
 from mesh.transport.base import Env, Lane, Storage
 from mesh.transport.identity import Identity, Mesh, NodeId
@@ -73,7 +75,15 @@ class Delivery:
         )  # fmt: skip
         self.inbox = Inbox(env, storage, self.out, take=self.handlers.take, commit=spaces.commit)
         parts = (self.handlers, self.direct, self.streams, self.feeds, self.outbox, self.inbox)
-        self.handles = join(*(each.handles for each in parts))
+        self.handles = join(*(each.handles for each in parts), {Note: self._on_note})
+        self.listeners: dict[str, Callable[[NodeId, bytes], object]] = {}  # of extensions, by the name of a ``Note``
+        self._drop = drop
+
+    def _on_note(self, sender: NodeId, note: Note) -> None:
+        if (listener := self.listeners.get(note.name)) is not None:
+            listener(sender, note.body)
+        elif self.begun.is_set():
+            self._drop(DropReason.NO_HANDLER)
 
     def load(self) -> None:
         """Take up what the disk holds. Raises ``StorageFault``."""

@@ -12,11 +12,13 @@ from random import Random
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeAlias, TypeVar
 
 from mesh.base.errors import Closed
+from mesh.base.messages import Note
 from mesh.core.config import NodeConfig
 from mesh.core.handles import OWN_SPACES
 from mesh.core.metrics import Metrics
 from mesh.core.node_metrics import declare_metrics, declare_queues
 from mesh.core.runtime import Runtime
+from mesh.core.table import Table
 from mesh.messaging.calls.hooks import OWN
 from mesh.messaging.content.handler import RequestHandler
 from mesh.messaging.content.spans import Spans, outside_spans
@@ -184,6 +186,10 @@ class Context:
         """A key-value store on this node's disk. Its name begins with "mesh."."""
         return self.node.store(_own(name, OWN_SPACES))
 
+    def table(self, name: str) -> Table:
+        """Raw records on this node's disk, for a log that is written too often for a ``store``."""
+        return Table(name, self._runtime.storage, self._runtime.spaces.journal)
+
     def space(self, name: str) -> Space:
         """Shared state that ``node.spaces()`` does not list. Its name begins with "mesh."."""
         return self.node.space(_own(name, OWN_SPACES))
@@ -199,6 +205,17 @@ class Context:
     def request(self, to: NodeId, name: str, body: Any = None, *, timeout: float | None) -> Coroutine[Any, Any, Any]:
         """Ask what ``serve`` has registered on a member. Raises what ``node.request`` raises."""
         return self.node.request(to, _own(name, OWN), body, timeout=timeout)
+
+    def listen(self, name: str, callback: Callable[[NodeId, bytes], object]) -> None:
+        """Pass the sender and the body of each ``send`` to ``callback``. It runs inside a step of the node."""
+        self._runtime.delivery.listeners[_own(name, OWN)] = callback
+
+    def send(self, to: NodeId, name: str, body: bytes) -> bool:
+        """Queue at most 256 KiB for the ``listen`` of a member, without waiting. It may be lost or overtaken. Without a
+        link, other members relay it, and a link is opened if there is a free slot. False: it was certainly not sent."""
+        out = self._runtime.delivery.out
+        out.link_soon(to)
+        return out.try_send(to, Note(name, body))
 
     def accept_clients(self, on_link: Callable[[Link], None]) -> None:
         """Pass the link of each client that has proven the secret to ``on_link``, which has to close it."""

@@ -64,7 +64,7 @@ class Runtime:
         "__dict__", "_busy", "_closed", "_drain_ns", "_drop", "_handlers", "_heard", "_heard_ns", "_members_version",
         "_queue", "_quiet_ns", "_recount", "_tell_node", "_timers", "_tunes", "compared", "copies", "delivery",
         "dialer", "dropped", "env", "event_counts", "groups", "identity", "mesh", "on_members", "refusing",
-        "reported_drops", "serving", "spaces", "stack", "topics",
+        "reported_drops", "serving", "spaces", "stack", "storage", "topics",
     )  # fmt: skip
 
     def __init__(
@@ -82,7 +82,7 @@ class Runtime:
         dropped: Counter[DropReason],
         registry: Registry,
     ) -> None:
-        self.env, self.identity, self.mesh = env, identity, mesh
+        self.env, self.identity, self.mesh, self.storage = env, identity, mesh, storage
         self._tell_node = tell
         self.dropped = dropped
         self.event_counts = Counter[str]()  # by name
