@@ -36,7 +36,7 @@ CORES = (
     "mesh/core/config.py", "mesh/base/state_config.py", "mesh/messaging/config.py", "mesh/messaging/topics/pattern.py",
     "mesh/messaging/topics/window.py", "mesh/base/errors.py", "mesh/base/messages.py",
     "mesh/base/dispatch.py", "mesh/base/wire.py",
-    "mesh/protocol/*",
+    "mesh/protocol/*", "mesh/consensus/raft/*",
     *(f"mesh/web/{each}.py" for each in ("topology", "excerpts", "json_values")),
     "mesh/messaging/calls/idempotency.py", "mesh/messaging/content/metadata.py",
     *(f"mesh/tasks/{each}.py" for each in ("entries", "status", "decisions", "replay", "queue", "wire", "errors")),
@@ -338,6 +338,7 @@ PLAIN_ENGLISH = (
     "mesh/gateway/*",
     "mesh/keepers/*",
     "mesh/tracing/*",
+    "mesh/consensus/raft/*",
 )  # add a folder once it passes
 UNUSUAL_WORDS = {  # and what to write instead
     r"told|tells?|telling|says|said": "reports, returns, notifies, receives",

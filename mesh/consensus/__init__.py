@@ -1,0 +1,1 @@
+"""Consensus: locks, leaders and linearizable keys. A node imports its parts when they are first used."""
