@@ -135,7 +135,7 @@ class Raft:
         return index
 
     def read(self, token: object) -> None:
-        """Begin a linearizable read (section 6.4). A later ``Ready`` has the token. Raises ``NotLeader`` or ``Busy``."""
+        """Begin a read (section 6.4). A later ``Ready`` has ``token``. Raises ``NotLeader`` or ``Busy``."""
         self._check_is_leader()
         if len(self._reads) >= self.settings.reads_max:
             raise Busy("too many reads wait for a majority")
