@@ -38,8 +38,21 @@ class Chaos:
         cluster.delays = lambda: [self.delay() for _ in range(1 + (rng.random() < self.late)) if self.arrives()]
         cluster.disk_delay = self.delay
         cluster.interrupts = self.crash_in_step
-        faults = (self.crash, self.kill, self.freeze, self.stall_disk, self.isolate_leader, self.split, self.cut_one_way,
-                  self.jump_clock, self.false_report, self.lose_disk, self.transfer, self.change, self.change)  # fmt: skip
+        faults = (
+            self.crash,
+            self.kill,
+            self.freeze,
+            self.stall_disk,
+            self.isolate_leader,
+            self.split,
+            self.cut_one_way,
+            self.jump_clock,
+            self.false_report,
+            self.lose_disk,
+            self.transfer,
+            self.change,
+            self.change,
+        )
         # Each run leaves some faults out, so that the others can build up (Groce et al. 2012, swarm testing).
         self.actions = [each for each in faults if rng.random() < 0.6]
         self.actions += [self.heal] * 2 + [self.compact] * 2 + [self.read] * 3 + [self.propose] * 8

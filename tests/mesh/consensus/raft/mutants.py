@@ -48,8 +48,16 @@ class Mutant(NamedTuple):
 
 
 MUTANTS = {
-    "votes-twice": Mutant(Raft, "_on_request_vote", "self.voted_for in (None, sender) and ", ""),
-    "forgets-its-vote": Mutant(Raft, "__init__", "= stored.state.voted_for", "= None"),
+    "votes-twice": Mutant(
+        Raft,
+        "_on_request_vote",
+        "self.voted_for in (None, sender) and ",
+        "",
+        "a_voter_votes_once_also_across_a_restart",
+    ),
+    "forgets-its-vote": Mutant(
+        Raft, "__init__", "= stored.state.voted_for", "= None", "a_voter_votes_once_also_across_a_restart"
+    ),
     "votes-before-writing": Mutant(Raft, "_on_request_vote", "self._held.append", "self._outbox.append"),
     "campaigns-before-writing": Mutant(Raft, "_begin_election", "self._held +=", "self._outbox +="),
     "votes-for-any-log": Mutant(Raft, "_is_up_to_date", "return ", "return True or "),
@@ -80,7 +88,9 @@ MUTANTS = {
         "if not is_match:",
         "self.commit = max(self.commit, min(message.commit, log.last_index))\n        if not is_match:",
     ),
-    "accepts-an-old-leader": Mutant(Raft, "_accept_term", "if message.term < self.term:", "if False:"),
+    "accepts-an-old-leader": Mutant(
+        Raft, "_accept_term", "if message.term < self.term:", "if False:", "entries_of_a_deposed_leader_are_refused"
+    ),
     "reads-without-a-round": Mutant(Raft, "read", "self._round + 1", "self._round", "a_frozen_leader_answers_no_read"),
     "reads-before-its-first-commit": Mutant(
         Raft,
@@ -100,7 +110,8 @@ MUTANTS = {
         Log,
         "replace",
         "self._begin_at(snapshot)",
-        "later = [each for each in self._configs if each[0] > snapshot.index]; self._begin_at(snapshot); self._configs += later",
+        "later = [each for each in self._configs if each[0] > snapshot.index]; "
+        "self._begin_at(snapshot); self._configs += later",
         "a_snapshot_replaces_an_uncommitted_configuration",
     ),
     "snapshots-an-uncommitted-configuration": Mutant(Log, "compact", "self.config_at(index)", "self.config"),

@@ -351,3 +351,35 @@ def entries_are_not_reported_before_the_term_is_stored() -> None:
     cluster.connect([b, c])
     cluster.run(100)
     assert {each.match for _, _, each in cluster.sent if isinstance(each, Appended)} == {0}
+
+
+@script
+def a_voter_votes_once_also_across_a_restart() -> None:
+    cluster, (a, b, c) = led_by_first()
+    cluster.connect()
+    cluster.run(300)
+    cluster.passes = lambda one, other, message: a in (one, other) and not isinstance(message, RequestVote)
+    cluster.tick(b)
+    cluster.tick(c)
+    cluster.run(10)
+    assert b.raft.role is c.raft.role is Role.CANDIDATE
+    requests = [each for each in cluster.dropped if each[1] is a and each[2].term == b.raft.term]
+    cluster.passes = lambda one, other, message: isinstance(message, Vote)
+    for packet in requests:
+        cluster.deliver(*packet)
+        cluster.run(5)
+        cluster.crash(a)
+        cluster.start(a)
+    assert len(requests) == 2 and b.is_leader != c.is_leader
+
+
+@script
+def entries_of_a_deposed_leader_are_refused() -> None:
+    cluster, (a, b, c) = led_by_first()
+    a.is_frozen = True
+    assert elect(cluster, b, [c])
+    cluster.connect([a, c])
+    a.is_frozen = False
+    index = cluster.propose(a)
+    cluster.run(5)
+    assert c.raft.log.last_index < index and not a.is_leader

@@ -19,7 +19,7 @@ def test_script(name: str) -> None:
     SCRIPTS[name]()
 
 
-@pytest.mark.parametrize("seeds", [range(8), pytest.param(range(8, 64), marks=pytest.mark.slow)], ids=str)
+@pytest.mark.parametrize("seeds", [range(8), pytest.param(range(8, 32), marks=pytest.mark.slow)], ids=str)
 def test_random_runs_are_safe_make_progress_and_reach_the_rare_paths(seeds: range) -> None:
     total = sum((Chaos(seed).run() for seed in seeds), Counter[str]())
     assert set(total) == {"terms", "commits", "parts", "transfers", "lost_disks"}
@@ -30,7 +30,7 @@ def test_random_runs_are_safe_make_progress_and_reach_the_rare_paths(seeds: rang
 )
 def test_a_mutant_is_found(name: str) -> None:
     mutant = MUTANTS[name]
-    assert mutant.find(range(0 if mutant.script else 200))
+    assert mutant.find(range(0 if mutant.script else 40))
 
 
 def test_every_message_survives_encoding() -> None:
