@@ -7,6 +7,7 @@ import asyncio
 import inspect
 import textwrap
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from mesh.transport.base import SECOND
@@ -37,7 +38,7 @@ class NotReached(SimError, AssertionError):
 class Course:
     """The part of a ``World`` that lets time pass. Between two calls everything stands still.
 
-    Internal: ``waits``, ``stretched``, ``demands``.
+    Internal: ``waits``, ``stretched``, ``demands``, ``on_step``.
     """
 
     loop: SimLoop
@@ -48,6 +49,7 @@ class Course:
         self.waits: list[int] = []  # ns of each ``run_for``, in order, as the story asked for it
         self.stretched: dict[int, int] = {}  # ns of those waits that lasted longer than asked, by number
         self.demands: list[Demand] = []
+        self.on_step: list[Callable[[], None]] = []  # checkers that run after every step
 
     @property
     def now(self) -> float:
@@ -148,11 +150,16 @@ class Course:
         with self.loop.entered():
             REPLACEMENTS.running = self._ambient
             try:
-                reached = self.loop.drive(until, done)
+                reached = self.loop.drive(until, partial(self._check_step, done) if self.on_step else done)
             finally:
                 REPLACEMENTS.running = None
         self._raise_failures()
         return reached
+
+    def _check_step(self, done: Callable[[], bool] | None) -> bool:
+        for check in self.on_step:
+            check()
+        return done is not None and done()
 
     def _raise_failures(self) -> None:
         __tracebackhide__ = True
