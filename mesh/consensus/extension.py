@@ -1,0 +1,116 @@
+"""The extension for consensus. It imports the rest when voters are first used, or if this node has a log."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from mesh.consensus.base.names import NOTES, REQUESTS, SPACE, TABLE
+from mesh.core.extension import Context, Extension
+from mesh.core.metrics import EMPTY, Fill, Labels
+from mesh.messaging.content.received import Request
+from mesh.transport.identity import NodeId
+
+if TYPE_CHECKING:
+    from mesh.consensus.group.group import Group
+    from mesh.consensus.group.machine import StateMachine
+    from mesh.consensus.group.replica import Replica
+
+GAUGES: dict[str, tuple[str, Callable[[Replica], float]]] = {
+    "has_leader": ("1 if this voter knows a leader.", lambda each: each.has_leader),
+    "is_leader": ("1 if this voter is the leader.", lambda each: each.is_leader),
+    "term": ("The term of this voter.", lambda each: each.raft.term),
+    "commit_index": ("The last entry that this voter knows as committed.", lambda each: each.raft.commit),
+    "voters": ("The number of voters, as this voter knows it.", lambda each: len(each.raft.config.voters)),
+    "voter_failed": ("1 if this voter takes no part, because of its disk.", lambda each: bool(each.problem)),
+}
+
+
+def _key_value_machine() -> StateMachine:
+    from mesh.consensus.embedded.machine import KeyValueMachine
+
+    return KeyValueMachine()
+
+
+class ConsensusExtension(Extension):
+    """``new_machine`` creates what the voters replicate."""
+
+    control = ("mesh.consensus.voter_requests",)
+
+    def __init__(self) -> None:
+        self._group: Group | None = None
+        self.new_machine: Callable[[], StateMachine] = _key_value_machine
+
+    def open(self, context: Context) -> None:
+        super().open(context)
+        context.listen(NOTES, self._on_note)
+        context.serve(REQUESTS, self._on_request)
+        metrics = context.metrics
+        for name, (description, read) in GAUGES.items():
+            metrics.computed("gauge", f"consensus_{name}", description, (), self._of_replica(read))
+        metrics.computed(
+            "gauge", "consensus_lag_entries", "On the leader: committed entries that a voter lacks.", ("voter",), self._lag
+        )
+        metrics.computed(
+            "counter",
+            "consensus_leader_changes_total",
+            "Leaders that this voter has seen.",
+            (),
+            lambda: {(): self._group.leader_changes if self._group else 0},
+        )
+        metrics.gauge(
+            "consensus_groups",
+            "Groups of voters in the mesh. More than one were founded apart, and decide nothing.",
+            lambda: len(self.group.directory.groups) if self.is_founded else 0,
+        )
+        metrics.queue(
+            "consensus_calls", "items", "Calls that wait for the voters. At the limit they raise `ConsensusFull`.", self._fill
+        )
+
+    def start(self) -> None:
+        table = self.context.table(TABLE)
+        if table.get(b"h") is not None or table.get(b"o") is not None or table.is_damaged:
+            _ = self.group
+
+    @property
+    def is_founded(self) -> bool:
+        """Whether this member knows of voters. Without them it imports nothing."""
+        return self.context.has_space(SPACE) and bool(self.context.space(SPACE).live_keys())
+
+    @property
+    def group(self) -> Group:
+        """Raises ``Closed``."""
+        if self._group is None:
+            from mesh.consensus.group.group import Group
+
+            self._group = Group(self.context, self.new_machine)
+        return self._group
+
+    def _on_note(self, sender: NodeId, body: bytes) -> None:
+        if self._context is not None:
+            self.group.on_note(sender, body)
+
+    async def _on_request(self, request: Request[bytes]) -> bytes:
+        return b"" if self._context is None else await self.group.on_request(request.body)
+
+    def _of_replica(self, read: Callable[[Replica], float]) -> Callable[[], dict[Labels, float]]:
+        return lambda: {(): float(read(self._group.replica))} if self._group and self._group.replica else {}
+
+    def _lag(self) -> dict[Labels, float]:
+        if (group := self._group) is None or group.replica is None:
+            return {}
+        raft, name = group.replica.raft, group.directory.name
+        return {(name(voter),): max(0, raft.commit - each.match) for voter, each in raft.followers.items()}
+
+    def _fill(self) -> Fill:
+        return self._group.forwarder.fill() if self._group else EMPTY
+
+    async def hand_over(self, deadline: float) -> None:
+        if self._group is not None:
+            await self._group.hand_over()
+
+    def close(self) -> None:
+        group, self._group = self._group, None
+        if group is not None:
+            group.close()
+        super().close()

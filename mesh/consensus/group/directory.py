@@ -1,0 +1,100 @@
+"""Which groups of voters exist, and who is in them: a shared space that every member has.
+
+It only helps to find the voters. Who counts for a majority is decided by the log of the group alone.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from hashlib import blake2b
+from typing import TypeVar
+
+from msgspec import DecodeError, msgpack
+
+from mesh.base.errors import MeshError
+from mesh.consensus.base.names import SPACE
+from mesh.consensus.group.wire import Charter, Roster, node_of
+from mesh.core.extension import Context
+
+T = TypeVar("T")
+NO_ROSTER = Roster(0, (), (), {})
+
+
+def short_hash(value: object) -> str:
+    """A name for ``value`` that all members compute alike."""
+    return blake2b(msgpack.encode(value), digest_size=8).hexdigest()
+
+
+class Directory:
+    """``groups`` has the valid groups with their generations. More than one is a conflict."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self.space = context.space(SPACE)
+        self.read()
+
+    def read(self) -> None:
+        """Take up the changes of the space."""
+        self.charters = self._decoded("charters", Charter)
+        self._rosters = self._decoded("rosters", Roster)
+        replaced = {key for each in self.charters.values() for key in each.replaces}
+        self.groups: dict[str, int] = {}
+        for key, each in self.charters.items():
+            if key not in replaced:
+                self.groups[each.group] = max(each.generation, self.groups.get(each.group, 0))
+        self.group = next(iter(self.groups)) if len(self.groups) == 1 else ""
+
+    def _decoded(self, name: str, kind: type[T]) -> dict[str, T]:
+        found, values = {}, self.space.get(name)
+        for key, raw in sorted(values.items()) if isinstance(values, dict) else ():
+            with suppress(DecodeError, TypeError):  # no member of this version has written it
+                found[key] = msgpack.decode(raw, type=kind)
+        return found
+
+    def roster(self, group: str) -> Roster:
+        """The last known voters of ``group``."""
+        return self._rosters.get(group, NO_ROSTER)
+
+    def name(self, voter: bytes) -> str:
+        """The name of a voter, also if this node has not met it."""
+        if (peer := self._context.peers.get(node_of(voter))) is not None:
+            return peer.name
+        return next((each.names[voter] for each in self._rosters.values() if voter in each.names), node_of(voter).short)
+
+    def names(self, voters: tuple[bytes, ...]) -> str:
+        """Their names in a row."""
+        return ", ".join(sorted(map(self.name, voters)))
+
+    def next_charter(self, group: str = "", founders: tuple[bytes, ...] = ()) -> Charter:
+        """A charter that replaces all known ones. Without ``group`` it names a new one, after its founders: members
+        that found the same voters at the same time then found the same group."""
+        generation = max((each.generation + 1 for each in self.charters.values()), default=0)
+        replaces = tuple(self.charters)
+        return Charter(group or short_hash((founders, replaces))[:8], generation, replaces, founders)
+
+    def publish(self, charter: Charter, roster: Roster) -> None:
+        """Write what is new of them, as one change. Raises what a write to a space raises."""
+        key = short_hash(charter)
+        is_new, is_newer = key not in self.charters, roster.index > self.roster(charter.group).index
+        if is_new or is_newer:
+            with self.space.transaction():
+                if is_new:
+                    self.space.map("charters")[key] = msgpack.encode(charter)
+                if is_newer:
+                    self.space.map("rosters")[charter.group] = msgpack.encode(roster)
+            self.read()
+
+    def try_publish(self, charter: Charter, roster: Roster) -> None:
+        """For a caller that repeats it. The node has reported why the space cannot be written."""
+        with suppress(MeshError):
+            self.publish(charter, roster)
+
+    def obstacle(self) -> tuple[str, str]:
+        """Why there is no single ``group``, and the remedy."""
+        if not self.groups:
+            return "this mesh has none yet", "Found them once with `gossamer voters found NAME NAME NAME`"
+        groups = " and ".join(f"{each} ({self.names(self.roster(each).voters)})" for each in self.groups)
+        return (
+            f"the groups {groups} were founded apart",
+            "Keep one with `gossamer voters choose GROUP`; the keys and locks of the others are discarded",
+        )

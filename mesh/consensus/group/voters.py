@@ -1,0 +1,285 @@
+"""``node.voters``: found, list and change the voters. Any member can do this, and each call can be repeated."""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Literal, Protocol, TypeVar
+
+from mesh.base.durations import to_seconds
+from mesh.base.errors import AmbiguousName, UnknownMember
+from mesh.consensus.base.errors import ConsensusRefused, NoQuorum, no_quorum
+from mesh.consensus.group import wire
+from mesh.consensus.group.directory import Directory
+from mesh.consensus.group.forwarder import problem_of
+from mesh.consensus.group.status import Voter, VoterGroup
+from mesh.consensus.group.wire import Report, Roster, node_of
+from mesh.core.extension import Context
+from mesh.transport.identity import NodeId
+
+T = TypeVar("T")
+VOTERS_MAX = 9  # each further voter makes every write dearer
+CHANGE_S = 30.0
+ASK_S = 1.0  # for the answer of one member
+AGAIN_S = 0.05
+FIRST_VERSION = 2  # of the protocol that has voters
+
+
+class Ask(Protocol):
+    """Sends a request to a member. None: it did not answer."""
+
+    async def __call__(self, node: NodeId, request: wire.Request, kind: type[T], timeout: float) -> T | None: ...
+
+
+class Survey:
+    """What the members of a group have answered. ``roster`` is the leader's if there is one, else the last known."""
+
+    def __init__(self, group: str, roster: Roster, reports: dict[NodeId, Report]) -> None:
+        self.group, self.reports = group, reports
+        self.leader = max((each for each in reports.values() if each.is_leader), key=lambda r: r.term, default=None)
+        self.roster = (self.leader.roster if self.leader else None) or roster
+
+    def problem(self, voter: bytes) -> str:
+        return problem_of(voter, self.reports.get(node_of(voter)))
+
+    def has_majority(self, voters: tuple[bytes, ...]) -> bool:
+        return 2 * sum(not self.problem(each) for each in voters) > len(voters)
+
+
+class Voters:
+    """The few members that decide on locks, leaders and linearizable keys.
+
+    Members are given by name or id. A change raises ``ConsensusRefused`` if it is not possible, and ``NoQuorum`` if it
+    has not finished after ``timeout`` seconds; repeat the call to finish it.
+    """
+
+    def __init__(self, context: Context, directory: Directory, ask: Ask, on_written: Callable[[], None]) -> None:
+        self._context, self._directory, self._ask, self._on_written = context, directory, ask, on_written
+
+    async def found(self, *names: str | NodeId, force: bool = False, timeout: float | timedelta = CHANGE_S) -> None:
+        """Make these members the voters, and wait for their first leader. All must be online, and have a disk.
+
+        Nothing happens if they are the voters already. ``force`` replaces voters that are all lost, without their data.
+        """
+        until, directory = self._deadline(timeout), self._directory
+        if not 1 <= len(names) <= VOTERS_MAX:
+            raise ValueError(f"name 1 to {VOTERS_MAX} members as voters, usually 3 or 5; got {len(names)}")
+        await self._context.wait_for_mesh()
+        nodes = sorted(map(self._candidate, names))
+        if len(set(nodes)) < len(nodes):
+            raise ValueError("a member is named twice: name each voter once")
+        if force and directory.groups:
+            await self._check_is_lost()
+        while force or not directory.groups:
+            request = wire.Enlist("", force)
+            ids = await asyncio.gather(*(self._ask(each, request, bytes, ASK_S) for each in nodes))
+            if (founders := tuple(filter(None, ids))) and len(founders) == len(nodes) and (force or not directory.groups):
+                # This one write founds the group. Until then, the members have only offered their ids.
+                roster = Roster(1, founders, (), {each: directory.name(each) for each in founders})
+                await self._publish(directory.next_charter(founders=founders), roster)
+                break
+            if self._context.clock() >= until:
+                silent = ", ".join(self._name(node) for node, id in zip(nodes, ids, strict=True) if id is None)
+                raise ConsensusRefused(
+                    f"no voters were founded: {silent} did not agree in time. Check their connections and disks"
+                )
+            await asyncio.sleep(AGAIN_S)
+        voters = directory.roster(self._group()).voters
+        if sorted(map(node_of, voters)) != nodes:
+            raise ConsensusRefused(
+                f"this mesh has voters already: {directory.names(voters)}. "
+                "Change them with `gossamer voters add`, `remove` or `replace`"
+            )
+        await self._change("founding", until)
+
+    async def add(self, name: str | NodeId, *, timeout: float | timedelta = CHANGE_S) -> None:
+        """Make a member a voter. It first copies the log as a learner, and counts only when it has caught up."""
+        await self._change("adding a voter", self._deadline(timeout), new=self._candidate(name))
+
+    async def remove(self, name: str | NodeId, *, timeout: float | timedelta = CHANGE_S) -> None:
+        """Remove a voter or learner. It need not be online."""
+        await self._change("removing a voter", self._deadline(timeout), old=await self._named(name))
+
+    async def replace(self, old: str | NodeId, new: str | NodeId, *, timeout: float | timedelta = CHANGE_S) -> None:
+        """Add ``new``, then remove ``old``. Give the same name twice for a voter that has lost its data."""
+        until, node = self._deadline(timeout), self._candidate(new)
+        await self._change("replacing a voter", until, new=node, old=await self._named(old, beside=node))
+
+    async def choose(self, group: str, *, timeout: float | timedelta = CHANGE_S) -> None:
+        """Of groups that were founded apart, keep the one with this id, or with a voter of this name. The keys and
+        locks of the others are discarded. Later versions and tokens are greater than those of all the groups."""
+        until, directory = self._deadline(timeout), self._directory
+        found = [each for each in directory.groups if group == each or group in directory.roster(each).names.values()]
+        if len(found) != 1:
+            raise ConsensusRefused(f"{group!r} does not name one group of voters: give one of {[*directory.groups]}")
+        if not directory.group:
+            await self._publish(directory.next_charter(found[0]), directory.roster(found[0]))
+        await self._change("choosing a group", until)
+
+    async def recover(self, *, timeout: float | timedelta = CHANGE_S) -> None:
+        """Continue with the voters that are left, after a majority is lost for good. The last writes may be lost.
+        Later versions and tokens are greater than all earlier ones. Make sure first that the lost voters do not run."""
+        until, directory = self._deadline(timeout), self._directory
+        survey = await self._check_is_lost()
+        left = {node: each for node, each in survey.reports.items() if each.last > (0, 0)}
+        if not left:
+            raise ConsensusRefused(
+                "no voter with a log answers. Start one, also from a backup; or begin again without the keys, "
+                "with `gossamer voters found --force NAME NAME NAME`"
+            )
+        best = max(left, key=lambda node: left[node].last)
+        charter = directory.next_charter(self._context.rng("voters").randbytes(4).hex())
+        await self._ask(best, wire.TakeOver(survey.group, charter), bool, max(ASK_S, until - self._context.clock()))
+        while directory.group == survey.group:
+            if self._context.clock() >= until:
+                why = f"{self._name(best)} has not taken over"
+                raise no_quorum("the recovery", why=why, remedy="Repeat it", may_take_effect=True)
+            await asyncio.sleep(AGAIN_S)
+        for node in [best, *(each for each in survey.reports if each != best)]:
+            await self._change("the recovery", until, new=node)
+
+    async def list(self, *, timeout: float | timedelta = ASK_S) -> builtins.list[Voter]:
+        """The voters and learners by name. It needs no majority. Raises ``NoQuorum`` unless there is one group."""
+        return [*self._describe(await self._survey(self._group(), to_seconds(timeout))).voters]
+
+    async def status(self, *, timeout: float | timedelta = ASK_S) -> builtins.list[VoterGroup]:
+        """All groups of voters: none before the founding, and several if they were founded apart."""
+        surveys = await asyncio.gather(*(self._survey(each, to_seconds(timeout)) for each in self._directory.groups))
+        return [*map(self._describe, surveys)]
+
+    # -- looking
+
+    def _deadline(self, timeout: float | timedelta) -> float:
+        return self._context.clock() + to_seconds(timeout)
+
+    def _group(self) -> str:
+        if not self._directory.group:
+            why, remedy = self._directory.obstacle()
+            raise no_quorum("this", why=why, remedy=remedy)
+        return self._directory.group
+
+    def _name(self, node: NodeId) -> str:
+        return self._directory.name(node)
+
+    async def _survey(self, group: str, timeout: float = ASK_S, also: NodeId | None = None) -> Survey:
+        roster = self._directory.roster(group)
+        nodes = [*dict.fromkeys([*map(node_of, roster.names), *([also] if also else [])])]
+        reports = await asyncio.gather(*(self._ask(each, wire.Inspect(group), Report, timeout) for each in nodes))
+        return Survey(group, roster, {node: each for node, each in zip(nodes, reports, strict=True) if each is not None})
+
+    def _describe(self, survey: Survey) -> VoterGroup:
+        roster, reports, leader = survey.roster, survey.reports, survey.leader
+        commit, voters = max((each.commit for each in reports.values()), default=0), []
+        for voter in roster.voters + roster.learners:
+            report = reports.get(node_of(voter))
+            term, lag = (report.term, commit - report.commit) if report and report.voter == voter else (None, None)
+            leads = leader is not None and leader.voter == voter
+            role: Literal["leader", "follower", "learner"] = "follower" if voter in roster.voters else "learner"
+            name, problem = self._directory.name(voter), survey.problem(voter)
+            voters.append(Voter(name, node_of(voter), leads, "leader" if leads else role, term, lag, problem))
+        return VoterGroup(
+            id=survey.group,
+            leader=next((each.name for each in voters if each.leader), None),
+            term=max((each.term for each in reports.values()), default=0),
+            commit=commit,
+            has_quorum=leader is not None and survey.has_majority(roster.voters),
+            voters=tuple(sorted(voters, key=lambda each: (each.name, each.id))),
+        )
+
+    def _candidate(self, name: str | NodeId) -> NodeId:
+        """The member that ``name`` means, if it can vote."""
+        known = [each for each in self._context.peers.values() if _means(name, each.id, each.name)]
+        present = [each for each in known if each.is_present]
+        if not known:
+            raise UnknownMember(str(name))
+        if len(present) > 1:
+            raise AmbiguousName(str(name), [each.id for each in present])
+        peer = (present or known)[0]
+        for is_unfit, why in (
+            (not peer.is_present, "it is not online. Start it first"),
+            (peer.version < FIRST_VERSION, "it runs an older release. Upgrade it first"),
+            (not peer.has_disk, "it has no disk. Start it with a data directory"),
+        ):
+            if is_unfit:
+                raise ConsensusRefused(f"{peer.name!r} cannot be a voter: {why}")
+        return peer.id
+
+    async def _named(self, name: str | NodeId, beside: NodeId | None = None) -> NodeId:
+        """The voter or learner that ``name`` means; ``beside`` only if there is no other."""
+        roster, name_of = (await self._survey(self._group())).roster, self._directory.name
+        found = sorted({node_of(each) for each in roster.names if _means(name, node_of(each), name_of(each))})
+        found = [each for each in found if each != beside] or found
+        if len(found) > 1:
+            raise AmbiguousName(str(name), found)
+        if not found:
+            raise ConsensusRefused(f"{str(name)!r} is not a voter. They are {self._directory.names(roster.voters)}")
+        return found[0]
+
+    async def _check_is_lost(self) -> Survey:
+        survey = await self._survey(self._group())
+        if survey.has_majority(survey.roster.voters):
+            raise ConsensusRefused(
+                "a majority of the voters answers, so nothing needs a recovery. Use `gossamer voters replace OLD NEW`"
+            )
+        return survey
+
+    # -- changing
+
+    async def _publish(self, charter: wire.Charter, roster: Roster) -> None:
+        self._directory.publish(charter, roster)
+        self._on_written()
+        await self._directory.space.flush()
+
+    async def _change(self, what: str, until: float, new: NodeId | None = None, old: NodeId | None = None) -> None:
+        """Have the leader make one step after another, until ``new`` votes and ``old`` does not."""
+        has_begun = new is None and old is None
+        while True:
+            group, limit = self._group(), min(ASK_S, max(AGAIN_S, (until - self._context.clock()) / 2))
+            survey = await self._survey(group, limit, new)
+            leader, roster = survey.leader, survey.roster
+            wanted = None if new is None else await self._ask(new, wire.Enlist(group), bytes, limit)
+            if leader and leader.voter and leader.is_settled and (wanted or new is None):
+                if (step := self._next_step(survey, wanted, old)) is not None:
+                    has_begun = True
+                    await self._ask(node_of(leader.voter), wire.Change(group, roster.index, *step), bool, limit)
+                elif self._directory.roster(group).names.keys() == roster.names.keys() and (
+                    self._directory.roster(group).voters == roster.voters
+                ):
+                    return
+            if self._context.clock() + AGAIN_S >= until:
+                raise self._unfinished(what, survey, new, has_begun)
+            await asyncio.sleep(AGAIN_S)
+
+    def _next_step(
+        self, survey: Survey, wanted: bytes | None, old: NodeId | None
+    ) -> tuple[Literal["learn", "promote", "remove"], bytes] | None:
+        roster = survey.roster
+        nodes = {old, node_of(wanted) if wanted else None}
+        surplus = [each for each in roster.learners + roster.voters if node_of(each) in nodes and each != wanted]
+        if wanted is not None and wanted not in roster.voters:
+            if len(roster.voters) - sum(each in roster.voters for each in surplus) >= VOTERS_MAX:
+                raise ConsensusRefused(f"there may be at most {VOTERS_MAX} voters. Remove or replace one")
+            return "promote" if wanted in roster.learners else "learn", wanted
+        if not surplus:
+            return None
+        rest = tuple(each for each in roster.voters if each != surplus[0])
+        if not survey.has_majority(rest):
+            why = "no majority of the others answers. Remove or replace those first" if rest else "it is the last one"
+            raise ConsensusRefused(f"{self._directory.name(surplus[0])!r} must stay a voter: {why}")
+        return "remove", surplus[0]
+
+    def _unfinished(self, what: str, survey: Survey, new: NodeId | None, has_begun: bool) -> NoQuorum:
+        missing, name = [each for each in survey.roster.voters if survey.problem(each)], self._directory.name
+        why = ", ".join(f"{name(each)} {survey.problem(each)}" for each in missing)
+        if new is not None and survey.leader and survey.has_majority(survey.roster.voters):
+            why = f"{self._name(new)} has not copied the log yet"
+        remedy = "Repeat it to finish; `gossamer voters list` shows the state"
+        return no_quorum(
+            what, map(name, missing), nodes=map(node_of, missing), why=why, remedy=remedy, may_take_effect=has_begun
+        )
+
+
+def _means(given: str | NodeId, node: NodeId, name: str) -> bool:
+    return given == node if isinstance(given, NodeId) else given in (name, node.short, str(node))

@@ -1,0 +1,87 @@
+"""The control requests of ``gossamer voters``. Each but ``voters.status`` answers with the list of voters."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any
+
+from mesh.consensus.extension import ConsensusExtension
+from mesh.core.control_request import ControlRequest, Name, Seconds
+from mesh.core.node import CoreNode
+
+if TYPE_CHECKING:
+    from mesh.consensus.group.status import Voter
+    from mesh.consensus.group.voters import Voters
+
+
+def _row(voter: Voter) -> dict[str, Any]:
+    return {**asdict(voter), "id": str(voter.id)}
+
+
+class VotersRequest(ControlRequest, frozen=True, kw_only=True):
+    for_clients = True
+    timeout: Seconds = 30.0
+
+    async def answer(self, node: CoreNode) -> list[dict[str, Any]]:
+        voters = ConsensusExtension.of(node).group.voters
+        await self.change(voters)
+        return [*map(_row, await voters.list(timeout=min(1.0, self.timeout)))]
+
+    async def change(self, voters: Voters) -> None:
+        """What happens before the voters are listed."""
+
+
+class ListVoters(VotersRequest, frozen=True, tag="voters.list"):
+    pass
+
+
+class FoundVoters(VotersRequest, frozen=True, tag="voters.found"):
+    names: list[Name]
+    force: bool = False
+
+    async def change(self, voters: Voters) -> None:
+        await voters.found(*self.names, force=self.force, timeout=self.timeout)
+
+
+class AddVoter(VotersRequest, frozen=True, tag="voters.add"):
+    name: Name
+
+    async def change(self, voters: Voters) -> None:
+        await voters.add(self.name, timeout=self.timeout)
+
+
+class RemoveVoter(VotersRequest, frozen=True, tag="voters.remove"):
+    name: Name
+
+    async def change(self, voters: Voters) -> None:
+        await voters.remove(self.name, timeout=self.timeout)
+
+
+class ReplaceVoter(VotersRequest, frozen=True, tag="voters.replace"):
+    old: Name
+    new: Name
+
+    async def change(self, voters: Voters) -> None:
+        await voters.replace(self.old, self.new, timeout=self.timeout)
+
+
+class ChooseVoters(VotersRequest, frozen=True, tag="voters.choose"):
+    group: Name
+
+    async def change(self, voters: Voters) -> None:
+        await voters.choose(self.group, timeout=self.timeout)
+
+
+class RecoverVoters(VotersRequest, frozen=True, tag="voters.recover"):
+    async def change(self, voters: Voters) -> None:
+        await voters.recover(timeout=self.timeout)
+
+
+class VotersStatus(ControlRequest, frozen=True, tag="voters.status"):
+    for_clients = True
+    timeout: Seconds = 0.5
+
+    async def answer(self, node: CoreNode) -> list[dict[str, Any]]:
+        extension = ConsensusExtension.of(node)
+        groups = await extension.group.voters.status(timeout=self.timeout) if extension.is_founded else []
+        return [{**asdict(each), "voters": [*map(_row, each.voters)]} for each in groups]
