@@ -49,7 +49,11 @@ class ConsensusExtension(Extension):
         for name, (description, read) in GAUGES.items():
             metrics.computed("gauge", f"consensus_{name}", description, (), self._of_replica(read))
         metrics.computed(
-            "gauge", "consensus_lag_entries", "On the leader: committed entries that a voter lacks.", ("voter",), self._lag
+            "gauge",
+            "consensus_lag_entries",
+            "On the leader: committed entries that a voter lacks.",
+            ("voter",),
+            self._lag,
         )
         metrics.computed(
             "counter",
@@ -64,7 +68,10 @@ class ConsensusExtension(Extension):
             lambda: len(self.group.directory.groups) if self.is_founded else 0,
         )
         metrics.queue(
-            "consensus_calls", "items", "Calls that wait for the voters. At the limit they raise `ConsensusFull`.", self._fill
+            "consensus_calls",
+            "items",
+            "Calls that wait for the voters. At the limit they raise `ConsensusFull`.",
+            self._fill,
         )
 
     def start(self) -> None:

@@ -9,7 +9,7 @@ from mesh.transport.base import Storage, StorageFault
 
 
 class Table:
-    """Records in the order of their keys. Reads see what is on disk, skip damaged records, and raise ``StorageFault``."""
+    """Records, ordered by key. Reads see what is on disk, skip damaged records, and raise ``StorageFault``."""
 
     def __init__(self, name: str, storage: Storage, journal: Journal) -> None:
         self._name, self._storage, self._journal = name, storage, journal

@@ -68,7 +68,9 @@ class Forwarder:
     async def call(self, kind: Kind, body: bytes, what: str, timeout: float) -> bytes:
         """The result of a command or query. Raises ``NoQuorum``, ``ConsensusFull``, ``ValueRefused`` and ``Closed``."""
         if len(body) > VALUE_BYTES_MAX:
-            raise ValueRefused(f"{what} has {len(body)} bytes, and may have {VALUE_BYTES_MAX}. Keep large values in blobs")
+            raise ValueRefused(
+                f"{what} has {len(body)} bytes, and may have {VALUE_BYTES_MAX}. Keep large values in blobs"
+            )
         if len(self.calls) >= CALLS_MAX:
             raise ConsensusFull(f"{CALLS_MAX} calls of this node wait for the voters", "Make fewer calls at once")
         number = self._number = self._number + 1

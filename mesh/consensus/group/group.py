@@ -119,7 +119,7 @@ class Group:
         until = self._context.clock() + TRANSFER_S
         if (replica := self.replica) is not None and replica.transfer():
             # Stay until the successor leads, since it may need our vote.
-            while self._context.clock() < until and (replica.transfer() or not replica.has_leader):
+            while self._context.clock() < until and (replica.transfer() or not replica.has_leader):  # noqa: ASYNC110
                 await asyncio.sleep(AGAIN_S / 5)
 
     def close(self) -> None:
@@ -289,7 +289,11 @@ class Group:
         directory.read()
         self.forwarder.on_directory()
         for charter in directory.charters.values():
-            if (voter := self._disk.offered) is not None and voter in charter.founders and charter.group in directory.groups:
+            if (
+                (voter := self._disk.offered) is not None
+                and voter in charter.founders
+                and charter.group in directory.groups
+            ):
                 empty = ReplicatedState(self._new_machine()).snapshot()
                 self._create(voter, charter, Snapshot(1, 1, Config(charter.founders), empty))
         if (replica := self.replica) is not None:

@@ -41,4 +41,4 @@ class StateMachine(Protocol):
 
     def due(self, now: float) -> Sequence[bytes]:
         """Commands that the leader proposes by itself, such as the end of a lease. It is called after ``lead``, at each
-        tick, while this voter leads. They are committed at most once; only with a change of the leader they are lost."""
+        tick, while this voter leads. Each is committed once, or lost when the leader changes."""

@@ -75,7 +75,7 @@ class Replica:
         self._term_led = 0  # in which this voter serves as the leader
         self._leader_term = 0
         self._reported = ""
-        self.listed_at = 0  # the index of the first configuration that was seen to name this voter
+        self.listed_at = 0  # the index of the latest configuration that named this voter
         self._timer: Timer | None = None
         self._timer_at = 0
         self._step: Timer | None = None
@@ -175,7 +175,7 @@ class Replica:
             return
         raft, now = self.raft, self._now()
         self._report_problem()
-        if not self.listed_at and raft.me in raft.config.servers:
+        if raft.me in raft.config.servers:
             self.listed_at = raft.log.config_index
         if self.is_active:
             self._perform(raft.ready(now))

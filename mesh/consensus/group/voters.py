@@ -75,7 +75,11 @@ class Voters:
         while force or not directory.groups:
             request = wire.Enlist("", force)
             ids = await asyncio.gather(*(self._ask(each, request, bytes, ASK_S) for each in nodes))
-            if (founders := tuple(filter(None, ids))) and len(founders) == len(nodes) and (force or not directory.groups):
+            if (
+                (founders := tuple(filter(None, ids)))
+                and len(founders) == len(nodes)
+                and (force or not directory.groups)
+            ):
                 # This one write founds the group. Until then, the members have only offered their ids.
                 roster = Roster(1, founders, (), {each: directory.name(each) for each in founders})
                 await self._publish(directory.next_charter(founders=founders), roster)
@@ -167,7 +171,9 @@ class Voters:
         roster = self._directory.roster(group)
         nodes = [*dict.fromkeys([*map(node_of, roster.names), *([also] if also else [])])]
         reports = await asyncio.gather(*(self._ask(each, wire.Inspect(group), Report, timeout) for each in nodes))
-        return Survey(group, roster, {node: each for node, each in zip(nodes, reports, strict=True) if each is not None})
+        return Survey(
+            group, roster, {node: each for node, each in zip(nodes, reports, strict=True) if each is not None}
+        )
 
     def _describe(self, survey: Survey) -> VoterGroup:
         roster, reports, leader = survey.roster, survey.reports, survey.leader
