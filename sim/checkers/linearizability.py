@@ -70,8 +70,8 @@ def linearizable(
         return Answer.NO
     if model is not register:
         return _Search(history, model, lambda _: False, steps_max).run(state, counted=-1)[0]
-    # A register has few states, so the search can begin as if each open operation could take effect many times. If even
-    # that explains nothing, the answer is no. Otherwise it counts those that the explanation used too often, and repeats.
+    # A register has few states, so the search can begin as if each open operation could take effect many times. If that
+    # finds no order, the answer is no. Otherwise it counts those that the order used too often, and repeats.
     search, counted = _Search(_simplified(history, state), register, _only_reads, steps_max), 0
     while True:
         answer, overused = search.run(state, counted)
@@ -199,7 +199,7 @@ def _kinds(operations: Sequence[Operation]) -> list[int]:
     return kinds
 
 
-# -- what holds for a register only ---------------------------------------------------------------------------------------
+# -- what holds for a register only ------------------------------------------------------------------------------------
 
 _UNSEEN: Final = object()
 

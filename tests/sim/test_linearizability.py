@@ -47,7 +47,7 @@ def recorded(rng: Random, count: int, *, clients: int, values: int | None, open_
             new, old = (now, rng.choice(written[-3:])) if values is None else rng.choices(range(values), k=2)
             running[client] = now, rng.choice([("read",), ("write", new), ("cas", old, new)]), []
             continue
-        call, what, result = running[client]
+        _, what, result = running[client]
         if rng.random() < open_share / 2:  # before or after its effect
             history.append(Operation(running.pop(client)[0], what))
         elif result:
@@ -67,7 +67,9 @@ def small(rng: Random) -> list[Operation]:
         what = rng.choice([("read",), ("read",), ("write", new), ("write", new), ("cas", old, new)])
         result = {"read": old, "write": None, "cas": rng.random() < 0.5}[what[0]]
         is_open = rng.random() < (0.1 if what[0] == "read" else 0.5)
-        history.append(Operation(call // 2, what) if is_open else Operation(call, what, result, call + rng.randrange(4)))
+        history.append(
+            Operation(call // 2, what) if is_open else Operation(call, what, result, call + rng.randrange(4))
+        )
     return history
 
 
