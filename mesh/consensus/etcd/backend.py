@@ -57,7 +57,12 @@ class EtcdBackend(Backend):
         async def read_parts(member: Member, token: str) -> Page:
             entries, size, at, count, start = list[Entry](), 0, revision, min(limit, FIRST_ENTRIES), keys.start
             while True:
-                body = {"key": self._prefix + start, "range_end": self._prefix + keys.end, "limit": count, "revision": at}
+                body = {
+                    "key": self._prefix + start,
+                    "range_end": self._prefix + keys.end,
+                    "limit": count,
+                    "revision": at,
+                }
                 if stale or entries:
                     body["serializable"] = True
                     reply = await cluster.connections.post(member.address, "/v3/kv/range", body, token, RangeReply)
@@ -140,7 +145,9 @@ class EtcdBackend(Backend):
         await self._change_lease(Call("a new lease", timeout), "/v3/lease/grant", body, Cause.LEASE_EXISTS)
 
     async def revoke(self, lease: int, *, timeout: float) -> None:
-        await self._change_lease(Call("ending a lease", timeout), "/v3/lease/revoke", {"ID": str(lease)}, Cause.NO_LEASE)
+        await self._change_lease(
+            Call("ending a lease", timeout), "/v3/lease/revoke", {"ID": str(lease)}, Cause.NO_LEASE
+        )
 
     async def _change_lease(self, call: Call, path: str, body: dict[str, Any], done: Cause) -> None:
         """``done``: the error that shows that an earlier attempt has succeeded."""
@@ -176,7 +183,9 @@ class EtcdBackend(Backend):
             raise LeaseLost
 
     def _entry(self, found: KeyValue) -> Entry:
-        return Entry(found.key[len(self._prefix) :], found.value, found.create_revision, found.mod_revision, found.lease)
+        return Entry(
+            found.key[len(self._prefix) :], found.value, found.create_revision, found.mod_revision, found.lease
+        )
 
     def _comparison(self, compare: Compare) -> dict[str, Any]:
         target, field = ("CREATE", "create_revision") if compare.field == "created" else ("MOD", "mod_revision")

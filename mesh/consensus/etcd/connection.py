@@ -25,13 +25,12 @@ ERROR_BYTES_MAX = 4096
 CONNECT_S = 3.0  # with the TLS handshake; two lost packets fit
 KEEPALIVE = {"TCP_KEEPIDLE": 5, "TCP_KEEPALIVE": 5, "TCP_KEEPINTVL": 2, "TCP_KEEPCNT": 3}  # Linux and macOS differ
 
-# A member without a leader then refuses a request before it proposes it, and ends its watches.
-HEADERS = {"Content-Type": "application/json", "Grpc-Metadata-Hasleader": "true"}
+NEEDS_LEADER = "Grpc-Metadata-Hasleader"  # a member without one then proposes nothing, and ends its watches
 NOT_ETCD = "Give the client port of etcd 3.4 or later, and run it with --enable-grpc-gateway"
 
 
 class Connections:
-    """The connections to the members of one cluster. Requests raise ``Failure``, ``ConsensusRefused`` and ``Closed``."""
+    """The connections to one cluster. Requests raise ``Failure``, ``ConsensusRefused`` and ``Closed``."""
 
     def __init__(self, url: EtcdUrl) -> None:
         self._certificates = Certificates(url) if url.has_tls else None
@@ -57,7 +56,7 @@ class Connections:
                 return self._checked(address, msgspec.json.decode(raw, type=kind, strict=False))
 
     async def stream(self, address: str, path: str, body: Any, token: str, kind: type[R]) -> AsyncGenerator[R, None]:
-        """The answers to a request that has several. It ends only with an error. The socket holds back a slow reader's."""
+        """The answers to a request that has several. It ends only with an error, and reads as fast as its caller."""
         line_type: Any = Line[kind]  # type: ignore[valid-type]
         with self._translated(address):
             async with self._request(address, path, body, token) as response:
@@ -97,11 +96,16 @@ class Connections:
                 cookie_jar=aiohttp.DummyCookieJar(),
                 skip_auto_headers=("Accept-Encoding", "User-Agent"),
             )
+        headers = {"Content-Type": "application/json"}
+        if token:
+            headers["Authorization"] = token
+        if body is not None and not body.get("serializable"):
+            headers[NEEDS_LEADER] = "true"
         return self._session.request(
             "GET" if body is None else "POST",
             f"{'https' if self._certificates else 'http'}://{address}{path}",
             data=None if body is None else msgspec.json.encode(body),
-            headers={**HEADERS, "Authorization": token} if token else HEADERS,
+            headers=headers,
             ssl=self._certificates.context() if self._certificates else True,
             allow_redirects=False,  # the password goes only where the URL points
         )

@@ -71,7 +71,7 @@ class Certificates:
 
         def refuse_passphrase() -> NoReturn:  # OpenSSL would ask on the terminal
             raise ConsensusRefused(
-                f"the private key in {key or cert} has a passphrase. Store it without one: openssl pkey -in FILE -out NEW"
+                f"the private key in {key or cert} has a passphrase. Remove that: openssl pkey -in FILE -out NEW"
             )
 
         try:

@@ -14,7 +14,9 @@ PORT = 2379
 PREFIX = "gossamer"
 PREFIX_BYTES_MAX = 256
 
-_URL = re.compile(r"etcd(?P<tls>s?)://(?:(?P<user>[^/?@]+)@)?(?P<hosts>[^/?@]*)(?:/(?P<prefix>[^?@]*))?(?:\?(?P<query>.*))?")
+_URL = re.compile(
+    r"etcd(?P<tls>s?)://(?:(?P<user>[^/?@]+)@)?(?P<hosts>[^/?@]*)(?:/(?P<prefix>[^?@]*))?(?:\?(?P<query>.*))?"
+)
 _ADDRESS = re.compile(r"(?P<host>[\w-]{1,63}(?:\.[\w-]{1,63})*\.?|\[[0-9a-f:.]+\])(?::(?P<port>\d{1,5}))?", re.ASCII)
 
 
@@ -34,7 +36,7 @@ class EtcdUrl:
     @classmethod
     def parse(cls, url: str) -> EtcdUrl:
         """Raises ``ValueError``. It reads no file."""
-        if re.match(r"[^/]*//[^/?@,\[]*:(?!\d+[,/?]).*@|.*[?&]password=", url, re.DOTALL):
+        if re.match(r"[^/]*//[^?@]*:[^?@]*@|.*[?&]password=", url, re.DOTALL):
             raise _invalid(
                 f"has a password, which other users of this machine could read. Put it into {PASSWORD_VARIABLE}, or "
                 "into a file: etcd://USER@HOST?password_file=FILE"

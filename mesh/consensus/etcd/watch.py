@@ -15,7 +15,9 @@ from mesh.consensus.etcd.messages import Cause, Failure, WatchReply
 Replies: TypeAlias = AsyncGenerator[WatchReply, None]
 
 
-async def watch(cluster: Cluster, prefix: bytes, keys: Range, after: int, timeout: float) -> AsyncGenerator[Changes, None]:
+async def watch(
+    cluster: Cluster, prefix: bytes, keys: Range, after: int, timeout: float
+) -> AsyncGenerator[Changes, None]:
     """As ``Backend.watch``."""
 
     async def create(member: Member, token: str, start: int) -> tuple[Replies, int]:
@@ -55,7 +57,9 @@ async def watch(cluster: Cluster, prefix: bytes, keys: Range, after: int, timeou
                         if (kv := each.kv).mod_revision > after
                     )
                     # The header of a reply with events may be ahead of them, and a fragment may end inside a revision.
-                    revision = reply.events[-1].kv.mod_revision - reply.fragment if reply.events else reply.header.revision
+                    revision = (
+                        reply.events[-1].kv.mod_revision - reply.fragment if reply.events else reply.header.revision
+                    )
                     if revision > after:
                         complete = tuple(each for each in events if each.revision <= revision)
                         after, events = revision, events[len(complete) :]

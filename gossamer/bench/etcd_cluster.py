@@ -1,0 +1,85 @@
+"""An etcd cluster on loopback with etcd's default settings, for the bench and for tests."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import socket
+import ssl
+import subprocess
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any, Self
+
+import aiohttp
+
+START_S = 60.0
+
+
+def missing() -> str:
+    """Why it cannot run here; empty if it can."""
+    return "" if shutil.which("etcd") else "etcd is not on PATH: install Debian's etcd-server"
+
+
+class EtcdCluster:
+    """``size`` members with their data in ``folder``. ``tls``: how to connect, if ``flags`` give them a certificate."""
+
+    def __init__(self, folder: Path, size: int, flags: Sequence[str] = (), tls: ssl.SSLContext | None = None) -> None:
+        with ExitStack() as held:
+            ports = [
+                held.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(2 * size)
+            ]
+        self.addresses = [f"127.0.0.1:{port}" for port in ports[:size]]
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self._peers = [f"http://127.0.0.1:{port}" for port in ports[size:]]
+        self._folder, self._flags, self._tls = folder, flags, tls
+        self._urls = [f"{'https' if tls else 'http'}://{each}" for each in self.addresses]
+
+    def __enter__(self) -> Self:
+        for number in range(len(self.addresses)):
+            self.start(number)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for number in list(self.processes):
+            self.kill(number)
+
+    def start(self, number: int) -> None:
+        """Start a member, with the data that it had."""
+        url, peer = self._urls[number], self._peers[number]
+        command = ["etcd", f"--name=m{number}", f"--data-dir={self._folder}/m{number}", *self._flags]
+        command += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
+        command += [f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"]
+        command += ["--initial-cluster=" + ",".join(f"m{at}={each}" for at, each in enumerate(self._peers))]
+        env = {"PATH": os.environ.get("PATH", ""), "ETCD_UNSUPPORTED_ARCH": "arm64"}  # 3.4 asks for it there
+        with (self._folder / f"m{number}.log").open("ab") as log:
+            self.processes[number] = subprocess.Popen(
+                command, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+            )
+
+    def kill(self, number: int) -> None:
+        """As ``kill -9``."""
+        process = self.processes.pop(number)
+        process.kill()
+        process.wait()
+
+    async def ask(self, path: str, number: int = 0, token: str = "", **body: Any) -> Any:
+        """The answer of a member to a request for ``/v3/PATH``."""
+        url, headers = f"{self._urls[number]}/v3/{path}", {"Authorization": token} if token else {}
+        async with aiohttp.ClientSession(raise_for_status=True) as session:
+            reply = await session.post(url, json=body, headers=headers, ssl=self._tls or True)
+            return await reply.json()
+
+    async def leader(self) -> int:
+        """Wait until all running members have the same leader, and return its number."""
+        async with asyncio.timeout(START_S):
+            while all(each.poll() is None for each in self.processes.values()):
+                with suppress(aiohttp.ClientError, KeyError, ValueError):
+                    found = {number: await self.ask("maintenance/status", number) for number in self.processes}
+                    (leader,) = {each["leader"] for each in found.values()}
+                    return {each["header"]["member_id"]: number for number, each in found.items()}[leader]
+                await asyncio.sleep(0.05)
+        logs = "".join(each.read_text()[-500:] for each in self._folder.glob("m*.log"))
+        raise RuntimeError(f"a member of etcd has ended:\n{logs}")

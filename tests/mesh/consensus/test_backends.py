@@ -1,0 +1,137 @@
+"""The promises of ``Backend``. Each implementation runs the same tests."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from contextlib import aclosing
+
+import pytest
+
+from gossamer.bench.etcd_cluster import EtcdCluster, missing
+from mesh.base.errors import ValueRefused
+from mesh.consensus.base.backend import (
+    OPERATIONS_MAX,
+    TRANSACTION_BYTES_MAX,
+    Backend,
+    Compare,
+    Delete,
+    Entry,
+    Event,
+    Get,
+    Outcome,
+    Put,
+    Range,
+    Transaction,
+)
+from mesh.consensus.base.errors import LeaseLost
+from mesh.consensus.etcd.backend import EtcdBackend
+
+ALL, LONG_S = Range(b"a", b"z"), 60.0
+
+
+@pytest.fixture(scope="module")
+def etcd_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    if missing():
+        pytest.skip(missing())
+    with EtcdCluster(tmp_path_factory.mktemp("etcd"), 1) as etcd:
+        yield f"etcd://{etcd.addresses[0]}"
+
+
+@pytest.fixture(params=[pytest.param("etcd", marks=pytest.mark.soak)])
+async def backend(request: pytest.FixtureRequest) -> AsyncIterator[Backend]:
+    made = EtcdBackend(request.getfixturevalue("etcd_url"), request.node.name)
+    yield made
+    await made.close()
+
+
+async def do(backend: Backend, *operations: Put | Delete | Get) -> Outcome:
+    return await backend.transact(Transaction(then=operations), timeout=LONG_S)
+
+
+async def events(backend: Backend, after: int, until: int) -> list[Event]:
+    """Also checks that no revision is split."""
+    found: list[Event] = []
+    async with aclosing(backend.watch(ALL, after, timeout=LONG_S)) as watch:
+        while after < until:
+            changes = await anext(watch)
+            assert all(after < each.revision <= changes.revision for each in changes.events)
+            found += changes.events
+            after = changes.revision
+    return found
+
+
+async def test_a_transaction_compares_and_runs_one_branch(backend: Backend) -> None:
+    first = (await do(backend, Put(b"k\xff\0", b""), Put(b"l", b"1"))).revision
+    change = Transaction(
+        (Compare(b"l", "modified", first), Compare(b"m", "created", 0)),
+        (Put(b"l", b"2"), Delete(b"k\xff\0"), Delete(b"m"), Get(b"l"), Get(b"m")),
+        (Get(b"l"),),
+    )
+    done = await backend.transact(change, timeout=LONG_S)
+    entry = Entry(b"l", b"2", first, done.revision)
+    assert done.revision > first
+    assert done == Outcome(True, done.revision, (entry, None), 1)
+    assert await backend.transact(change, timeout=LONG_S) == Outcome(False, done.revision, (entry,))
+    only_compares = Transaction((Compare(b"l", "created", first),))
+    assert await backend.transact(only_compares, timeout=LONG_S) == Outcome(True, done.revision)
+
+
+async def test_of_many_writers_with_one_condition_one_succeeds(backend: Backend) -> None:
+    create = Transaction((Compare(b"k", "created", 0),), (Put(b"k", b""),))
+    outcomes = await asyncio.gather(*(backend.transact(create, timeout=LONG_S) for _ in range(200)))
+    assert sum(each.succeeded for each in outcomes) == 1
+
+
+@pytest.mark.parametrize("limit", [7, 1000])
+async def test_pages_show_one_revision(backend: Backend, limit: int) -> None:
+    keys = [b"k%03d" % number for number in range(OPERATIONS_MAX)]
+    await do(backend, *(Put(key, key) for key in keys))
+    page = await backend.read(ALL, limit=limit, timeout=LONG_S)
+    await do(backend, Delete(keys[-1]), Put(b"later", b""))
+    entries = page.entries
+    while page.has_more:
+        rest = Range(entries[-1].key + b"\0", ALL.end)
+        page = await backend.read(rest, limit=limit, revision=page.revision, timeout=LONG_S)
+        assert len(page.entries) <= limit
+        entries += page.entries
+    assert [each.value for each in entries] == keys
+
+
+async def test_the_largest_writes_are_read_and_watched_whole(backend: Backend) -> None:
+    value, start = bytes(TRANSACTION_BYTES_MAX // 8 - 2), (await backend.read(ALL, timeout=LONG_S)).revision
+    for _ in range(3):
+        last = await do(backend, *(Put(b"k%d" % number, value) for number in range(8)))
+    with pytest.raises(ValueRefused):
+        await do(backend, Put(b"k", bytes(TRANSACTION_BYTES_MAX)))
+    assert [each.value for each in await events(backend, start, last.revision)] == [value] * 24
+    assert (await backend.read(ALL, timeout=LONG_S)).entries[0].value == value
+
+
+async def test_a_lease_takes_its_keys_with_it(backend: Backend) -> None:
+    lease = 2**63 - 1
+    for _ in range(2):
+        await backend.grant(lease, LONG_S, timeout=LONG_S)
+    put = await do(backend, Put(b"k", b"", lease), Put(b"l", b"", lease), Get(b"k"))
+    assert put.found[0].lease == lease
+    await backend.keep_alive(lease, timeout=LONG_S)
+    for _ in range(2):
+        await backend.revoke(lease, timeout=LONG_S)
+    ended = (await backend.read(ALL, timeout=LONG_S)).revision
+    assert await events(backend, put.revision, ended) == [Event(b"k", None, ended), Event(b"l", None, ended)]
+    with pytest.raises(LeaseLost):
+        await backend.keep_alive(lease, timeout=LONG_S)
+    with pytest.raises(LeaseLost):
+        await do(backend, Put(b"m", b""), Put(b"k", b"", lease))
+    assert not (await backend.read(ALL, timeout=LONG_S)).entries
+
+
+@pytest.mark.soak
+async def test_a_lease_expires_but_not_early(backend: Backend) -> None:
+    await backend.read(ALL, timeout=LONG_S)
+    clock = asyncio.get_running_loop().time
+    began = clock()
+    await backend.grant(7, 2.9, timeout=LONG_S)
+    put = await do(backend, Put(b"k", b"", 7))
+    assert [each.value for each in await events(backend, put.revision, put.revision + 1)] == [None]
+    assert clock() - began >= 2.9
