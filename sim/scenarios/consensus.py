@@ -9,6 +9,7 @@ from typing import Any
 
 from mesh.consensus.base.errors import NoQuorum
 from mesh.consensus.extension import ConsensusExtension
+from mesh.consensus.group.group import Group
 from mesh.consensus.raft.interface import Role
 from mesh.consensus.raft.machine import Raft
 from sim.base.faults import Fault
@@ -31,21 +32,26 @@ class Voters:
         self.world, self.invariants = world, RaftInvariants()
         self.members = world.nodes[:3]
         world.run_until(everybody_sees_everybody, within=10.0)
-        self._extensions = {each: ConsensusExtension.of(each.node) for each in world.nodes}
-        world.on_start.append(lambda each: self._extensions.update({each: ConsensusExtension.of(each.node)}))
+        self._groups: dict[SimNode[Any], Group] = {}
+        world.on_start.append(self._watch)
+        for each in world.nodes:
+            self._watch(each)
         world.on_step.append(self._check)
         world.run_in(world.nodes[0], world.nodes[0].node.voters.found(*(each.name for each in self.members)))
         self.demand_progress(world.nodes[-1])
 
+    def _watch(self, member: SimNode[Any]) -> None:
+        assert member.process is not None
+        self._groups[member] = member.process.context.copy().run(lambda: ConsensusExtension.of(member.node).group)
+
     def core(self, member: SimNode[Any]) -> Raft | None:
-        extension = self._extensions[member]
-        replica = extension.group.replica if member.answers and extension.is_founded else None
-        return None if replica is None else replica.raft
+        replica = self._groups[member].replica
+        return replica.raft if replica is not None and replica.is_active and member.answers else None
 
     def _check(self) -> None:
-        for each in self.world.nodes:
-            if (raft := self.core(each)) is not None:
-                self.invariants.check(raft)
+        for group in self._groups.values():
+            if group.replica is not None:
+                self.invariants.check(group.replica.raft)
 
     def leader(self) -> SimNode[Any]:
         def leaders() -> list[SimNode[Any]]:
@@ -66,8 +72,12 @@ class Voters:
 
         self.world.run_in(member, repeat(), within=PROGRESS_S)
 
-    def demand_progress(self, member: SimNode[Any]) -> None:
-        self.insist(member, lambda: member.node.kv("progress").put("key", 1))
+    def demand_progress(self, member: SimNode[Any], value: bytes = b"") -> None:
+        self.insist(member, lambda: member.node.kv("progress").put("key", value))
+
+    def demand_caught_up(self, member: SimNode[Any]) -> None:
+        commit = self.invariants.commit
+        self.world.run_until(lambda: (raft := self.core(member)) and raft.applied >= commit, within=PROGRESS_S)
 
     def replace(self, old: SimNode[Any], new: SimNode[Any], by: SimNode[Any]) -> None:
         self.insist(by, lambda: by.node.voters.replace(old.name, new.name))
@@ -102,7 +112,7 @@ def _inject(voters: Voters, kind: str, victim: SimNode[Any]) -> list[Fault]:
 
 
 MINORITY_FAULTS = ("crash", "kill", "freeze", "cut", "cannot send", "cannot receive", "clock", "loss", "full disk")
-OTHER_FAULTS = ("no majority", "power cut", "lost disk", "backup", "new voter")
+OTHER_FAULTS = ("no majority", "power cut", "lost disk", "backup", "new voter", "snapshot")
 
 
 def _without_majority(voters: Voters, member: SimNode[Any]) -> None:
@@ -148,6 +158,11 @@ def consensus(world: World) -> None:
                 voters.replace(victim, victim, other)
             case "new voter":
                 voters.replace(victim, next(each for each in world.nodes if each not in voters.members), other)
+            case "snapshot":
+                with world.partition([victim]):
+                    for _ in range(24):  # enough to compact the log
+                        voters.demand_progress(other, bytes(100_000))
+                voters.demand_caught_up(victim)
             case _:
                 faults = _inject(voters, kind, victim)
                 world.run_for(2 * rng.random())
@@ -156,6 +171,8 @@ def consensus(world: World) -> None:
                     fault.asked = False  # an idle voter may not have used its disk or its clock
                     fault.remove()
         voters.demand_progress(victim)
+    for each in voters.members:
+        voters.demand_caught_up(each)
     users.check()
     world.sometimes(len(voters.invariants.leaders) > 1, "the leader changed")
 
