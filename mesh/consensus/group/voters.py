@@ -23,6 +23,7 @@ T = TypeVar("T")
 VOTERS_MAX = 9  # each further voter makes every write dearer
 CHANGE_S = 30.0
 ASK_S = 1.0  # for the answer of one member
+MEET_S = 2.0  # a founding waits this long for members that are just starting
 AGAIN_S = 0.05
 FIRST_VERSION = 2  # of the protocol that has voters
 
@@ -67,11 +68,29 @@ class Voters:
         if not 1 <= len(names) <= VOTERS_MAX:
             raise ValueError(f"name 1 to {VOTERS_MAX} members as voters, usually 3 or 5; got {len(names)}")
         await self._context.wait_for_mesh()
+        if force and directory.groups:
+            await self._check_is_lost()
+        if force or not directory.groups:
+            await self._found(names, force, until)
+        voters = directory.roster(self._group()).voters
+        if len(voters) != len(names) or not all(
+            any(_means(name, node_of(each), directory.name(each)) for name in names) for each in voters
+        ):
+            raise ConsensusRefused(
+                f"this mesh has voters already: {directory.names(voters)}. "
+                "Change them with `gossamer voters add`, `remove` or `replace`"
+            )
+        await self._change("founding", until)
+
+    async def _found(self, names: tuple[str | NodeId, ...], force: bool, until: float) -> None:
+        directory, patience = self._directory, min(until, self._context.clock() + MEET_S)
+        while self._context.clock() < patience and not all(map(self._is_present, names)):  # noqa: ASYNC110
+            await asyncio.sleep(AGAIN_S)
+        if directory.groups and not force:
+            return
         nodes = sorted(map(self._candidate, names))
         if len(set(nodes)) < len(nodes):
             raise ValueError("a member is named twice: name each voter once")
-        if force and directory.groups:
-            await self._check_is_lost()
         while force or not directory.groups:
             request = wire.Enlist("", force)
             ids = await asyncio.gather(*(self._ask(each, request, bytes, ASK_S) for each in nodes))
@@ -90,13 +109,6 @@ class Voters:
                     f"no voters were founded: {silent} did not agree in time. Check their connections and disks"
                 )
             await asyncio.sleep(AGAIN_S)
-        voters = directory.roster(self._group()).voters
-        if sorted(map(node_of, voters)) != nodes:
-            raise ConsensusRefused(
-                f"this mesh has voters already: {directory.names(voters)}. "
-                "Change them with `gossamer voters add`, `remove` or `replace`"
-            )
-        await self._change("founding", until)
 
     async def add(self, name: str | NodeId, *, timeout: float | timedelta = CHANGE_S) -> None:
         """Make a member a voter. It first copies the log as a learner, and counts only when it has caught up."""
@@ -193,6 +205,9 @@ class Voters:
             has_quorum=leader is not None and survey.has_majority(roster.voters),
             voters=tuple(sorted(voters, key=lambda each: (each.name, each.id))),
         )
+
+    def _is_present(self, name: str | NodeId) -> bool:
+        return any(each.is_present and _means(name, each.id, each.name) for each in self._context.peers.values())
 
     def _candidate(self, name: str | NodeId) -> NodeId:
         """The member that ``name`` means, if it can vote."""

@@ -111,7 +111,6 @@ def test_founding_is_checked_and_can_be_repeated(bare: Mesh) -> None:
     with pytest.raises(NoQuorum, match="voters found"):
         bare.count()
     bare.world.spawn(names=["diskless"], data=None)
-    bare.world.run_for(2.0)
     with pytest.raises(ConsensusRefused, match="no disk"):
         bare.run(lambda it: it.voters.found("n1", "diskless"))
     bare.run(lambda it: asyncio.gather(it.voters.found("n1", "n2", "n3"), it.voters.found("n3", "n2", "n1")))
@@ -119,6 +118,17 @@ def test_founding_is_checked_and_can_be_repeated(bare: Mesh) -> None:
     with pytest.raises(ConsensusRefused, match="voters already: n1, n2, n3"):
         bare.run(lambda it: it.voters.found("n4"))
     assert [bare.count(each) for each in bare.nodes] == [1, 2, 3, 4]
+    bare.nodes[0].stop()
+    bare.run(lambda it: it.voters.found("n1", "n2", "n3"))
+
+
+def test_a_founding_that_one_member_cannot_store_founds_nothing(bare: Mesh) -> None:
+    bare.nodes[2].failing_disk()
+    with pytest.raises(ConsensusRefused, match="n3 did not agree"):
+        bare.run(lambda it: it.voters.found("n1", "n2", "n3", timeout=2.0))
+    assert not any(group(each).is_founded for each in bare.nodes)
+    bare.run(lambda it: it.voters.found("n1", "n2", "n4"))
+    assert bare.count() == 1
 
 
 def test_calls_share_entries_and_survive_compaction_and_a_power_cut(
