@@ -42,6 +42,9 @@ __all__ = [
     "Client",
     "ClockAhead",
     "Closed",
+    "Compacted",
+    "ConsensusFull",
+    "ConsensusRefused",
     "Conversation",
     "CoreNode",
     "Counter",
@@ -61,17 +64,29 @@ __all__ = [
     "FrameSourcesConfig",
     "Group",
     "HandlerFailed",
+    "Holder",
     "HyParViewConfig",
     "InvalidValue",
     "KeepersUnreachable",
+    "KeyChange",
+    "KeyEntry",
+    "KeyList",
     "KeyTaken",
+    "KeyValues",
+    "KeyWatch",
     "LanesConfig",
+    "Lease",
+    "LeaseExpired",
+    "LeaseLost",
     "LinkLost",
     "LinkOpened",
     "List",
     "LocalBackend",
+    "Lock",
+    "LockTimeout",
     "LogForked",
     "LogRenewed",
+    "LostEvent",
     "LostWrite",
     "MajorityOverridden",
     "Map",
@@ -111,6 +126,7 @@ __all__ = [
     "ObjectRemoved",
     "Origin",
     "OutboxFull",
+    "OutcomeUnknown",
     "Part",
     "PartitionConfig",
     "PartitionHealed",
@@ -188,6 +204,10 @@ __all__ = [
     "UnknownRecord",
     "UnknownTask",
     "ValueRefused",
+    "VersionMismatch",
+    "Voter",
+    "VoterGroup",
+    "Voters",
     "Watch",
     "WritesLost",
     "WritesRefused",
@@ -256,6 +276,22 @@ if TYPE_CHECKING:
     from mesh.base.state_config import StateConfig
     from mesh.blocking_types import BlockingClient, BlockingNode
     from mesh.client import Client
+    from mesh.consensus.base.errors import (
+        Compacted,
+        ConsensusFull,
+        ConsensusRefused,
+        LeaseLost,
+        LockTimeout,
+        OutcomeUnknown,
+        VersionMismatch,
+    )
+    from mesh.consensus.base.events import LeaseExpired
+    from mesh.consensus.group.status import Voter, VoterGroup
+    from mesh.consensus.group.voters import Voters
+    from mesh.consensus.recipes.keys import KeyEntry, KeyList, KeyValues
+    from mesh.consensus.recipes.lease import Lease, LostEvent
+    from mesh.consensus.recipes.lock import Holder, Lock
+    from mesh.consensus.recipes.watch import KeyChange, KeyWatch
     from mesh.core.config import NodeConfig
     from mesh.core.membership import Member
     from mesh.core.node import CoreNode
@@ -374,6 +410,26 @@ else:
         "BlockingClient": "mesh.blocking_types.BlockingClient",
         "Client": "mesh.client.Client",
         "MeshUnreachable": "mesh.remote.errors.MeshUnreachable",
+        "Compacted": "mesh.consensus.base.errors.Compacted",
+        "ConsensusFull": "mesh.consensus.base.errors.ConsensusFull",
+        "ConsensusRefused": "mesh.consensus.base.errors.ConsensusRefused",
+        "LeaseLost": "mesh.consensus.base.errors.LeaseLost",
+        "LockTimeout": "mesh.consensus.base.errors.LockTimeout",
+        "OutcomeUnknown": "mesh.consensus.base.errors.OutcomeUnknown",
+        "VersionMismatch": "mesh.consensus.base.errors.VersionMismatch",
+        "LeaseExpired": "mesh.consensus.base.events.LeaseExpired",
+        "Voter": "mesh.consensus.group.status.Voter",
+        "VoterGroup": "mesh.consensus.group.status.VoterGroup",
+        "Voters": "mesh.consensus.group.voters.Voters",
+        "KeyEntry": "mesh.consensus.recipes.keys.KeyEntry",
+        "KeyList": "mesh.consensus.recipes.keys.KeyList",
+        "KeyValues": "mesh.consensus.recipes.keys.KeyValues",
+        "Lease": "mesh.consensus.recipes.lease.Lease",
+        "LostEvent": "mesh.consensus.recipes.lease.LostEvent",
+        "Holder": "mesh.consensus.recipes.lock.Holder",
+        "Lock": "mesh.consensus.recipes.lock.Lock",
+        "KeyChange": "mesh.consensus.recipes.watch.KeyChange",
+        "KeyWatch": "mesh.consensus.recipes.watch.KeyWatch",
         "CoreNode": "mesh.core.node.CoreNode",
         "Counter": "crdt.Counter",
         "Cursor": "crdt.Cursor",

@@ -1,4 +1,4 @@
-"""``Client``: submits tasks, calls agents and stores blobs without being a member of the mesh."""
+"""``Client``: submits tasks, calls agents, stores blobs and takes locks without being a member of the mesh."""
 
 from __future__ import annotations
 
@@ -31,6 +31,7 @@ from mesh.work import Work
 
 if TYPE_CHECKING:
     from mesh.blocking_types import BlockingClient
+    from mesh.consensus.recipes.service import Service
     from mesh.keepers.blobs import Blobs
 
 
@@ -124,7 +125,8 @@ class Client(Work):
         await self._connection().session()
 
     async def stop(self) -> None:
-        """Close the connection. Calls that wait raise ``Closed``, and tasks continue. A later call connects again."""
+        """Release its locks, and close the connection. Calls that wait raise ``Closed``, and tasks continue. A later
+        call connects again."""
         if (connection := self._connections.pop(_here(), None)) is not None:
             await connection.close()
 
@@ -155,6 +157,13 @@ class Client(Work):
 
     def _tasks(self, method: str) -> RemoteTasks:
         return RemoteTasks(self._connection, self._name)
+
+    def _consensus(self, method: str) -> Service:
+        if (connection := self._connection()).consensus is None:
+            from mesh.remote.consensus import service_of
+
+            connection.consensus = service_of(connection, self._name)
+        return connection.consensus
 
     def __repr__(self) -> str:
         return f"<Client {self._name!r}>"

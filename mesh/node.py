@@ -10,6 +10,7 @@ from __future__ import annotations
 import builtins
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from datetime import timedelta
+from os import PathLike
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
@@ -18,14 +19,17 @@ from gossamer.moved import warn_renamed
 from mesh.agents.extension import CALL_S, AgentsExtension
 from mesh.agents.quota_service import QuotaExtension
 from mesh.base.durations import to_seconds
+from mesh.consensus.extension import ConsensusExtension
 from mesh.control.extension import ClientsExtension
-from mesh.core.node import CoreNode
+from mesh.core.config import NodeConfig
+from mesh.core.node import DEFAULT_MESH, CoreNode
 from mesh.gateway.extension import GatewayExtension
 from mesh.keepers.extension import KeepersExtension
 from mesh.metrics.extension import MetricsExtension
 from mesh.records.extension import RecordsExtension
 from mesh.tasks.extension import TasksExtension
 from mesh.tracing.extension import TracingExtension
+from mesh.transport.base import Env
 from mesh.web.extension import WebExtension
 from mesh.work import Work
 
@@ -37,6 +41,8 @@ if TYPE_CHECKING:
     from mesh.agents.agent import Agent as AnyAgent
     from mesh.agents.namespace import Namespace
     from mesh.blocking_types import BlockingNode
+    from mesh.consensus.group.voters import Voters
+    from mesh.consensus.recipes.service import Service
     from mesh.gateway.backends.base import Backend
     from mesh.gateway.backends.remote import Remote
     from mesh.keepers.blobs import Blobs
@@ -63,6 +69,8 @@ class Node(CoreNode, Work):
     - ``data``: a directory for the key and the state. None keeps both in memory.
     - ``config``: limits and intervals.
     - ``env``: the clock, network and disk to use. The simulator passes its own.
+    - ``consensus``: "etcd://HOST:PORT" keeps locks, leaders and ``kv`` in that cluster. The default is the mesh's own
+      voters. Give all nodes the same.
 
     Raises ``ValueError`` for arguments that contradict each other. Starting it raises ``StorageFault``
     (``StorageInUse`` if another node uses ``data``, ``UnknownDataFormat`` if a newer version wrote it),
@@ -76,10 +84,48 @@ class Node(CoreNode, Work):
         KeepersExtension,
         RecordsExtension,
         AgentsExtension,
+        ConsensusExtension,
         TasksExtension,
         ClientsExtension,
         MetricsExtension,
     )
+
+    def __init__(
+        self,
+        name: str | None = None,
+        *,
+        mesh: str = DEFAULT_MESH,
+        secret: str | bytes | None = None,
+        open: bool = False,
+        listen: str | None = None,
+        bootstrap: str | Iterable[str] = (),
+        discovery: bool = True,
+        data: str | PathLike[str] | None = None,
+        config: NodeConfig | None = None,
+        env: Env | None = None,
+        secret_file: str | PathLike[str] | None = None,
+        consensus: str | None = None,
+    ) -> None:
+        super().__init__(
+            name,
+            mesh=mesh,
+            secret=secret,
+            open=open,
+            listen=listen,
+            bootstrap=bootstrap,
+            discovery=discovery,
+            data=data,
+            config=config,
+            env=env,
+            secret_file=secret_file,
+        )
+        if consensus is not None:
+            if not isinstance(consensus, str):
+                raise TypeError(f"consensus must be str, not {type(consensus).__name__}")
+            from mesh.consensus.etcd.url import EtcdUrl
+
+            EtcdUrl.parse(consensus)
+            ConsensusExtension.of(self).url = consensus
 
     def __enter__(self) -> BlockingNode:
         """Start the node in a thread of its own, for programs without asyncio. See ``BlockingNode``."""
@@ -186,6 +232,27 @@ class Node(CoreNode, Work):
 
     def _tasks(self, method: str) -> Engine:
         return self._use(TasksExtension, f"node.{method}()").engine
+
+    # -- consensus ----------------------------------------------------------------------------------------------------
+
+    @property
+    def voters(self) -> Voters:
+        """The members that decide about locks, leaders and ``kv``: ``await node.voters.found("a", "b", "c")``.
+
+        Raises ``ConsensusRefused`` if this node uses an etcd cluster.
+        """
+        door = self._use(ConsensusExtension, "node.voters")
+        if door.url is not None:
+            from mesh.consensus.base.errors import ConsensusRefused
+
+            raise ConsensusRefused("this node uses an etcd cluster, and no voters. Manage its members with `etcdctl`")
+        return door.group.voters
+
+    def _consensus(self, method: str) -> Service:
+        from mesh.consensus.coordination import CoordinationExtension
+
+        self._running(f"node.{method}()")
+        return CoordinationExtension.of(self).service
 
     # -- agents and tools outside of the mesh -------------------------------------------------------------------------
 

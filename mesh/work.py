@@ -1,4 +1,4 @@
-"""The methods that ``Node`` and ``Client`` share: call agents, and submit and find tasks."""
+"""The methods that ``Node`` and ``Client`` share: call agents, submit and find tasks, and use locks and keys."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import builtins
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import datetime, timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from mesh.agents.extension import CALL_S
@@ -16,6 +17,9 @@ if TYPE_CHECKING:
     from mesh.agents.conversation import Conversation
     from mesh.agents.extension import AgentsExtension
     from mesh.agents.records import AgentRecord
+    from mesh.consensus.recipes.keys import KeyValues
+    from mesh.consensus.recipes.lock import Lock
+    from mesh.consensus.recipes.service import Service
     from mesh.remote.calls import RemoteAgents
     from mesh.remote.tasks import RemoteTasks
     from mesh.tasks.engine import Engine
@@ -28,7 +32,7 @@ T = TypeVar("T")
 
 
 class Work:
-    """Calls and tasks. Each method forwards to an extension of a node, or to a client's member."""
+    """Calls, tasks and consensus. Each method forwards to an extension of a node, or to a client's member."""
 
     @abstractmethod
     def _agents(self, method: str) -> AgentsExtension | RemoteAgents:
@@ -37,6 +41,10 @@ class Work:
     @abstractmethod
     def _tasks(self, method: str) -> Engine | RemoteTasks:
         """The same for tasks."""
+
+    @abstractmethod
+    def _consensus(self, method: str) -> Service:
+        """The same for locks and keys."""
 
     def agents(
         self, capability: str | None = None, *, type: str | None = None, tag: str | None = None,
@@ -197,3 +205,43 @@ class Work:
         many. The result says whether it is complete.
         """
         return await self._tasks("tasks").list(state=state, name=name, namespace=namespace, since=since, limit=limit)
+
+    def lock(
+        self, name: str, ttl: float | timedelta = 30.0, *, timeout: float | timedelta | None = None, value: Any = None
+    ) -> Lock:
+        """A lock that one caller in the whole mesh holds at a time: ``async with node.lock("deploy") as lease``.
+        Callers get it in the order in which they have asked. It needs voters, or an etcd cluster.
+
+        - ``ttl``: the lock is free this long after its holder has died. A holder that lives renews it.
+        - ``timeout``: how long to wait for the lock, or for a majority. 0 tries once. The default waits for the lock
+          without a limit, and for a majority 5 s.
+        - ``value``: what others see in ``holder()``, such as an address.
+
+        Acquiring it raises ``LockTimeout`` and ``NoQuorum``.
+        """
+        from mesh.consensus.recipes.lock import Lock
+
+        return Lock(partial(self._consensus, "lock"), "lock", name, ttl, timeout, value)
+
+    def leader(
+        self, name: str, ttl: float | timedelta = 10.0, *, timeout: float | timedelta | None = None, value: Any = None
+    ) -> Lock:
+        """Wait to become the one leader of ``name``: ``async with node.leader("scheduler") as term``.
+
+        The next caller takes over at once when the leader leaves the block or stops, and after ``ttl`` when it dies.
+        ``await node.leader(name).holder()`` returns who leads now. The arguments and errors are those of ``lock``, but
+        a lock of the same name is another thing.
+        """
+        from mesh.consensus.recipes.lock import Lock
+
+        return Lock(partial(self._consensus, "leader"), "leader", name, ttl, timeout, value)
+
+    def kv(self, name: str, *, values: Any = Any, timeout: float | timedelta = 5.0) -> KeyValues:
+        """The linearizable keys ``name``. They need voters, or an etcd cluster.
+
+        ``values``: the type of all values, such as a dataclass. The default is plain values. ``timeout``: how long
+        each call waits for a majority.
+        """
+        from mesh.consensus.recipes.keys import KeyValues
+
+        return KeyValues(partial(self._consensus, "kv"), name, values, timeout)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 
@@ -14,6 +14,9 @@ from mesh.core.control_request import ControlRequest
 from mesh.remote.errors import MeshUnreachable
 from mesh.remote.failover import Failover
 
+if TYPE_CHECKING:
+    from mesh.consensus.recipes.service import Service
+
 TRIES_MAX = 8  # of one request, whose members keep failing
 
 Request: TypeAlias = ControlRequest | dict[str, Any]
@@ -21,6 +24,16 @@ Request: TypeAlias = ControlRequest | dict[str, Any]
 
 class Connection(Failover):
     """Sends each request to the member that is in use at that time."""
+
+    consensus: Service | None = None  # from the first use of a lock or a key
+
+    async def close(self) -> None:
+        """Release its locks first."""
+        try:
+            if self.consensus is not None:
+                await self.consensus.close()
+        finally:
+            await super().close()
 
     @asynccontextmanager
     async def open(self, request: Request, patience_s: float = 0.0) -> AsyncIterator[Channel]:

@@ -36,7 +36,7 @@ from ..tasks import start_later
 from ..threads import Worker
 from ..worker_process import Helper
 
-__all__ = ["LoopThread", "SystemEnv", "aside", "fetch_ahead", "host_name"]
+__all__ = ["LoopThread", "SystemEnv", "aside", "fetch_ahead", "host_name", "uptime_s"]
 
 T = TypeVar("T")
 
@@ -49,6 +49,11 @@ CLOSE_S = 5.0  # how long ``close`` waits for work under way: whoever needs its 
 def host_name() -> str:
     """This machine's name without its domain; "node" if it has none. For names people read, never for identity."""
     return socket.gethostname().partition(".")[0] or "node"
+
+
+def uptime_s() -> float:
+    """Monotonic time in seconds that also counts while the machine sleeps, as the time of a lease must."""
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
 def fetch_ahead() -> None:

@@ -16,13 +16,13 @@ from mesh.base.errors import ValueRefused
 
 TIMEOUT_S = 5.0  # how long a call waits for a majority, by default; several elections fit into it
 KEY_BYTES_MAX = 2048  # a name and a key of a program fit
-TRANSACTION_BYTES_MAX = 1 << 20  # of its keys and values; etcd accepts 1.5 MiB
+TRANSACTION_BYTES_MAX = 224 << 10  # of its keys and values, so that it fits into one message between members
 OPERATIONS_MAX = 128  # in each of the three parts of a transaction; etcd's default
 PAGE_ENTRIES_MAX = 1000
 
 
 class Entry(Struct, frozen=True, array_like=True, gc=False):
-    """A key with its value. ``created``, ``modified``: the revisions of its first and last put. ``lease``: 0 if none."""
+    """A key with its value. ``created``, ``modified``: the revisions of its first and last put. ``lease``: or 0."""
 
     key: bytes
     value: bytes
@@ -92,36 +92,38 @@ class Get(Struct, frozen=True, array_like=True, gc=False, tag=2):
 class Transaction(Struct, frozen=True, array_like=True):
     """If all of ``compare`` hold, do ``then``, else ``otherwise``, in one step.
 
-    ``id``: see ``Backend.remembers_ids``.
+    ``id``, ``after``: see ``Backend.remembers_ids``.
     """
 
     compare: tuple[Compare, ...] = ()
     then: tuple[Put | Delete | Get, ...] = ()
     otherwise: tuple[Put | Delete | Get, ...] = ()
     id: bytes = b""
+    after: int = 0
 
     def check(self) -> None:
         """Raise ``ValueRefused`` if it exceeds a limit, or a branch writes a key twice."""
         size = 0
         for part in self.compare, self.then, self.otherwise:
             if len(part) > OPERATIONS_MAX:
-                raise _refused(f"a transaction has at most {OPERATIONS_MAX} conditions, and as many operations")
+                raise refused(f"a transaction has at most {OPERATIONS_MAX} conditions, and as many operations")
             written = set()
             for each in part:
                 if not 0 < len(each.key) <= KEY_BYTES_MAX:
-                    raise _refused(f"a key has 1 to {KEY_BYTES_MAX} bytes, not {len(each.key)}")
+                    raise refused(f"a key has 1 to {KEY_BYTES_MAX} bytes, not {len(each.key)}")
                 size += len(each.key) + (len(each.value) if isinstance(each, Put) else 0)
                 if isinstance(each, Put | Delete):
                     if each.key in written:
-                        raise _refused("a transaction writes each key at most once")
+                        raise refused("a transaction writes each key at most once")
                     written.add(each.key)
         if size > TRANSACTION_BYTES_MAX:
-            raise _refused(
+            raise refused(
                 f"a write has at most {TRANSACTION_BYTES_MAX} bytes, not {size}: keep a large value in a blob"
             )
 
 
-def _refused(rule: str) -> ValueRefused:
+def refused(rule: str) -> ValueRefused:
+    """The error for a key or a value that breaks ``rule``."""
     error = ValueRefused(f"{rule}. Nothing was written")
     error.rule = rule
     return error
@@ -161,7 +163,8 @@ class Backend(ABC):
     ``ConsensusRefused``, and ``Closed`` after ``close``.
 
     ``remembers_ids``: a transaction that is repeated with the same ``id``, also through another member, has its effect
-    once. Other backends ignore the id.
+    once. Its ``after`` is a revision from before its first attempt. If the ids since then are no longer kept, it raises
+    ``Compacted`` with a revision that will do. Other backends ignore both fields.
     """
 
     remembers_ids: ClassVar[bool] = False

@@ -112,5 +112,5 @@ class LeaseLost(MeshError):
 
     def __init__(self, name: str = "", why: str = "it has expired") -> None:
         lease = f"the lease on {name!r}" if name else "the lease"
-        super().__init__(f"{lease} was lost: {why}. Another one may hold it by now. Stop the work, and acquire it again")
+        super().__init__(f"{lease} was lost: {why}. Another one may hold it. Stop the work, and acquire it again")
         self.name, self.why = name, why

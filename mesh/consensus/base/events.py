@@ -1,0 +1,22 @@
+"""Events of locks and leaders."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import ClassVar
+
+from mesh.protocol.facts import Fact
+
+__all__ = ["LeaseExpired"]
+
+
+@dataclass(frozen=True, slots=True)
+class LeaseExpired(Fact):
+    """This node has lost its lease on the lock or leadership ``lock``. ``token`` is 0 if it was still waiting; it then
+    waits again at the end of the queue."""
+
+    name: ClassVar[str] = "lease.expired"
+    level: ClassVar[str] = "warning"
+    lock: str
+    token: int
+    cause: str

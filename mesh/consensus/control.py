@@ -1,0 +1,111 @@
+"""The requests by which a client uses the ``Backend`` of its member. Transactions and results are MessagePack.
+
+A member imports this module with the first request of any kind, so the rest is imported when it is needed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Annotated, Literal
+
+import msgspec
+from msgspec import Meta
+
+from mesh.core.control_request import ControlRequest, ControlStream
+from mesh.core.node import CoreNode
+
+if TYPE_CHECKING:
+    from mesh.consensus.base.backend import Backend
+
+Positive = Annotated[float, Meta(gt=0)]
+Revision = Annotated[int, Meta(ge=0)]
+
+
+def _backend(node: CoreNode) -> Backend:
+    from mesh.consensus.coordination import CoordinationExtension
+
+    return CoordinationExtension.of(node).service.backend
+
+
+class ReadKeys(ControlRequest, frozen=True, tag="consensus.read"):
+    """See ``Backend.read``."""
+
+    for_clients = True
+    start: bytes
+    end: bytes
+    limit: Annotated[int, Meta(gt=0)]
+    revision: Revision
+    stale: bool
+    timeout: Positive
+
+    async def answer(self, node: CoreNode) -> bytes:
+        from mesh.consensus.base.backend import Range
+
+        page = await _backend(node).read(
+            Range(self.start, self.end),
+            limit=self.limit,
+            revision=self.revision,
+            stale=self.stale,
+            timeout=self.timeout,
+        )
+        return msgspec.msgpack.encode(page)
+
+
+class WriteKeys(ControlRequest, frozen=True, tag="consensus.transact"):
+    """See ``Backend.transact``. ``is_repeat``: another member may have run it."""
+
+    for_clients = True
+    delays_stop = True
+    transaction: bytes
+    is_repeat: bool
+    timeout: Positive
+
+    async def answer(self, node: CoreNode) -> bytes:
+        from mesh.consensus.base.backend import Transaction
+        from mesh.consensus.base.errors import no_quorum
+
+        backend = _backend(node)
+        if self.is_repeat and not backend.remembers_ids:
+            why = "the client's member failed before it had their answer"
+            raise no_quorum("a write", why=why, remedy="Read the key to find out", may_take_effect=True)
+        transaction = msgspec.msgpack.decode(self.transaction, type=Transaction)
+        return msgspec.msgpack.encode(await backend.transact(transaction, timeout=self.timeout))
+
+
+class WatchKeys(ControlStream, frozen=True, tag="consensus.watch"):
+    """See ``Backend.watch``."""
+
+    for_clients = True
+    start: bytes
+    end: bytes
+    after: Revision
+    timeout: Positive
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[bytes, None]:
+        from mesh.consensus.base.backend import Range
+
+        async with aclosing(
+            _backend(node).watch(Range(self.start, self.end), self.after, timeout=self.timeout)
+        ) as watch:
+            async for changes in watch:
+                yield msgspec.msgpack.encode(changes)
+
+
+class ChangeLease(ControlRequest, frozen=True, tag="consensus.lease"):
+    """See the method of ``Backend`` that ``action`` names."""
+
+    for_clients = True
+    action: Literal["grant", "keep_alive", "revoke"]
+    lease: Annotated[int, Meta(gt=0)]
+    timeout: Positive
+    ttl_s: Positive = 1.0
+
+    async def answer(self, node: CoreNode) -> None:
+        match self.action:
+            case "grant":
+                await _backend(node).grant(self.lease, self.ttl_s, timeout=self.timeout)
+            case "keep_alive":
+                await _backend(node).keep_alive(self.lease, timeout=self.timeout)
+            case "revoke":
+                await _backend(node).revoke(self.lease, timeout=self.timeout)

@@ -1,0 +1,194 @@
+"""A lease as its holder sees it: it is renewed in the background, and given up before the voters end it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import timedelta
+
+from mesh.base.durations import to_seconds
+from mesh.base.errors import Closed, MeshError
+from mesh.consensus.base.backend import TIMEOUT_S, Compare
+from mesh.consensus.base.errors import LeaseLost
+from mesh.consensus.base.events import LeaseExpired
+from mesh.consensus.recipes.service import Service, wait_for_all
+
+TRUSTED = 0.9  # of the time to live; the rest is for clocks that drift, and for the holder to stop its work
+RENEW_AFTER = 1 / 3  # of the time to live
+AGAIN_S = 0.1  # between attempts that fail
+
+
+class LostEvent(asyncio.Event):
+    """``lease.lost``. It looks at the clock whenever it is read, so it is right also straight after a freeze."""
+
+    def __init__(self, refresh: Callable[[], None]) -> None:
+        super().__init__()
+        self._refresh = refresh
+
+    def is_set(self) -> bool:
+        """Whether the lease was lost."""
+        self._refresh()
+        return super().is_set()
+
+    async def wait(self, timeout: float | timedelta | None = None) -> bool:  # type: ignore[override]
+        """Wait until the lease is lost, or for ``timeout`` seconds. Returns whether it was lost."""
+        if not self.is_set():
+            with suppress(TimeoutError):
+                async with asyncio.timeout(to_seconds(timeout)):
+                    await super().wait()
+        return self.is_set()
+
+
+class Lease:
+    """The right to a lock or a leadership, until it is released or lost.
+
+    - ``name``: that of the lock.
+    - ``token``: the fencing token. Each later holder has a greater one.
+    - ``lost``: an event that is set when the lease ends without ``release``. No other caller has the lock before that.
+
+    Internal: ``id``, ``key``, ``on_lost``, ``grant``, ``begin``, ``condition``, ``lose``, ``abandon``.
+    """
+
+    def __init__(self, service: Service, name: str, prefix: bytes, ttl_s: float) -> None:
+        self.name: str = name
+        self.token: int = 0
+        self.lost: LostEvent = LostEvent(self._refresh)
+        self.id = service.rng.randrange(1, 2**63)
+        self.key = b"%s%016x" % (prefix, self.id)
+        self.on_lost: Callable[[], None] = lambda: None
+        self._service, self._ttl_s = service, ttl_s
+        self._renewed = service.clock()  # when the last request was sent that the voters have confirmed
+        self._cause = ""  # why it was lost
+        self._ended = asyncio.Event()  # lost or released
+        self._release: asyncio.Event | None = None
+        service.on_close[self._on_close] = None
+
+    @property
+    def remaining(self) -> float:
+        """For how many seconds it is held even if no renewal succeeds. 0 after its loss or release."""
+        self._refresh()
+        return 0.0 if self._ended.is_set() else max(0.0, self._time_left())
+
+    def check(self) -> None:
+        """Raise ``LeaseLost`` unless it is still held."""
+        self._refresh()
+        if self._ended.is_set():
+            raise LeaseLost(self.name, self._cause or "it was released")
+
+    async def release(self) -> None:
+        """Let the next caller have the lock. Repeating this is harmless.
+
+        It never raises. If no majority confirms it within 5 s, it continues in the background until the lease has
+        expired. After a loss it does not wait.
+        """
+        done = self.abandon()
+        if not self._cause:
+            await wait_for_all({done: None}, TIMEOUT_S)
+
+    def __repr__(self) -> str:
+        state = "held" if self.remaining else "lost" if self._cause else "released"
+        return f"<Lease {self.name!r}, token {self.token}, {state}>"
+
+    # -- for locks ---------------------------------------------------------------------------------------------------
+
+    async def grant(self, timeout_s: float) -> None:
+        """Create it, and renew it from now on."""
+        await self._service.backend.grant(self.id, self._ttl_s, timeout=timeout_s)
+        self._service.spawn(self._keep_alive(), "renewal of a lease")
+
+    async def begin(self, token: int, timeout_s: float) -> None:
+        """It is first in the queue. Raises ``LeaseLost``.
+
+        That news may be old, and the lease may have expired since (Jepsen's report on etcd 3.4.3). So it counts only
+        with a recent renewal.
+        """
+        if self._time_left() < self._ttl_s / 2:
+            await self._renew(timeout_s)
+        if self._time_left() <= 0:
+            self.lose("its renewal took longer than its time to live")
+        self.check()
+        self.token = token
+        self._service.spawn(self._expire(), "expiry of a lease")
+
+    def condition(self) -> Compare:
+        """What holds in a transaction as long as the voters consider this the holder."""
+        return Compare(self.key, "created", self.token)
+
+    def lose(self, cause: str) -> None:
+        """Mark it as lost. The voters are not asked to end it, so the holder has the rest of its time to stop."""
+        if not self._ended.is_set():
+            self._cause = cause
+            self._ended.set()
+            self.lost.set()
+            self.on_lost()
+            if self._service.is_open:
+                self._service.emit(LeaseExpired(self.name, self.token, cause))
+
+    def abandon(self) -> asyncio.Event:
+        """Release it in the background, which no cancellation of the caller interrupts. The event is set after that."""
+        if self._release is None:
+            self._refresh()
+            self._ended.set()
+            self._release = asyncio.Event()
+            self._service.on_close.pop(self._on_close)
+            self._service.releases[self._release] = None
+            self._service.spawn(self._revoke(self._release), "release of a lease")
+        return self._release
+
+    # -- in the background -------------------------------------------------------------------------------------------
+
+    def _time_left(self) -> float:
+        return self._renewed + TRUSTED * self._ttl_s - self._service.clock()
+
+    def _refresh(self) -> None:
+        """A caller that still waits has nothing to give up, and keeps its place for as long as the voters do."""
+        if self.token and self._time_left() <= 0:
+            self.lose("no majority has renewed it in time")
+
+    def _on_close(self) -> None:
+        self.lose("its node or client has stopped")
+        self.abandon()
+
+    async def _has_ended_within(self, seconds: float) -> bool:
+        await wait_for_all({self._ended: None}, seconds)
+        self._refresh()
+        return self._ended.is_set()
+
+    async def _renew(self, timeout_s: float) -> None:
+        sent = self._service.clock()
+        await self._service.backend.keep_alive(self.id, timeout=timeout_s)
+        self._refresh()  # a late answer revives nothing
+        self._renewed = max(self._renewed, sent)
+
+    async def _keep_alive(self) -> None:
+        pause = 0.0
+        while not await self._has_ended_within(
+            max(pause, self._renewed + RENEW_AFTER * self._ttl_s - self._service.clock())
+        ):
+            try:
+                pause = 0.0
+                await self._renew(TIMEOUT_S)
+            except LeaseLost:
+                self.lose("the voters have ended it")
+            except MeshError:
+                pause = AGAIN_S
+
+    async def _expire(self) -> None:
+        """Set ``lost`` in time, also while a renewal hangs."""
+        while not await self._has_ended_within(max(self._time_left(), 0.001)):
+            pass
+
+    async def _revoke(self, done: asyncio.Event) -> None:
+        expired = self._service.clock() + self._ttl_s
+        try:
+            while True:
+                try:
+                    return await self._service.backend.revoke(self.id, timeout=TIMEOUT_S)
+                except MeshError as error:
+                    if isinstance(error, Closed) or not self._service.is_open or self._service.clock() >= expired:
+                        return None
+                await asyncio.sleep(max(AGAIN_S, self._ttl_s / 30))
+        finally:
+            del self._service.releases[done]
+            done.set()

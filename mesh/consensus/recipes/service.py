@@ -1,0 +1,52 @@
+"""What the locks and keys of one node or client share."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, field
+from random import Random
+from typing import Any
+
+from mesh.consensus.base.backend import Backend
+from mesh.protocol.facts import Fact
+
+CLOSE_S = 2.0  # how long a stop waits for releases; leases that are left expire
+
+
+@dataclass(eq=False, kw_only=True)
+class Service:
+    """Lives as long as one run of a node, or one connection of a client. ``name`` is shown as the holder of its locks.
+    ``clock`` is monotonic, in seconds."""
+
+    backend: Backend
+    name: str
+    clock: Callable[[], float]
+    rng: Random
+    spawn: Callable[[Coroutine[Any, Any, None], str], Any]
+    emit: Callable[[Fact], None]
+    is_open: bool = True
+    on_close: dict[Callable[[], None], None] = field(default_factory=dict)  # of each lease and watch that is in use
+    releases: dict[asyncio.Event, None] = field(default_factory=dict)  # each is set at its end
+    watches_starting: dict[asyncio.Event, None] = field(default_factory=dict)  # the same
+
+    def end(self) -> None:
+        """Mark all leases as lost, begin to release them, and end all watches."""
+        self.is_open = False
+        for each in [*self.on_close]:
+            each()
+
+    async def close(self) -> None:
+        """The same, and wait for the releases."""
+        self.end()
+        await wait_for_all(self.releases, CLOSE_S)
+
+
+async def wait_for_all(events: dict[asyncio.Event, None], timeout_s: float) -> None:
+    """Return when those that are there now are set, or after ``timeout_s``."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            for each in [*events]:
+                await each.wait()
+    except TimeoutError:
+        return
