@@ -206,8 +206,12 @@ __all__ = [
     "ValueRefused",
     "VersionMismatch",
     "Voter",
+    "VoterFailed",
     "VoterGroup",
     "Voters",
+    "VotersChanged",
+    "VotersConflict",
+    "VotersLeaderChanged",
     "Watch",
     "WritesLost",
     "WritesRefused",
@@ -286,6 +290,7 @@ if TYPE_CHECKING:
         VersionMismatch,
     )
     from mesh.consensus.base.events import LeaseExpired
+    from mesh.consensus.group.events import VoterFailed, VotersChanged, VotersConflict, VotersLeaderChanged
     from mesh.consensus.group.status import Voter, VoterGroup
     from mesh.consensus.group.voters import Voters
     from mesh.consensus.recipes.keys import KeyEntry, KeyList, KeyValues
@@ -418,6 +423,10 @@ else:
         "OutcomeUnknown": "mesh.consensus.base.errors.OutcomeUnknown",
         "VersionMismatch": "mesh.consensus.base.errors.VersionMismatch",
         "LeaseExpired": "mesh.consensus.base.events.LeaseExpired",
+        "VoterFailed": "mesh.consensus.group.events.VoterFailed",
+        "VotersChanged": "mesh.consensus.group.events.VotersChanged",
+        "VotersConflict": "mesh.consensus.group.events.VotersConflict",
+        "VotersLeaderChanged": "mesh.consensus.group.events.VotersLeaderChanged",
         "Voter": "mesh.consensus.group.status.Voter",
         "VoterGroup": "mesh.consensus.group.status.VoterGroup",
         "Voters": "mesh.consensus.group.voters.Voters",

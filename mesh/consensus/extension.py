@@ -26,20 +26,20 @@ GAUGES: dict[str, tuple[str, Callable[[Replica], float]]] = {
 }
 
 
-def _key_value_machine() -> StateMachine:
-    from mesh.consensus.embedded.machine import KeyValueMachine
-
-    return KeyValueMachine()
-
-
 class ConsensusExtension(Extension):
-    """``new_machine`` creates what the voters replicate."""
+    """``new_machine`` creates what the voters replicate. ``url`` names an etcd cluster to use instead of them."""
 
-    control = ("mesh.consensus.voter_requests",)
+    control = ("mesh.consensus.voter_requests", "mesh.consensus.control")
 
     def __init__(self) -> None:
         self._group: Group | None = None
-        self.new_machine: Callable[[], StateMachine] = _key_value_machine
+        self.new_machine: Callable[[], StateMachine] = self._key_value_machine
+        self.url: str | None = None
+
+    def _key_value_machine(self) -> StateMachine:
+        from mesh.consensus.embedded.machine import KeyValueMachine
+
+        return KeyValueMachine(self.context.clock)
 
     def open(self, context: Context) -> None:
         super().open(context)
