@@ -157,11 +157,14 @@ class KeyValues:
             if not isinstance(lease, Lease):
                 raise TypeError(f"if_held is the lease that `async with node.lock(…)` gives, not {lease!r:.80}")
             compare.append(lease.condition())
+        timeout_s = self._timeout_s
         if service.watches_starting:  # a watch sees what its program writes after it has called ``watch``
-            await wait_for_all(service.watches_starting, self._timeout_s)
+            deadline = service.clock() + timeout_s
+            await wait_for_all(service.watches_starting, timeout_s)
+            timeout_s = max(deadline - service.clock(), timeout_s / 10)
         # The values of several keys may not fit into one answer, so those are read one by one after a failure.
         otherwise = (Get(compare[0].key),) if len(compare) == 1 else ()
-        outcome = await service.backend.transact(Transaction((*compare,), writes, otherwise), timeout=self._timeout_s)
+        outcome = await service.backend.transact(Transaction((*compare,), writes, otherwise), timeout=timeout_s)
         if outcome.succeeded:
             return outcome
         if lease is not None:
