@@ -287,8 +287,8 @@ def class_body(imports: Imports, cls: type) -> Iterator[str]:
         yield from ("@property", f"def {name}(self) -> {annotation}: ...")
     for name, member in inspect.getmembers_static(cls, inspect.isfunction):
         if name not in found and not name.startswith("_") and cls not in ROOTS:  # it wraps a method of a built-in type
-            builtin = inspect.unwrap(member).__objclass__.__name__
-            yield f"{name} = {builtin}().{name}"
+            if builtin := getattr(inspect.unwrap(member), "__objclass__", None):
+                yield f"{name} = {builtin.__name__}().{name}"
     if "__anext__" in found and "__aiter__" not in found:
         yield "def __iter__(self) -> Self: ..."
     if cls is gossamer.Node:

@@ -7,6 +7,7 @@ import inspect
 import itertools
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, nullcontext
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,6 +19,7 @@ import gossamer.blocking
 from gossamer import (
     Agent,
     BlockingNode,
+    ConsensusRefused,
     Counter,
     Node,
     NoSuchLetter,
@@ -105,6 +107,12 @@ OBJECTS: dict[str, Callable[[Any, ExitStack], Any]] = {
     "TaskHandle": lambda node, _: asking(node),
     "Blobs": lambda node, _: node.blobs,
     "Remote": lambda node, _: node.remote("worker/echo"),
+    "Lock": lambda node, _: node.lock(fresh()),
+    "Lease": lambda node, opened: opened.enter_context(node.lock(fresh())),
+    "LostEvent": lambda node, opened: opened.enter_context(node.lock(fresh())).lost,
+    "KeyValues": lambda node, _: node.kv(fresh()),
+    "KeyWatch": lambda node, opened: opened.enter_context(filled(node.kv(fresh()), "put", "a", 1).watch(after=0)),
+    "Voters": lambda node, _: node.voters,
 }
 
 # A value for each required parameter, by its name.
@@ -163,11 +171,19 @@ CALLS: dict[str, Callable[[Any, Any], Any]] = {
     "Blobs.save": lambda it, _: it.save(it.put(b"a"), "saved"),
     "Blobs.delete": lambda it, _: it.delete(it.put(b"b")),
     "Blobs.__aiter__": lambda it, _: list(filled(it, "put", b"a")),
+    "LostEvent.wait": lambda it, _: it.wait(0),
+    "KeyValues.update": lambda it, _: it.update("a", str),
+    "Voters.found": lambda it, _: it.found("ann"),
+    "Voters.add": lambda it, _: it.add("ann"),
+    "Voters.remove": lambda it, _: it.remove("ann"),
+    "Voters.replace": lambda it, _: it.replace("ben", "ann"),
+    "Voters.choose": lambda it, _: it.choose("none"),
 }
 # The node receives these calls, and refuses them as it would with ``await``.
 REFUSED: dict[str, type[Exception]] = {
     "Node.redeliver": NoSuchLetter, "Node.retire": ValueError, "Node.start": RuntimeError,
     "TaskHandle.resolve": TaskOver, "TaskHandle.retry": TaskOver,
+    **dict.fromkeys(["Voters.remove", "Voters.replace", "Voters.choose", "Voters.recover"], ConsensusRefused),
 }  # fmt: skip
 # Called by the node, not by programs.
 INTERNAL = {"Subscription.put", "Watch.feed", "Quota.share", "Quota.release", "TaskHandle.stored_result", "Store.page"}
@@ -175,8 +191,9 @@ ELSEWHERE = {"Node.stop"}  # the fixture
 
 
 @pytest.fixture(scope="module")
-def node() -> Iterator[BlockingNode]:
-    with Node("ann", listen="127.0.0.1:0", discovery=False) as node:
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BlockingNode]:
+    with Node("ann", listen="127.0.0.1:0", discovery=False, data=tmp_path_factory.mktemp("ann")) as node:
+        node.voters.found("ann")
         node.add(worker("default"))
         node.add(worker("team"))
         node.on("one")(lambda request: 1)
@@ -259,6 +276,18 @@ def test_a_quota_is_held_for_a_block(node: BlockingNode) -> None:
         assert quota.free == 6
         raise KeyError
     assert quota.free == 10
+
+
+def test_threads_that_share_a_lock_exclude_each_other(node: BlockingNode) -> None:
+    lock, kv = node.lock("shared"), node.kv("shared")
+
+    def count(_: int) -> None:
+        with lock as lease:
+            kv.put("count", kv.get("count", 0) + 1, if_held=lease)
+
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(count, range(12)))
+    assert (kv.get("count"), lock.holder()) == (12, None)
 
 
 def test_values_get_no_proxy(node: BlockingNode) -> None:

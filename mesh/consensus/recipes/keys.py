@@ -11,7 +11,7 @@ from typing import Any
 from mesh.base.durations import positive_seconds
 from mesh.consensus.base.backend import Compare, Delete, Entry, Get, Outcome, Put, Range, Transaction
 from mesh.consensus.base.errors import LeaseLost, VersionMismatch
-from mesh.consensus.recipes.lease import Lease
+from mesh.consensus.recipes.lease import Lease, condition_of
 from mesh.consensus.recipes.listing import read_all
 from mesh.consensus.recipes.service import Service, wait_for_all
 from mesh.consensus.recipes.values import decode_value, encode_text, encode_value, prefix_of
@@ -154,9 +154,7 @@ class KeyValues:
         service = self._service()
         compare = [Compare(self._key(key), "modified", _version("a version", it)) for key, it in versions.items()]
         if lease is not None:
-            if not isinstance(lease, Lease):
-                raise TypeError(f"if_held is the lease that `async with node.lock(…)` gives, not {lease!r:.80}")
-            compare.append(lease.condition())
+            compare.append(condition_of(lease))
         timeout_s = self._timeout_s
         if service.watches_starting:  # a watch sees what its program writes after it has called ``watch``
             deadline = service.clock() + timeout_s
@@ -168,7 +166,9 @@ class KeyValues:
         if outcome.succeeded:
             return outcome
         if lease is not None:
-            held = await service.backend.read(Range.of_key(lease.key), timeout=self._timeout_s) if versions else None
+            held = (
+                await service.backend.read(Range.of_key(compare[-1].key), timeout=self._timeout_s) if versions else None
+            )
             if held is None or not held.entries:
                 raise LeaseLost(lease.name, "the voters have ended it, and nothing was written")
         for key, expected in versions.items():

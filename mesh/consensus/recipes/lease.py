@@ -41,19 +41,58 @@ class LostEvent(asyncio.Event):
 
 
 class Lease:
-    """The right to a lock or a leadership, until it is released or lost.
+    """The right to a lock or a leadership, until it is released or lost. ``name`` is that of the lock."""
 
-    - ``name``: that of the lock.
-    - ``token``: the fencing token. Each later holder has a greater one.
-    - ``lost``: an event that is set when the lease ends without ``release``. No other caller has the lock before that.
+    def __init__(self, claim: Claim) -> None:
+        self._claim = claim
+        self.name: str = claim.name
 
-    Internal: ``id``, ``key``, ``on_lost``, ``grant``, ``begin``, ``condition``, ``lose``, ``abandon``.
-    """
+    @property
+    def token(self) -> int:
+        """The fencing token. Each later holder has a greater one."""
+        return self._claim.token
+
+    @property
+    def lost(self) -> LostEvent:
+        """An ``asyncio.Event`` that is set when the lease ends without ``release``, before another caller has the
+        lock."""
+        return self._claim.lost
+
+    @property
+    def remaining(self) -> float:
+        """For how many seconds it is held even if no renewal succeeds. 0 after its loss or release."""
+        return self._claim.remaining()
+
+    def check(self) -> None:
+        """Raise ``LeaseLost`` unless it is still held."""
+        self._claim.check()
+
+    async def release(self) -> None:
+        """Let the next caller have the lock. Repeating this is harmless.
+
+        It never raises. If no majority confirms it within 5 s, it continues in the background until the lease has
+        expired. After a loss it does not wait.
+        """
+        await self._claim.release()
+
+    def __repr__(self) -> str:
+        state = "held" if self.remaining else "lost" if self.lost.is_set() else "released"
+        return f"<Lease {self.name!r}, token {self.token}, {state}>"
+
+
+def condition_of(lease: Lease) -> Compare:
+    """What holds in a transaction as long as the voters consider ``lease`` the holder. Raises ``TypeError``."""
+    if not isinstance(lease, Lease):
+        raise TypeError(f"if_held is the lease that `async with node.lock(…)` gives, not {lease!r:.80}")
+    return Compare(lease._claim.key, "created", lease.token)
+
+
+class Claim:
+    """The lease of one caller of a lock, from before it waits until its release. ``token`` is 0 while it waits."""
 
     def __init__(self, service: Service, name: str, prefix: bytes, ttl_s: float) -> None:
-        self.name: str = name
-        self.token: int = 0
-        self.lost: LostEvent = LostEvent(self._refresh)
+        self.name, self.token = name, 0
+        self.lost = LostEvent(self._refresh)
         self.id = service.rng.randrange(1, 2**63)
         self.key = b"%s%016x" % (prefix, self.id)
         self.on_lost: Callable[[], None] = lambda: None
@@ -64,33 +103,22 @@ class Lease:
         self._release: asyncio.Event | None = None
         service.on_close[self._on_close] = None
 
-    @property
     def remaining(self) -> float:
-        """For how many seconds it is held even if no renewal succeeds. 0 after its loss or release."""
+        """See ``Lease``."""
         self._refresh()
         return 0.0 if self._ended.is_set() else max(0.0, self._time_left())
 
     def check(self) -> None:
-        """Raise ``LeaseLost`` unless it is still held."""
+        """See ``Lease``."""
         self._refresh()
         if self._ended.is_set():
             raise LeaseLost(self.name, self._cause or "it was released")
 
     async def release(self) -> None:
-        """Let the next caller have the lock. Repeating this is harmless.
-
-        It never raises. If no majority confirms it within 5 s, it continues in the background until the lease has
-        expired. After a loss it does not wait.
-        """
+        """See ``Lease``."""
         done = self.abandon()
         if not self._cause:
             await wait_for_all({done: None}, TIMEOUT_S)
-
-    def __repr__(self) -> str:
-        state = "held" if self.remaining else "lost" if self._cause else "released"
-        return f"<Lease {self.name!r}, token {self.token}, {state}>"
-
-    # -- for locks ---------------------------------------------------------------------------------------------------
 
     async def grant(self, timeout_s: float) -> None:
         """Create it, and renew it from now on."""
@@ -110,10 +138,6 @@ class Lease:
         self.check()
         self.token = token
         self._service.spawn(self._expire(), "expiry of a lease")
-
-    def condition(self) -> Compare:
-        """What holds in a transaction as long as the voters consider this the holder."""
-        return Compare(self.key, "created", self.token)
 
     def lose(self, cause: str) -> None:
         """Mark it as lost. The voters are not asked to end it, so the holder has the rest of its time to stop."""

@@ -15,7 +15,7 @@ from mesh.base.durations import seconds
 from mesh.base.errors import Closed
 from mesh.consensus.base.backend import TIMEOUT_S, Compare, Entry, Put, Range, Transaction, refused
 from mesh.consensus.base.errors import Compacted, LeaseLost, LockTimeout, OutcomeUnknown, no_quorum
-from mesh.consensus.recipes.lease import AGAIN_S, Lease
+from mesh.consensus.recipes.lease import AGAIN_S, Claim, Lease
 from mesh.consensus.recipes.listing import read_all
 from mesh.consensus.recipes.service import Service
 from mesh.consensus.recipes.values import decode_value, encode_value, prefix_of
@@ -83,41 +83,41 @@ class Lock:
         service = self._service()
         deadline = service.clock() + self._timeout_s
         while service.is_open:
-            lease = Lease(service, self.name, self._prefix, self._ttl_s)
+            claim = Claim(service, self.name, self._prefix, self._ttl_s)
             try:
-                await self._join(service, lease, deadline)
-                await self._wait(service, lease, deadline)
+                await self._join(service, claim, deadline)
+                await self._wait(service, claim, deadline)
             except LeaseLost:
-                lease.lose("the voters have ended it")
-                lease.abandon()
+                claim.lose("the voters have ended it")
+                claim.abandon()
                 if service.is_open and service.clock() >= deadline:
                     raise LeaseLost(self.name, "it expired while it was acquired; use a longer ttl") from None
             except LockTimeout:
-                await lease.release()
+                await claim.release()
                 raise
             except OutcomeUnknown as error:
-                lease.abandon()
+                claim.abandon()
                 raise no_quorum(f"acquiring {self.name!r}", error.missing, nodes=error.nodes) from error
             except BaseException:
-                lease.abandon()
+                claim.abandon()
                 raise
             else:
-                return lease
+                return Lease(claim)
         raise Closed(f"the wait for {self.name!r}", "its node or client has stopped")
 
     def _step_s(self, service: Service, deadline: float) -> float:
         """How long one request may wait for a majority."""
         return max(STEP_MIN_S, deadline - service.clock()) if 0 < self._timeout_s < math.inf else TIMEOUT_S
 
-    async def _join(self, service: Service, lease: Lease, deadline: float) -> None:
-        await lease.grant(self._step_s(service, deadline))
-        put = Put(lease.key, encode_value([service.name, self._value]), lease.id)
+    async def _join(self, service: Service, claim: Claim, deadline: float) -> None:
+        await claim.grant(self._step_s(service, deadline))
+        put = Put(claim.key, encode_value([service.name, self._value]), claim.id)
         until = service.clock() + self._step_s(service, deadline)
         while True:
             try:
                 timeout = max(STEP_MIN_S, until - service.clock())
                 await service.backend.transact(
-                    Transaction((Compare(lease.key, "created", 0),), (put,)), timeout=timeout
+                    Transaction((Compare(claim.key, "created", 0),), (put,)), timeout=timeout
                 )
                 return
             except OutcomeUnknown:  # repeating it is harmless
@@ -125,26 +125,26 @@ class Lock:
                     raise
             await asyncio.sleep(AGAIN_S)
 
-    async def _wait(self, service: Service, lease: Lease, deadline: float) -> None:
+    async def _wait(self, service: Service, claim: Claim, deadline: float) -> None:
         while True:
             queue, revision = await self._read(service, self._step_s(service, deadline))
-            lease.check()
-            place = next((at for at, each in enumerate(queue) if each.key == lease.key), None)
+            claim.check()
+            place = next((at for at, each in enumerate(queue) if each.key == claim.key), None)
             if place is None:
                 raise LeaseLost(self.name)
             if place == 0:
-                return await lease.begin(queue[0].created, self._step_s(service, deadline))
+                return await claim.begin(queue[0].created, self._step_s(service, deadline))
             if (left := deadline - service.clock()) <= 0:
                 raise LockTimeout(self.name, self._holder(queue[0]).name, self._timeout_s)
             with suppress(TimeoutError):
                 async with asyncio.timeout(None if left == math.inf else left) as wait:
-                    lease.on_lost = lambda: None if wait.expired() else wait.reschedule(0)
+                    claim.on_lost = lambda: None if wait.expired() else wait.reschedule(0)
                     try:
                         before = Range.of_key(queue[place - 1].key)
                         await _next_change(service, before, revision, self._step_s(service, deadline))
                     finally:
-                        lease.on_lost = lambda: None
-            lease.check()
+                        claim.on_lost = lambda: None
+            claim.check()
 
     async def _read(self, service: Service, timeout_s: float = TIMEOUT_S) -> tuple[list[Entry], int]:
         page = await read_all(service.backend, Range.of_prefix(self._prefix), timeout=timeout_s)
