@@ -24,6 +24,7 @@ BENCHES = {
     "agents": "a call by capability, beside node.request and Ray",
     "tasks": "tasks through three processes, beside Ray, DBOS and Temporal",
     "task_release": "short and three-step tasks, beside the release 457a18f",
+    "consensus": "linearizable puts, and a killed leader, beside etcd",
     "gateways": "processor time of an A2A call, beside a2a-sdk's own server",
     "metrics": "processor time that metrics add to a message and a call",
     "takeover": "a new agent is found; a kill with calls under way",

@@ -35,6 +35,7 @@ class Member:
     address: str
     confirmed_at: float = -math.inf
     failure: Failure | None = None
+    confirming: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
 @dataclass(slots=True)
@@ -152,8 +153,11 @@ class Cluster:
 
     async def confirm(self, member: Member, token: str) -> None:
         """Return if ``member`` reaches a majority, or did so a moment ago."""
-        if asyncio.get_running_loop().time() - member.confirmed_at > FRESH_S:
-            await self.term(member, token)
+        since = asyncio.get_running_loop().time() - FRESH_S
+        if member.confirmed_at < since:
+            async with member.confirming:  # one read serves all calls that begin together
+                if member.confirmed_at < since:
+                    await self.term(member, token)
 
     async def write(self, call: Call, member: Member, token: str, path: str, body: Any, kind: type[R]) -> R:
         """Send a write that must not be repeated.

@@ -20,7 +20,7 @@ from mesh.consensus.etcd.url import EtcdUrl
 
 R = TypeVar("R", bound=Reply)
 
-LINE_BYTES_MAX = 256 << 20  # a transaction may read 128 values of 1 MiB, which are a third larger in base64
+LINE_BYTES_MAX = 64 << 20  # a transaction may read 128 of the largest values, which are a third larger in base64
 ERROR_BYTES_MAX = 4096
 CONNECT_S = 3.0  # with the TLS handshake; two lost packets fit
 KEEPALIVE = {"TCP_KEEPIDLE": 5, "TCP_KEEPALIVE": 5, "TCP_KEEPINTVL": 2, "TCP_KEEPCNT": 3}  # Linux and macOS differ

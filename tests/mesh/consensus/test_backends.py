@@ -1,13 +1,15 @@
-"""The promises of ``Backend``. Each implementation runs the same tests."""
+"""The same tests on voters and on etcd: the promises of ``Backend``, then keys and locks on nodes and clients."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing
+from pathlib import Path
 
 import pytest
 
+from gossamer import Client, Node
 from gossamer.bench.etcd_cluster import EtcdCluster, missing
 from mesh.base.errors import ValueRefused
 from mesh.consensus.base.backend import (
@@ -24,8 +26,9 @@ from mesh.consensus.base.backend import (
     Range,
     Transaction,
 )
-from mesh.consensus.base.errors import LeaseLost
-from mesh.consensus.etcd.backend import EtcdBackend
+from mesh.consensus.base.errors import LeaseLost, LockTimeout, VersionMismatch
+from mesh.consensus.coordination import CoordinationExtension
+from tests.mesh.tasks.support import SECRET
 
 ALL, LONG_S = Range(b"a", b"z"), 60.0
 
@@ -38,11 +41,35 @@ def etcd_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield f"etcd://{etcd.addresses[0]}"
 
 
-@pytest.fixture(params=[pytest.param("etcd", marks=pytest.mark.soak)])
-async def backend(request: pytest.FixtureRequest) -> AsyncIterator[Backend]:
-    made = EtcdBackend(request.getfixturevalue("etcd_url"), request.node.name)
-    yield made
-    await made.close()
+@pytest.fixture(params=[pytest.param("voters", marks=pytest.mark.slow), pytest.param("etcd", marks=pytest.mark.soak)])
+async def node(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Node]:
+    """A member that reaches the store over a socket."""
+    common = {"mesh": tmp_path.name, "secret": SECRET, "listen": "127.0.0.1:0", "discovery": False}
+    if request.param == "etcd":
+        async with Node("user", consensus=request.getfixturevalue("etcd_url"), **common) as user:
+            yield user
+        return
+    async with (
+        Node("voter", data=tmp_path, **common) as voter,
+        Node("user", bootstrap=voter.addresses, **common) as user,
+    ):
+        await user.wait_for_members(2, timeout=LONG_S)
+        await user.voters.found("voter", timeout=LONG_S)
+        yield user
+
+
+@pytest.fixture
+def backend(node: Node) -> Backend:
+    return CoordinationExtension.of(node).service.backend
+
+
+@pytest.fixture(params=["node", "client"])
+async def user(request: pytest.FixtureRequest, node: Node) -> AsyncIterator[Node | Client]:
+    if request.param == "node":
+        yield node
+    else:
+        async with Client(node.addresses, mesh=node.mesh_name, secret=SECRET) as client:
+            yield client
 
 
 async def do(backend: Backend, *operations: Put | Delete | Get) -> Outcome:
@@ -100,11 +127,11 @@ async def test_pages_show_one_revision(backend: Backend, limit: int) -> None:
 
 async def test_the_largest_writes_are_read_and_watched_whole(backend: Backend) -> None:
     value, start = bytes(TRANSACTION_BYTES_MAX // 8 - 2), (await backend.read(ALL, timeout=LONG_S)).revision
-    for _ in range(3):
+    for _ in range(12):
         last = await do(backend, *(Put(b"k%d" % number, value) for number in range(8)))
     with pytest.raises(ValueRefused):
         await do(backend, Put(b"k", bytes(TRANSACTION_BYTES_MAX)))
-    assert [each.value for each in await events(backend, start, last.revision)] == [value] * 24
+    assert [each.value for each in await events(backend, start, last.revision)] == [value] * 96
     assert (await backend.read(ALL, timeout=LONG_S)).entries[0].value == value
 
 
@@ -135,3 +162,43 @@ async def test_a_lease_expires_but_not_early(backend: Backend) -> None:
     put = await do(backend, Put(b"k", b"", 7))
     assert [each.value for each in await events(backend, put.revision, put.revision + 1)] == [None]
     assert clock() - began >= 2.9
+
+
+async def test_keys_have_versions_and_a_watch_sees_each(user: Node | Client) -> None:
+    kv = user.kv("settings", timeout=LONG_S)
+    first = await kv.put("a", {"x": 1}, if_version=0)
+    with pytest.raises(VersionMismatch) as raised:
+        await kv.put("a", 2, if_version=0)
+    assert raised.value.actual == first
+    second = await kv.transaction(put={"b": None}, delete=["a"], if_versions={"a": first})
+    assert (await kv.get("a", "absent"), dict(await kv.list())) == ("absent", {"b": None})
+    assert not await user.kv("other", timeout=LONG_S).list()
+    seen = set()
+    async for change in kv.watch(after=first):
+        seen.add((change.key, change.version, change.deleted))
+        if len(seen) == 2:
+            break
+    assert seen == {("a", second, True), ("b", second, False)}
+
+
+async def test_a_lock_has_one_holder_and_rising_tokens(user: Node | Client) -> None:
+    kv, tokens = user.kv("counts", timeout=LONG_S), []
+
+    async def increment() -> None:
+        async with user.lock("count", timeout=LONG_S) as lease:
+            tokens.append(lease.token)
+            await kv.put("n", await kv.get("n", 0) + 1)
+
+    await asyncio.gather(*(increment() for _ in range(5)))
+    assert await kv.get("n") == 5
+    assert tokens == sorted(set(tokens))
+
+
+async def test_the_next_leader_follows_one_that_leaves(user: Node | Client) -> None:
+    async with user.leader("scheduler", ttl=10 * LONG_S, timeout=LONG_S) as first:
+        with pytest.raises(LockTimeout):
+            await user.leader("scheduler", timeout=0).acquire()
+        waiting = asyncio.ensure_future(user.leader("scheduler", timeout=LONG_S).acquire())
+    second = await waiting
+    assert (await user.leader("scheduler").holder()).token == second.token > first.token
+    await second.release()
