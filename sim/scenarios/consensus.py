@@ -80,6 +80,7 @@ class Voters:
         self.world.run_until(lambda: (raft := self.core(member)) and raft.applied >= commit, within=PROGRESS_S)
 
     def replace(self, old: SimNode[Any], new: SimNode[Any], by: SimNode[Any]) -> None:
+        self.world.run_until(everybody_sees_everybody, within=PROGRESS_S)
         self.insist(by, lambda: by.node.voters.replace(old.name, new.name))
         self.members = [new if each is old else each for each in self.members]
 
