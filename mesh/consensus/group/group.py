@@ -209,6 +209,8 @@ class Group:
                     return False, None
                 return await replica.peek(request.query, request.wait_s)
             case wire.Enlist():
+                if replica is not None and replica.head.voter == request.discard and not replica.head.problem:
+                    replica.fail("is being replaced")
                 if replica is not None and not replica.head.problem:
                     return replica.head.voter
                 # A member that knows better than the caller does not give up its log.

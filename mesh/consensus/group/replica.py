@@ -126,19 +126,20 @@ class Replica:
             return
         run, serial = note.seen
         if run != self._run and serial > self._serial_at_start:
-            self._fail(RESTORED)  # before the message counts: this disk may have forgotten a vote or an entry
+            self.fail(RESTORED)  # before the message counts: this disk may have forgotten a vote or an entry
             return
         if note.writes[1] > self.head.seen.get(note.sender, (0, 0))[1]:
             self.head.seen[note.sender] = note.writes
         try:
             self.raft.receive(note.sender, note.message, self._now())
         except Diverged:
-            self._fail("has a log that contradicts the leader's")
+            self.fail("has a log that contradicts the leader's")
         if self.raft.has_lost_data:
-            self._fail(LOST)
+            self.fail(LOST)
         self._work_soon()
 
-    def _fail(self, problem: str) -> None:
+    def fail(self, problem: str) -> None:
+        """Never take part with this log again."""
         self.head.problem = problem
         self._disk.write_head(self.head)
         self._work_soon()

@@ -119,9 +119,12 @@ class Voters:
         await self._change("removing a voter", self._deadline(timeout), old=await self._named(name))
 
     async def replace(self, old: str | NodeId, new: str | NodeId, *, timeout: float | timedelta = CHANGE_S) -> None:
-        """Add ``new``, then remove ``old``. Give the same name twice for a voter that has lost its data."""
+        """Add ``new``, then remove ``old``. The same name twice gives a voter a new copy of the log, also if it has not
+        noticed that it has lost data."""
         until, node = self._deadline(timeout), self._candidate(new)
-        await self._change("replacing a voter", until, new=node, old=await self._named(old, beside=node))
+        leaving = await self._named(old, beside=node)
+        discard = await self._log_to_discard(node) if leaving == node else None
+        await self._change("replacing a voter", until, new=node, old=leaving, discard=discard)
 
     async def choose(self, group: str, *, timeout: float | timedelta = CHANGE_S) -> None:
         """Of groups that were founded apart, keep the one with this id, or with a voter of this name. The keys and
@@ -238,6 +241,22 @@ class Voters:
             raise ConsensusRefused(f"{str(name)!r} is not a voter. They are {self._directory.names(roster.voters)}")
         return found[0]
 
+    async def _log_to_discard(self, node: NodeId) -> bytes | None:
+        """The id with which ``node`` votes. None if it has two, since a replacement is then under way."""
+        survey = await self._survey(self._group())
+        voters = survey.roster.voters
+        ids = [each for each in survey.roster.names if node_of(each) == node]
+        if len(ids) != 1 or ids[0] not in voters:
+            return None
+        if 2 * sum(each != ids[0] and not survey.problem(each) for each in voters) <= len(voters):
+            if survey.problem(ids[0]):
+                raise self._unfinished("replacing a voter", survey, None, has_begun=False)
+            raise ConsensusRefused(
+                f"{self._name(node)!r} must keep its log: the other voters that answer are no majority without it. "
+                "Start or add voters first"
+            )
+        return ids[0]
+
     async def _check_is_lost(self) -> Survey:
         survey = await self._survey(self._group())
         if survey.has_majority(survey.roster.voters):
@@ -253,14 +272,21 @@ class Voters:
         self._on_written()
         await self._directory.space.flush()
 
-    async def _change(self, what: str, until: float, new: NodeId | None = None, old: NodeId | None = None) -> None:
+    async def _change(
+        self,
+        what: str,
+        until: float,
+        new: NodeId | None = None,
+        old: NodeId | None = None,
+        discard: bytes | None = None,
+    ) -> None:
         """Have the leader make one step after another, until ``new`` votes and ``old`` does not."""
         has_begun = new is None and old is None
         while True:
             group, limit = self._group(), min(ASK_S, max(AGAIN_S, (until - self._context.clock()) / 2))
             survey = await self._survey(group, limit, new)
             leader, roster = survey.leader, survey.roster
-            wanted = None if new is None else await self._ask(new, wire.Enlist(group), bytes, limit)
+            wanted = None if new is None else await self._ask(new, wire.Enlist(group, discard=discard), bytes, limit)
             if leader and leader.voter and leader.is_settled and (wanted or new is None):
                 if (step := self._next_step(survey, wanted, old)) is not None:
                     has_begun = True

@@ -136,10 +136,11 @@ class Inspect(Record, frozen=True, tag=20):
 
 class Enlist(Record, frozen=True, tag=21):
     """Answer: the id with which the receiver can vote in ``group``, or None if it knows other groups. A founding
-    names no group; with ``force`` it replaces those that there are."""
+    names no group; with ``force`` it replaces those that there are. The receiver stops using the id ``discard``."""
 
     group: str
     force: bool = False
+    discard: bytes | None = None
 
 
 class Change(Record, frozen=True, tag=22):

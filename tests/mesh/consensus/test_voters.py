@@ -221,6 +221,19 @@ def test_a_voter_that_forgot_entries_takes_no_part_until_it_is_replaced(mesh: Me
     assert mesh.count() == 4
 
 
+def test_a_voter_that_shows_no_problem_gets_a_new_log_unless_it_is_needed(mesh: Mesh) -> None:
+    """A voter from a backup that had not noticed it yet kept its log, and failed after `replace` had returned."""
+    leader, victim, other = mesh.roles()
+    before = group(victim).replica
+    mesh.run(lambda it: it.voters.replace(victim.name, victim.name))
+    assert before.raft.me not in group(leader).replica.raft.config.servers
+    assert mesh.voters() == {"n1": "", "n2": "", "n3": ""}
+    other.kill()
+    with pytest.raises(ConsensusRefused, match="must keep its log"):
+        mesh.run(lambda it: it.voters.replace(victim.name, victim.name))
+    assert mesh.count() == 2
+
+
 def test_groups_that_were_founded_apart_decide_nothing_until_one_is_chosen(bare: Mesh) -> None:
     one, _, other, _ = bare.nodes
     with bare.world.partition(bare.nodes[:2], bare.nodes[2:]):
