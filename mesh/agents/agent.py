@@ -143,7 +143,7 @@ class Agent:
         - ``retries``: the number of attempts after the first one.
         - ``max_concurrency``: the limit of concurrent runs of this task on one node.
         - ``exclusive``: during a network partition, only the side with a majority of the task's keepers runs it.
-          ``ctx.epoch`` is then a fencing token.
+          ``ctx.epoch`` is then a fencing token. In a mesh with consensus, its keys are registered there.
         - ``keep``: how long an ended task and its key are kept. The default is 7 days.
         """
         if callable(name):

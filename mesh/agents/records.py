@@ -43,7 +43,7 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     ``hints`` are what an imported tool reports of itself, such as ``{"destructive": True}``. ``order`` has the
     names of its parameters as they are declared, unless that is the alphabetical order in which the directory has them.
     ``takes_call``: it has a parameter annotated ``Call``, so it may save a value for a conversation.
-    ``is_imported``: a server outside of the mesh has named its parameters.
+    ``is_imported``: a server outside of the mesh has named its parameters. ``exclusive``: as in ``@agent.task``.
     """
 
     name: Word
@@ -61,6 +61,7 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     order: tuple[str, ...] = ()
     takes_call: bool = False
     is_imported: bool = False
+    exclusive: bool = False
 
     def described(self, function: Callable[..., Any], parameters: Any, *, takes_call: bool = False) -> Capability:
         """Return a copy with the description and schemas of ``function``."""

@@ -79,7 +79,9 @@ def declare(
         name=name,
         call=function,
         parameters=parameters,
-        offer=Capability(name, version=text or "", keep_ms=keep_ms).described(function, parameters),
+        offer=Capability(name, version=text or "", keep_ms=keep_ms, exclusive=bool(exclusive)).described(
+            function, parameters
+        ),
         version=text,
         timeout=timeout,
         stalled=stalled,

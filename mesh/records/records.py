@@ -184,7 +184,7 @@ class Records:
 
     async def create(
         self, id: str, bodies: Sequence[tuple[Kind, bytes]], head: bytes, *, is_unique: bool = False,
-        place: Place | None = None,
+        place: Place | None = None, keepers: tuple[bytes, ...] = (),
     ) -> tuple[Header, int] | None:  # fmt: skip
         """A new record on a majority of its keepers, and how many have it. Raises ``NoQuorum``.
 
@@ -193,11 +193,13 @@ class Records:
         ``place``: create it there and nowhere else, since other nodes may be creating the same record, with the same
         lines. Unless it ``is_repeat``, this raises ``NotWritten`` if those keepers cannot take it. Then the caller that
         chose the place may ``withdraw`` it, and choose another.
+
+        ``keepers``: create it on these, whoever is present.
         """
         await self._context.wait_for_mesh()
         deadline, pause = self._context.clock() + CREATE_S, AGAIN_S
         while True:
-            at = place or self.place(id)
+            at = place or self.place(id, keepers)
             try:
                 header = Header(at.key, Config(at.keepers))
                 return await self._create(header, bodies, head, is_unique=is_unique, shared=place)
@@ -209,9 +211,9 @@ class Records:
             await self.members.changed(pause)
             pause = min(2 * pause, AGAIN_MAX_S)
 
-    def place(self, id: str) -> Place:
+    def place(self, id: str, keepers: tuple[bytes, ...] = ()) -> Place:
         """A key and keepers for a new record. Raises ``KeepersUnreachable``."""
-        keepers = self.members.place(id)
+        keepers = keepers or self.members.place(id)
         self._check_placement(id, keepers)
         birth = max(0, self._context.now_ms()) << NONCE_BITS | self._rng.getrandbits(NONCE_BITS)
         return Place(f"{id}/{birth:x}", keepers)

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import builtins
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec import Raw
 
 from mesh.agents.directory import Directory
 from mesh.agents.runner import Runner
 from mesh.base.errors import MeshError
+from mesh.consensus.extension import ConsensusExtension
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.keepers.base import Records as Format2Records
@@ -33,6 +34,9 @@ from mesh.tasks.store import TaskStore
 from mesh.tasks.submission import Plan, Submission, prepare
 from mesh.tasks.wire import id_of
 from mesh.tasks.worker import Worker
+
+if TYPE_CHECKING:
+    from mesh.tasks.key_registry import KeyRegistry
 
 CLOCK_S = 0.5  # how long a task without `delay`, `at` or `ttl` waits for the shared clock; a guess, above a round trip
 
@@ -64,6 +68,8 @@ class Engine(Reasons):
         )
         self._assigning = context.spawn(self.assigner.run(), "tasks")
         self._schedules: builtins.list[Any] = []
+        self._directory = directory
+        self._registry: KeyRegistry | None = None
 
     def add(self, runner: Runner) -> None:
         """Run the tasks of an agent here, and submit those that have a schedule."""
@@ -147,6 +153,7 @@ class Engine(Reasons):
             is_unique=key is not None or (submission.id is not None and plan is None),
             place=None if plan is None else plan.place,
             is_scheduled=submission.at_ms is not None or (is_first and key is None),
+            registry=self._registry_for(submission),
         )
         self.metrics.submitted.add()
         handle: TaskHandle = TaskHandle(self, id, source, copies, returns)
@@ -160,6 +167,22 @@ class Engine(Reasons):
             ):
                 raise KeyTaken(key, id)
         return handle
+
+    def _registry_for(self, submission: Submission) -> KeyRegistry | None:
+        """Where its key is registered: in a mesh with consensus, unless the task is known not to be exclusive."""
+        if submission.key is None or not ((door := ConsensusExtension.of(self._node)).url or door.is_founded):
+            return None
+        agents = (each for each in self._directory.records() if each.namespace == submission.namespace)
+        known = {offer.exclusive for each in agents for offer in each.tasks if offer.name == submission.name}
+        if {*known, submission.is_exclusive} - {None} == {False}:
+            return None
+        if self._registry is None:
+            from mesh.consensus.coordination import CoordinationExtension
+            from mesh.tasks.key_registry import KeyRegistry
+
+            backend = CoordinationExtension.of(self._node).service.backend
+            self._registry = KeyRegistry(self._context, self.store.records, backend, self._rough_now_ms)
+        return self._registry
 
     async def plan(self, submission: Submission) -> Plan | None:
         """Decide where and when, without creating anything. None if the task needs format 2, which has no such record.

@@ -6,6 +6,7 @@ import asyncio
 import builtins
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from msgspec import Raw
 
@@ -29,6 +30,9 @@ from mesh.tasks.journal import Source, Write, prepare
 from mesh.tasks.record_journal import Bodies, RecordJournal, RecordSource, add_lines
 from mesh.tasks.status import Head, Status, decode_head
 from mesh.transport.identity import NodeId
+
+if TYPE_CHECKING:
+    from mesh.tasks.key_registry import KeyRegistry
 
 COMMAND_S = 10.0  # how long a command waits for a majority
 AGAIN_S, AGAIN_MAX_S = 0.005, 0.5
@@ -179,15 +183,30 @@ class TaskStore:
     # -- creating ----------------------------------------------------------------------------------------------------
 
     async def create(
-        self, id: str, entry: Submitted, *, is_unique: bool, is_scheduled: bool, place: Place | None = None
+        self,
+        id: str,
+        entry: Submitted,
+        *,
+        is_unique: bool,
+        is_scheduled: bool,
+        place: Place | None = None,
+        registry: KeyRegistry | None = None,
     ) -> tuple[Source, int, bool]:
         """The journal of a new task, how many members have it, and True. ``is_unique``: if there is a task with this
         id, that one's, and False. Raises ``UnfitValue``, and ``KeepersUnreachable``: also if that task would be only on
-        members that are down, unless a schedule says that it is new."""
+        members that are down, unless a schedule says that it is new. ``registry`` decides where it is created."""
         write = prepare(entry)
         await self._context.wait_for_mesh()
         if place is not None or not self.needs_format_2(entry.namespace, entry.name):
-            return await self._create(id, [write], is_unique=is_unique, is_new=is_scheduled, with_old=True, place=place)
+            return await self._create(
+                id,
+                [write],
+                is_unique=is_unique,
+                is_new=is_scheduled,
+                with_old=True,
+                place=None if registry else place,
+                registry=registry,
+            )
         if is_unique and (found := await self.records.find(id, everywhere=True)).header is not None:
             return self._source(found.header), await self.records.copies_of(found.header), False
         record = await format_2.create(self._node, self.old(), id, write)
@@ -202,11 +221,13 @@ class TaskStore:
         is_new: bool,
         with_old: bool,
         place: Place | None = None,
+        registry: KeyRegistry | None = None,
     ) -> tuple[Source, int, bool]:
         records, bodies, status = self.records, Bodies(), Status(id)
         for write in writes:
             status.apply(add_lines(bodies, write, 0, CREATED))
         head, deadline, pause = encode(status.head()), self._context.clock() + CREATE_S, AGAIN_S
+        keepers: tuple[bytes, ...] = ()
         while True:
             found = await records.find(id, everywhere=True) if is_unique else None
             if found is not None and found.header is not None:
@@ -229,7 +250,10 @@ class TaskStore:
                 else:
                     why += f" (if it is lost for good: `gossamer retire {names[0]}`)"
                 raise KeepersUnreachable(id, [*map(NodeId, found.likely)], why)
-            elif (created := await records.create(id, bodies, head, is_unique=is_unique, place=place)) is not None:
+            elif found and registry and not (keepers := keepers or await registry.register(id, found)):
+                if self._context.clock() > deadline:
+                    raise records.no_quorum(id, found.silent, "a task under this key", may_take_effect=False)
+            elif created := await records.create(id, bodies, head, is_unique=is_unique, place=place, keepers=keepers):
                 if found is not None and found.silent:
                     records.twins.check_later(created[0].key, found.silent)
                 source = self._source(created[0])

@@ -38,6 +38,7 @@ class Submission(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     Its id follows from ``key``, or else is ``id``, or else is new. It starts after ``delay_ms``, or at the wall-clock
     time ``start_ms``. ``at_ms``: when a schedule has submitted it. ``parent``: the id of a task.
+    ``is_exclusive``: None unless it has a key, and its function was given.
     """
 
     name: str
@@ -58,6 +59,7 @@ class Submission(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     parent: str | None = None
     plan: Plan | None = None
     trace: str = ""
+    is_exclusive: bool | None = None
 
 
 def prepare(
@@ -90,12 +92,14 @@ def prepare(
             raise ValueError("the key is empty, so all such submissions would be one task: pass `key=None` for no key")
         _warn_of_empty_key()
     version, given = None if version is None else str(version) or None, task
+    is_exclusive = None
     if callable(task):
         owner, function = getattr(task, "task", (None, None))
         if owner is None or function is None:
             raise TypeError(f"{task!r:.200} is no task: give a function that has the decorator @agent.task, or a name")
         task, namespace = function.name, owner.namespace if namespace == "default" else namespace
         version = version or function.version or ""
+        is_exclusive = None if key is None else function.exclusive
         if returns is None and (annotated := values.result_type(function.call)) is not Unresolved:
             returns = annotated
     name = check_word("task", task)
@@ -128,6 +132,7 @@ def prepare(
         by=by,
         id=id,
         trace=parent_text(),
+        is_exclusive=is_exclusive,
     )
     if not is_checked_later:
         check_arguments(given, arguments, submission)
