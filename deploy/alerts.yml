@@ -47,6 +47,18 @@ groups:
           summary: "{{ $labels.instance }} reported {{ $labels.event }}."
           description: "Writes were undone, or records on disk are damaged. Read the node's log, and check its disk."
 
+      # Only voters have the first series. A cut-off voter alone does not fire it, since a majority then has a leader.
+      - alert: GossamerVotersCannotDecide
+        expr: |
+          max by (job) (gossamer_consensus_has_leader) == 0
+          or max by (job) (gossamer_consensus_groups) > 1
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "The voters of {{ $labels.job }} have no leader, or were founded twice: locks, leaders and kv fail."
+          description: "`gossamer doctor` names the missing voters, and the remedy."
+
       - alert: GossamerQueueAlmostFull
         expr: gossamer_queue_fill_ratio > 0.8
         for: 5m

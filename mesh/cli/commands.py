@@ -6,9 +6,12 @@ import click
 
 from mesh.cli import agent_commands, blob_commands, message_commands, node_commands, state_commands, task_commands
 from mesh.cli.group import Group, Lazy
+from mesh.cli.kv_commands import kv
+from mesh.cli.lock_commands import leader, lock
 from mesh.cli.options import ANY_MEMBER, join_options
 from mesh.cli.output import Output
 from mesh.cli.trace_command import trace
+from mesh.cli.voter_commands import voters
 
 gossamer = Group(
     name="gossamer",
@@ -34,6 +37,7 @@ gossamer = Group(
             "get", "put", "incr", "decr", "add", "remove", "edit", "delete", "dump", "digest", "watch", "drop-space"
         ),
         "Messages": ("send", "request", "publish", "subscribe", "pending-letters", "dead-letters"),
+        "Consensus": ("voters", "lock", "leader", "kv"),
         "Files": ("blob",),
         "Agents": ("run", "agents", "pool", "call", "task", "trace", "top", "drain", "gateway", "mcp"),
         "Try it": ("demo", "sim", "bench", "completion"),
@@ -72,7 +76,8 @@ for _module in (node_commands, state_commands, message_commands, agent_commands)
             gossamer.add_command(_each)
 gossamer.add_command(task_commands.task)  # groups: their commands are below them
 gossamer.add_command(blob_commands.blob)
-gossamer.add_command(trace)
+for _each in (trace, voters, lock, leader, kv):
+    gossamer.add_command(_each)
 for _name in ANY_MEMBER & gossamer.commands.keys():
     _each = gossamer.commands[_name]
     for _leaf in _each.commands.values() if isinstance(_each, click.Group) else (_each,):

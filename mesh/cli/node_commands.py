@@ -23,6 +23,7 @@ from mesh.cli.options import (
     node_options,
 )
 from mesh.cli.output import Output, complain
+from mesh.cli.voter_commands import groups_of
 from mesh.cli.web_commands import web_options
 
 if TYPE_CHECKING:
@@ -44,6 +45,10 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 @click.option("--no-discovery", is_flag=True, help="Do not search the LAN; use only --join and known peers.")
 @click.option("--data", type=PathName(file_okay=False), default=None, envvar="GOSSAMER_DATA", help="Data directory.")
 @click.option(
+    "--consensus", metavar="URL", default=None, envvar="GOSSAMER_CONSENSUS",
+    help="Keep locks, leaders and kv in this etcd cluster (etcd://HOST:PORT), and not on voters.",
+)  # fmt: skip
+@click.option(
     "--grace", type=Seconds(), default=GRACE_S, show_default=True, envvar=GRACE_VARIABLE,
     help="Time for running steps of tasks to finish when the node stops.",
 )  # fmt: skip
@@ -59,7 +64,7 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 def up(
     name: str | None, mesh: str, secret_file: Path | None, is_open: bool, listen: str | None, join: tuple[str, ...],
     no_discovery: bool, data: Path | None, grace: float, log_level: str | None, as_json: bool, chaos: bool,
-    agents: tuple[Agent, ...] = (), log_format: str = "text", **gateways: Any,
+    agents: tuple[Agent, ...] = (), log_format: str = "text", consensus: str | None = None, **gateways: Any,
 ) -> None:  # fmt: skip
     """Run a node here until Ctrl-C, SIGTERM or `gossamer leave`.
 
@@ -85,6 +90,7 @@ def up(
         name=name, mesh=mesh, secret_file=secret_file, open=is_open, listen=listen, join=join,
         discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, agents=agents,
         grace_s=grace, web=WebOptions.take(gateways), gateways=Gateways(**gateways), crew=NodeSettings.take(),
+        consensus=consensus,
     )  # fmt: skip
     if options.crew is not None and name in options.crew.leaving:
         from mesh.cli.crew_hand_over import run as hand_over
@@ -174,16 +180,19 @@ def _brief(rtt_ms: float | None) -> str | None:
 def status(data: Path | None, mesh: str | None, as_json: bool) -> None:
     """Show the name, addresses and state of the running node."""
     with client_of(data, mesh) as client:
-        fields = client.ask("status")
+        fields, groups = client.ask("status"), groups_of(client)
     out = Output(json=as_json)
     if as_json:
-        out.value(fields)
+        out.value({**fields, "consensus": groups} if groups else fields)
         return
     from mesh.base.escaping import escape
+    from mesh.core.diagnosis import summary_of
 
     for key, value in fields.items():
         if value is not False:
             out.note(f"{key.replace('_', ' '):<15}{escape(_flat(value))}", hang=15)
+    for group in groups:
+        out.note(f"{'voters':<15}{escape(summary_of(group))}", hang=15)
 
 
 def _flat(value: Any) -> str:
@@ -195,7 +204,7 @@ def _flat(value: Any) -> str:
 @command()
 @node_options
 def doctor(data: Path | None, mesh: str | None, as_json: bool) -> int:
-    """Show why other nodes are not found, what limits tasks, and what to do.
+    """Show why other nodes are not found, what limits tasks and voters, and what to do.
 
     Exit 0 if all is well (notes are harmless), 1 if something is wrong or no other member is alive.
     """
@@ -206,7 +215,8 @@ def doctor(data: Path | None, mesh: str | None, as_json: bool) -> int:
         status_fields, listed, explained = client.ask("status"), client.ask("members"), client.ask("explain")
         has_older = any(each["kind"] == "older" for each in explained)
         agents = client.ask("agents") if has_older else []
-    findings = diagnose(status_fields, listed, explained, agents)
+        groups = groups_of(client)
+    findings = diagnose(status_fields, listed, explained, agents, groups)
     rows = [{"is": each.level, "what": each.text, "remedy": each.remedy} for each in findings]
     full = {"well": all(each.level != "bad" for each in findings), "findings": rows, "explain": explained}
     out = Output(json=as_json)

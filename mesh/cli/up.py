@@ -84,6 +84,7 @@ class UpOptions:
     web: WebOptions = field(default_factory=WebOptions)
     beside: str | None = None  # the node that this one serves: it is named after it, not after the host
     crew: NodeSettings | None = None
+    consensus: str | None = None
 
 
 def read_secret(path: Path | None) -> str | None:
@@ -147,7 +148,7 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
             node = Node(
                 name, mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
                 bootstrap=options.join, discovery=options.discovery, data=str(data),
-                config=NodeConfig(tune_interpreter=True),
+                config=NodeConfig(tune_interpreter=True), consensus=options.consensus,
             )  # fmt: skip
             for agent in options.agents:
                 node.add(agent)

@@ -1,8 +1,8 @@
 """Finds out why other nodes are not reached, for ``gossamer doctor`` and errors. Pure, so that each cause has its test.
 
-``diagnose`` takes what the control socket answers to ``status``, ``members``, ``explain`` and ``agents``. The rows of
-``explain`` are those of ``node.explain()`` (kind "source", "candidate", "disk", "older" or "full"), and what the
-process noticed since it started (kind "refused", "clock", "misbehaved").
+``diagnose`` takes what the control socket answers to ``status``, ``members``, ``explain``, ``agents`` and
+``voters.status``. The rows of ``explain`` are those of ``node.explain()`` (kind "source", "candidate", "disk", "older"
+or "full"), and what the process noticed since it started (kind "refused", "clock", "misbehaved").
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import Any
 Row = Mapping[str, Any]
 
 JOIN = "give the address of a running node: --join HOST:PORT (gossamer status there shows it)"
+LAG_ENTRIES = 1000  # a voter with more entries to apply is reported; a guess, above what is under way in a busy group
 
 # What a dial or a handshake ended in -> what that means, what to do. The words are the transport's.
 OUTCOMES = {
@@ -56,7 +57,11 @@ class Finding:
 
 
 def diagnose(
-    status: Row, members: Sequence[Row], explained: Sequence[Row], agents: Sequence[Row] = ()
+    status: Row,
+    members: Sequence[Row],
+    explained: Sequence[Row],
+    agents: Sequence[Row] = (),
+    groups: Sequence[Row] = (),
 ) -> list[Finding]:
     """Findings, the most telling first. All is well when none is "bad"."""
     others = [each for each in members if each["id"] != status["id"]]
@@ -79,6 +84,7 @@ def diagnose(
     findings += _sources(explained, found_somebody=bool(others), refused=any(key[1] in REFUSALS for key in met))
     findings += _noticed(explained)
     findings += _keepers(explained, agents)
+    findings += _voters(groups)
     return findings
 
 
@@ -268,6 +274,45 @@ def _older(name: str, offered: Sequence[str], *, is_present: bool) -> Iterator[F
         )
         remedy = f"upgrade gossamer on {name} and restart it; the tasks are then converted"
         yield Finding("note", text, remedy)
+
+
+def summary_of(group: Row) -> str:
+    """The leader, the term and the lag of a group of voters, in one line."""
+    leader = f"{group['leader']} leads" if group["leader"] else "no leader"
+    lags = ", ".join(f"{each['name']} {'?' if each['lag'] is None else each['lag']}" for each in group["voters"])
+    return f"{leader} in term {group['term']}; lag: {lags}"
+
+
+def _voters(groups: Sequence[Row]) -> Iterator[Finding]:
+    """What keeps locks, leaders and linearizable keys from working, or would do so at the next fault."""
+    if len(groups) > 1:
+        listed = " and ".join(f"{one['id']} ({', '.join(each['name'] for each in one['voters'])})" for one in groups)
+        text = f"groups of voters were founded apart, so none of them decides: {listed}"
+        yield Finding("bad", text, "keep one, and give up the keys of the others: gossamer voters choose GROUP")
+    elif groups:
+        yield from _group(groups[0])
+
+
+def _group(group: Row) -> Iterator[Finding]:
+    if not group["has_quorum"]:
+        remedy = "start or reconnect the missing voters. If they are lost for good: gossamer voters recover"
+        yield Finding("bad", "no majority of the voters answers, so locks, leaders and kv fail", remedy)
+    elif not group["leader"]:
+        remedy = "an election takes a moment. If this lasts, check the network between the voters, and their disks"
+        yield Finding("bad", f"voters: {summary_of(group)}", remedy)
+    else:
+        yield Finding("ok", f"voters: {summary_of(group)}")
+    for each in group["voters"]:
+        name = each["name"]
+        if each["problem"]:
+            remedy = f"start or repair it. If it or its data is lost for good: gossamer voters replace {name} NEW"
+            yield Finding("bad", f"the voter {name} {each['problem']}", remedy if group["has_quorum"] else "")
+        elif (each["lag"] or 0) > LAG_ENTRIES:
+            remedy = "if this does not fall, check its disk, its processor and its network"
+            yield Finding("note", f"the voter {name} is {each['lag']} entries behind", remedy)
+    if (count := sum(each["role"] != "learner" for each in group["voters"])) < 3:
+        text = f"with {counted(count, 'voter', 'voters')}, the loss of one stops locks, leaders and kv"
+        yield Finding("note", text, "use three or five: gossamer voters add NAME")
 
 
 def _errors(errors: Any) -> list[str]:

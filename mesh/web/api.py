@@ -17,7 +17,7 @@ from mesh.web.own_node import OwnNode
 
 READS = frozenset((
     "status", "topology", "findings", "metrics-history", "task-list", "task-show", "questions", "trace", "traces",
-    "agents", "pools", "agent-metrics", "spaces", "space-content", "space-value",
+    "agents", "pools", "agent-metrics", "spaces", "space-content", "space-value", "voters.status",
 ))  # fmt: skip
 SIGNED = frozenset(("task-answer", "task-wish", "task-resolve"))  # the task records who did it
 WRITES = SIGNED | {"task-submit-2", "call", "call-stream"}  # a call may have any effect

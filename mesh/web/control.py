@@ -12,6 +12,7 @@ from msgspec import Meta
 from mesh.agents.control import agent_fields
 from mesh.agents.extension import AgentsExtension
 from mesh.base.errors import MeshError
+from mesh.consensus.voter_requests import VotersStatus
 from mesh.control.node_requests import Explain, Members, Status
 from mesh.control.state_requests import Key
 from mesh.core.control_request import ControlRequest, Name, NotSo
@@ -51,7 +52,8 @@ class Findings(ControlRequest, frozen=True, tag="findings"):
         status, members, explained = [await each.answer(node) for each in (Status(), Members(), Explain())]
         has_older = any(each["kind"] == "older" for each in explained)
         agents = [*map(agent_fields, AgentsExtension.of(node).list())] if has_older else []
-        return [asdict(each) for each in diagnose(status, members, explained, agents)]
+        groups = await VotersStatus().answer(node)
+        return [asdict(each) for each in diagnose(status, members, explained, agents, groups)]
 
 
 class Readiness(ControlRequest, frozen=True, tag="readiness"):

@@ -1,11 +1,11 @@
-// The view Mesh: members and links, the findings of `gossamer doctor`, and charts.
+// The view Mesh: members and links, the voters, the findings of `gossamer doctor`, and charts.
 
 import { Session, useLive } from "./api.js";
 import { Charts } from "./charts.js";
 import { Faults } from "./demo.js";
 import { bytes, count, duration, names, percent, roughly, sum } from "./format.js";
 import { Graph } from "./graph.js";
-import { Badge, Card, Facts, Heading, Live, LongTable, Missing, Notice, Search, Tiles, toneOf } from "./parts.js";
+import { Badge, Card, Facts, Heading, Live, LongTable, Missing, Notice, Search, Table, Tiles, toneOf } from "./parts.js";
 import { html, useContext, useMemo, useState } from "./preact.js";
 import { link } from "./route.js";
 
@@ -68,6 +68,23 @@ function Doctor() {
         html`<footer class="more"><button onClick=${() => setWhole(true)}>Show all ${all.length}</button></footer>`}`}
     <//>
   <//>`;
+}
+
+function Voters() {
+  const groups = useLive("voters.status", {}, 2000).data ?? [];
+  const state = (each) => (each.problem ? html`<span class="badge bad">${each.problem}</span>` : each.role);
+  return groups.map((group) => {
+    const leader = !group.has_quorum ? "no majority" : group.leader ? html`<bdi>${group.leader}</bdi> leads` : "no leader";
+    return html`<${Card} key=${group.id} title=${groups.length > 1 ? `Voters of ${group.id}` : "Voters"}
+      id=${`voters-${group.id}`} aside=${html`<span>${leader}, term ${count(group.term)}</span>`}>
+      <${Table} rows=${group.voters} keyOf=${(each) => each.id} columns=${[
+        ["Name", (each) => html`<a href=${link("mesh", { node: each.id })}>${each.name}</a>`],
+        ["Role", state],
+        ["Term", (each) => count(each.term), "number"],
+        ["Lag", (each) => count(each.lag), "number"],
+      ]} />
+    <//>`;
+  });
 }
 
 function Member({ topology, member }) {
@@ -140,6 +157,7 @@ export function Mesh({ query }) {
             <div class="stack">
               ${member && html`<${Member} topology=${data} member=${member} />`}
               ${actions.includes("demo") && html`<${Faults} />`}
+              <${Voters} />
               <${Doctor} />
             </div>
           </div>

@@ -40,6 +40,10 @@ tests:
       - {series: 'gossamer_agent_availability{job="ill", instance="a", agent="a"}', values: 0x40}
       - {series: 'gossamer_agent_availability{job="well", instance="a", agent="a"}', values: 0x40}
       - {series: 'gossamer_agent_availability{job="well", instance="b", agent="a"}', values: 1x40}
+      - {series: 'gossamer_consensus_has_leader{job="ill", instance="a"}', values: 1x10 0x30}
+      - {series: 'gossamer_consensus_has_leader{job="well", instance="a"}', values: 1x40}
+      - {series: 'gossamer_consensus_has_leader{job="well", instance="cut off"}', values: 0x40}
+      - {series: 'gossamer_consensus_groups{job="well", instance="a"}', values: 1x40}
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 40m
@@ -47,6 +51,7 @@ tests:
           - {labels: '{alertname="GossamerMemberDown", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerMeshUnreachable", job="dark"}', value: 1}
           - {labels: '{alertname="GossamerDataLost", job="ill"}', value: 1}
+          - {labels: '{alertname="GossamerVotersCannotDecide", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerQueueAlmostFull", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerMessagesDropped", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerEventLoopBlocked", job="ill"}', value: 1}

@@ -50,7 +50,8 @@ def test_a_node_that_has_done_nothing_lists_all_metrics(world: World, mesh: list
     assert names == [each.name for each in provider.families]
     assert [each for each in NINE if not any(name.startswith(f"gossamer_{each}") for name in names)] == []
     used = set(re.findall(r"gossamer_\w+", " ".join([*QUERIES, RULES.read_text()])))
-    assert len(used) > 20 and used <= {each.name for each in provider.samples}
+    of_voters = {name for name in names if name.startswith("gossamer_consensus_")}  # others have no samples of them
+    assert len(used) > 20 and used <= {each.name for each in provider.samples} | of_voters
 
 
 @needs("promtool")

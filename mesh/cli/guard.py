@@ -1,0 +1,173 @@
+"""Runs a command, and ends it and all its descendants by a deadline that its parent keeps moving.
+
+It is a process of its own, so the deadline also holds if the parent is killed or frozen. It imports only the standard
+library, and is started as ``python guard.py FD KILL_AT NOTICE_S COMMAND…``. FD is a socket, with a line a message:
+
+    to it    until TIME       the new deadline, by ``time.monotonic``, which all processes of a machine share
+             signal NUMBER    for the command
+             end of file      end the command now
+    from it  late             the command was ended because the deadline was near
+             left PID…        these processes could not be ended
+             failed TEXT      the command could not be started
+
+It exits with the code of the command, as a shell reports it.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import select
+import signal
+import socket
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from math import inf
+
+KILL_S = 5.0  # for killed processes to end; one that takes longer belongs to another user, or hangs in the kernel
+POLL_S = 0.02
+NOT_EXECUTABLE, NOT_FOUND = 126, 127
+PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36
+
+
+def adopt_orphans() -> None:
+    """On Linux, make this process the parent of its descendants whose own parents end, such as daemons."""
+    _prctl(PR_SET_CHILD_SUBREAPER, 1)
+
+
+def _prctl(option: int, value: int) -> None:
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(option, *map(ctypes.c_ulong, (value, 0, 0, 0)))
+
+
+def _parents() -> dict[int, int]:
+    """The parent of each process that has not ended."""
+    if sys.platform != "linux":
+        with subprocess.Popen(["/bin/ps", "-Ao", "pid=,ppid=,stat="], stdout=subprocess.PIPE) as ps:
+            rows = [line.split() for line in ps.stdout or ()]
+        return {int(pid): int(parent) for pid, parent, state in rows if state[:1] != b"Z" and int(pid) != ps.pid}
+    found = {}
+    for pid in filter(str.isdigit, os.listdir("/proc")):  # noqa: PTH208 - pathlib is slow to import
+        with suppress(OSError, IndexError), open(f"/proc/{pid}/stat", "rb") as file:  # noqa: PTH123
+            fields = file.read().rpartition(b")")[2].split()
+            if fields[0] != b"Z" or fields[17] != b"1":  # with several threads, "Z" is the state of the first one
+                found[int(pid)] = int(fields[1])
+    return found
+
+
+def signal_descendants(number: int) -> list[int]:
+    """Send a signal to all descendants of this process, and return them."""
+    parents, found = _parents(), [os.getpid()]
+    for each in found:
+        found += [pid for pid, parent in parents.items() if parent == each]
+    for pid in found[1:]:
+        with suppress(ProcessLookupError, PermissionError):
+            os.kill(pid, number)
+    return found[1:]
+
+
+def kill_descendants() -> list[int]:
+    """Kill all descendants, also those that they start meanwhile. Returns the ones that remain after ``KILL_S``."""
+    deadline = time.monotonic() + KILL_S
+    while (left := signal_descendants(signal.SIGKILL)) and time.monotonic() < deadline:
+        time.sleep(POLL_S)
+    return left
+
+
+class Guard:
+    """The descendants get SIGTERM ``notice_s`` before ``kill_at``, or when the command or the parent has ended."""
+
+    def __init__(self, parent: socket.socket, kill_at: float, notice_s: float) -> None:
+        self._parent, self._kill_at, self._notice_s = parent, kill_at, notice_s
+        self._heard, self._unread = [parent], b""
+        self._ending_at = inf  # when SIGTERM was sent
+        self._pid = 0
+        self._code: int | None = None
+
+    def run(self, command: list[str]) -> int:
+        """Return when no descendant is left."""
+        woken, wake = socket.socketpair()
+        wake.setblocking(False)
+        signal.set_wakeup_fd(wake.fileno(), warn_on_full_buffer=False)
+        signal.signal(signal.SIGCHLD, lambda *_: None)
+        adopt_orphans()
+        if time.monotonic() >= self._kill_at - self._notice_s:
+            self._say("late")
+            return 1
+        try:
+            process = subprocess.Popen(command, close_fds=False, preexec_fn=_prepare)
+        except OSError as failed:
+            self._say(f"failed {failed.strerror}")
+            return NOT_FOUND if isinstance(failed, FileNotFoundError) else NOT_EXECUTABLE
+        self._pid, process.returncode = process.pid, 0  # ``_reap`` waits for it
+        os.setpgid(0, 0)  # the command stays in the job of the terminal; Ctrl-Z must not stop its guard
+        while self._reap():
+            if self._ending_at == inf and (self._code is not None or not self._heard):
+                self._terminate()
+            elif self._ending_at == inf and time.monotonic() >= self._due():
+                self._say("late")
+                self._terminate()
+            elif time.monotonic() >= self._due():
+                if left := kill_descendants():
+                    self._say(f"left {' '.join(map(str, left))}")
+                self._reap()
+                break
+            for each in select.select([woken, *self._heard], [], [], max(0.0, self._due() - time.monotonic()))[0]:
+                if each is woken:
+                    woken.recv(4096)
+                else:
+                    self._read()
+        return 128 + signal.SIGKILL if self._code is None else self._code
+
+    def _due(self) -> float:
+        """When the next signal is sent."""
+        if self._ending_at == inf:
+            return self._kill_at - self._notice_s
+        return min(self._kill_at, self._ending_at + self._notice_s)
+
+    def _terminate(self) -> None:
+        self._ending_at = time.monotonic()
+        signal_descendants(signal.SIGTERM)
+
+    def _reap(self) -> bool:
+        """Collect the children that have ended; whether others remain."""
+        try:
+            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+                if ended[0] == self._pid:
+                    code = os.waitstatus_to_exitcode(ended[1])
+                    self._code = 128 - code if code < 0 else code
+        except ChildProcessError:
+            return False
+        return True
+
+    def _read(self) -> None:
+        data = b""
+        with suppress(OSError):
+            data = self._parent.recv(4096)
+        if not data:
+            self._heard.clear()
+        *lines, self._unread = (self._unread + data).split(b"\n")
+        for word, value in map(bytes.split, lines):
+            if word == b"until":
+                self._kill_at = float(value)
+            elif self._code is None:
+                with suppress(PermissionError):
+                    os.kill(self._pid, int(value))
+
+    def _say(self, line: str) -> None:
+        with suppress(OSError):
+            self._parent.sendall(f"{line}\n".encode())
+
+
+def _prepare() -> None:
+    """Runs in the command's process. The guard has inherited blocked signals, and keeps them so."""
+    _prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+
+
+if __name__ == "__main__":
+    _socket = socket.socket(fileno=int(sys.argv[1]))
+    _socket.set_inheritable(False)
+    sys.exit(Guard(_socket, float(sys.argv[2]), float(sys.argv[3])).run(sys.argv[4:]))

@@ -1,0 +1,71 @@
+"""``gossamer lock`` and ``gossamer leader``. Slow imports are deferred, so that help answers at once."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from mesh.cli.options import Seconds, command, node_options
+from mesh.cli.output import Output, complain
+
+_HELP = """{first}
+
+COMMAND gets the fencing token in GOSSAMER_TOKEN, and the signals of this process. It and its children are ended before
+another one can get NAME. Without COMMAND, this lists who holds NAME and who waits.
+
+Exits with the code of COMMAND; 1 if NAME was not acquired, and 75 if it was lost while COMMAND ran.
+"""
+
+
+def _holding(kind: str, ttl_s: float, first: str) -> click.Command:
+    @command(kind, help=_HELP.format(first=first))
+    @click.argument("name")
+    @click.argument("words", nargs=-1, metavar="[-- COMMAND...]")
+    @click.option("-n", "--no-wait", is_flag=True, help="Fail if another one holds it.")
+    @click.option("-w", "--timeout", type=Seconds(), default=None, help="Fail if it is not free within this time.")
+    @click.option(
+        "-E", "--conflict-exit-code", type=click.IntRange(0, 255), default=1, show_default=True,
+        help="The exit code for these two failures.",
+    )  # fmt: skip
+    @click.option(
+        "--ttl", type=Seconds(), default=ttl_s, show_default=True,
+        help="How long the others wait for a holder that has crashed or is cut off.",
+    )  # fmt: skip
+    @node_options
+    def hold(
+        name: str, words: tuple[str, ...], no_wait: bool, timeout: float | None, conflict_exit_code: int, ttl: float,
+        data: Path | None, mesh: str | None, as_json: bool,
+    ) -> int:  # fmt: skip
+        import asyncio
+        from functools import partial
+
+        from mesh.cli.held_command import HeldCommand
+        from mesh.cli.own_client import own_client
+        from mesh.consensus.base.errors import LockTimeout
+
+        if no_wait and timeout is not None:
+            raise click.UsageError("--no-wait and --timeout cannot be combined")
+        with own_client(data, mesh) as client:
+            if not words:
+                with client as blocking:
+                    queue = getattr(blocking, kind)(name).queue()
+                rows = [
+                    {"name": each.name, "token": each.token, "state": "waits" if at else "holds"}
+                    for at, each in enumerate(queue)
+                ]
+                Output(json=as_json).table(rows, ("name", "state", "token"))
+                return 0
+            lock = partial(getattr(client, kind), name, ttl=ttl, timeout=0 if no_wait else timeout)
+            try:
+                return asyncio.run(HeldCommand(name, words, ttl).run(client, lock))
+            except LockTimeout as held:
+                complain(str(held))
+                return conflict_exit_code
+
+    made: click.Command = hold
+    return made
+
+
+lock = _holding("lock", 30.0, "Run COMMAND while holding the lock NAME, like flock.")
+leader = _holding("leader", 10.0, "Wait to become the leader of NAME, and run COMMAND.")

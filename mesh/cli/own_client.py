@@ -1,0 +1,42 @@
+"""A ``Client`` for commands that use the mesh as a program does, and its errors as those of a command."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import click
+from click.core import ParameterSource
+
+from mesh.base.errors import MeshError
+from mesh.client import Client
+from mesh.control.connection import connect
+from mesh.control.errors import Misused, NoNode, Refused, Unanswered
+from mesh.remote.errors import MeshUnreachable
+
+
+@contextmanager
+def own_client(data: Path | None, mesh: str | None) -> Iterator[Client]:
+    """A client of the member of ``--join``, or of a node on this machine. The block raises ``ControlError``."""
+    ctx = click.get_current_context()
+    try:
+        if not (join := ctx.meta.get("gossamer.join")):
+            with connect(data, mesh, is_any=True) as node:
+                client = Client(data=node.data)
+        elif ctx.get_parameter_source("data") is ParameterSource.COMMANDLINE:
+            raise click.UsageError("--join and --data cannot be combined")
+        else:
+            client = Client(join, mesh=mesh, secret_file=ctx.meta["gossamer.secret_file"])
+    except (ValueError, OSError) as wrong:
+        raise Misused(getattr(wrong, "strerror", None) or str(wrong)) from None
+    try:
+        yield client
+    except MeshUnreachable as failed:
+        if failed.may_take_effect:
+            raise Unanswered(failed.why, "the command may have taken effect") from None
+        raise NoNode(failed.why, "check --join, --secret-file and --mesh" if join else "") from None
+    except ValueError as wrong:
+        raise Misused(str(wrong)) from None
+    except MeshError as failed:
+        raise Refused(type(failed).__name__, str(failed)) from None
