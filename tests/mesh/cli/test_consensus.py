@@ -42,6 +42,8 @@ def test_keys_and_voters(mesh: Nodes, way: str, capsys: pytest.CaptureFixture[st
     assert typed("kv", "list", "--store", "other") == typed("leader", "free") == []
     assert typed("kv", "delete", "a")["deleted"] and "no key 'a'" in typed("kv", "get", "a", code=1)
     assert [each["lag"] for each in typed("voters", "list")] == [0]
+    if way == "--data":
+        assert typed("status")["consensus"][0]["leader"] == "ann"
     assert "nobody" in typed("voters", "add", "nobody", code=1)
     assert "--yes" in typed("voters", "recover", code=2)
 
@@ -50,10 +52,10 @@ def test_keys_and_voters(mesh: Nodes, way: str, capsys: pytest.CaptureFixture[st
 def test_a_holder_excludes_others_and_passes_on_signals(mesh: Nodes) -> None:
     holder = mesh.spawn("lock", "a", "--", *SLEEP)
     assert int(read_until(holder, "began").split()[1]) > 0
-    assert mesh.run("lock", "a", "-n", "-E", "9", "--", "true").returncode == 9
+    assert mesh.spawn("lock", "a", "-n", "-E", "9", "--", "true").wait() == 9
     holder.terminate()
     assert (holder.stdout.read(), holder.wait()) == ("", 128 + signal.SIGTERM)
-    assert mesh.run("lock", "a", "-n", "--", "sh", "-c", "exit 7").returncode == 7
+    assert mesh.spawn("lock", "a", "-n", "--", "sh", "-c", "exit 7").wait() == 7
 
 
 @pytest.mark.slow

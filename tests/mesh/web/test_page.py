@@ -17,6 +17,7 @@ from mesh.cli.demo_nodes import Cluster
 from mesh.cli.demo_web import Playground
 from mesh.cli.web import WebOptions, open_page
 from tests.lan.lan import NEVER_S
+from tests.mesh.cli.nodes import Nodes
 from tests.mesh.web.browser import CHROMIUM, Tab, attached, chromium
 from tests.mesh.web.served import served
 
@@ -288,3 +289,12 @@ async def test_charts_add_up_members_that_sample_at_different_moments(tab: Tab, 
         script = f"['calls_per_s', 'latency_s'].map(name => combined({given}, name, 10000, 4))"
         found = await tab.evaluate(f"import('./charts.js').then(({{combined}}) => {script})")
         assert found == [[None, 1, 20, 4], [None, 5, 2, 2]]
+
+
+async def test_the_voters_appear_with_their_leader(tab: Tab, tmp_path: Path) -> None:
+    with Nodes(tmp_path) as nodes:
+        await asyncio.to_thread(nodes.start, "ann", "--web", "127.0.0.1:0", program=None)
+        nodes.json("voters", "found", "ann")
+        await tab.open(nodes.ready["ann"]["web"])
+        await tab.shows("[id^=voters]", "ann leads, term")
+        await tab.shows("#doctor", "lag: ann 0")
