@@ -94,7 +94,7 @@ class EtcdBackend(Backend):
 
     async def transact(self, transaction: Transaction, *, timeout: float) -> Outcome:
         transaction.check()
-        body = {
+        body: dict[str, Any] = {
             "compare": [self._comparison(each) for each in transaction.compare],
             "success": [self._operation(each) for each in transaction.then],
             "failure": [self._operation(each) for each in transaction.otherwise],
@@ -102,12 +102,14 @@ class EtcdBackend(Backend):
         only_reads = all(isinstance(each, Get) for each in (*transaction.then, *transaction.otherwise))
         if not transaction.then and not transaction.otherwise:  # etcd would compare without asking a majority
             body["success"] = [{"request_range": {"key": self._prefix, "count_only": True}}]
-        call = Call("a read" if only_reads else "a write", timeout)
+        call, path = Call("a read" if only_reads else "a write", timeout), "/v3/kv/txn"
+        if not transaction.compare and len(transaction.then) == 1 and isinstance(transaction.then[0], Put):
+            path, body = "/v3/kv/put", body["success"][0]["request_put"]  # less work for etcd
 
         async def attempt(member: Member, token: str) -> TransactionReply:
             if only_reads:
-                return await self._cluster.post(member, token, "/v3/kv/txn", body, TransactionReply)
-            return await self._cluster.write(call, member, token, "/v3/kv/txn", body, TransactionReply)
+                return await self._cluster.post(member, token, path, body, TransactionReply)
+            return await self._cluster.write(call, member, token, path, body, TransactionReply)
 
         try:
             reply = await self._cluster.run(call, attempt)
@@ -117,10 +119,11 @@ class EtcdBackend(Backend):
             error = no_quorum(call.what, may_take_effect=call.may_take_effect)
             error.args = (f"etcd reports: {failed.reason}. The write may have taken effect. {failed.remedy}",)
             raise error from None
-        results = reply.responses[: len(transaction.then if reply.succeeded else transaction.otherwise)]
+        succeeded = reply.succeeded or not transaction.compare
+        results = reply.responses[: len(transaction.then if succeeded else transaction.otherwise)]
         found = (each.response_range.kvs for each in results if each.response_range is not None)
         return Outcome(
-            reply.succeeded,
+            succeeded,
             reply.header.revision,
             tuple(self._entry(each[0]) if each else None for each in found),
             sum(each.response_delete_range.deleted for each in results if each.response_delete_range is not None),

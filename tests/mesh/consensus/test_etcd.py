@@ -68,11 +68,11 @@ def test_an_invalid_url_is_refused_and_not_quoted(url: str) -> None:
 
 @pytest.fixture
 async def scripted() -> AsyncIterator[tuple[str, list[str]]]:
-    """A URL, and the errors with which its server answers the next transactions."""
+    """A URL, and the errors with which its server answers the next puts."""
     errors: list[str] = []
 
     async def answer(request: web.Request) -> web.Response:
-        if request.path != "/v3/kv/txn" or not errors:
+        if request.path != "/v3/kv/put" or not errors:
             return web.json_response({"header": {"revision": "7"}, "succeeded": True})
         if (text := errors.pop(0)) == "close":
             request.transport.abort()
