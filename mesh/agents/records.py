@@ -43,7 +43,7 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     ``hints`` are what an imported tool reports of itself, such as ``{"destructive": True}``. ``order`` has the
     names of its parameters as they are declared, unless that is the alphabetical order in which the directory has them.
     ``takes_call``: it has a parameter annotated ``Call``, so it may save a value for a conversation.
-    ``is_imported``: a server outside of the mesh has named its parameters.
+    ``is_imported``: a server outside of the mesh has named its parameters. ``exclusive``: as in ``@agent.task``.
     """
 
     name: Word
@@ -61,6 +61,7 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     order: tuple[str, ...] = ()
     takes_call: bool = False
     is_imported: bool = False
+    exclusive: bool = False
 
     def described(self, function: Callable[..., Any], parameters: Any, *, takes_call: bool = False) -> Capability:
         """Return a copy with the description and schemas of ``function``."""
@@ -107,9 +108,9 @@ def decode(value: Any) -> list[Entry]:
     return msgspec.convert(value, Entries)
 
 
-def check_listable(entry: Entry, others: list[Entry]) -> None:
+def check_listable(entry: Entry, others: list[Entry], refusal: str = "") -> None:
     """Raise a ``ValueError`` unless every member could read the record of a node with ``others`` and ``entry``."""
-    refusal = f"the agent {entry.name!r} was not added"
+    refusal = refusal or f"the agent {entry.name!r} was not added"
     for what, count in (("capabilities", len(entry.capabilities)), ("tasks", len(entry.tasks))):
         if count > CAPABILITIES_MAX:
             raise ValueError(f"{refusal}: it has {count} {what}, and the limit is {CAPABILITIES_MAX}. Split it in two")
