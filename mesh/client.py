@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from copy import copy
 from datetime import timedelta
 from functools import partial
@@ -158,7 +158,10 @@ class Client(Work):
     def _tasks(self, method: str) -> RemoteTasks:
         return RemoteTasks(self._connection, self._name)
 
-    def _consensus(self, method: str) -> Service:
+    def _consensus(self, method: str) -> Callable[[], Service]:
+        return self._service
+
+    def _service(self) -> Service:
         if (connection := self._connection()).consensus is None:
             from mesh.remote.consensus import service_of
 

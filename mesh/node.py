@@ -248,11 +248,11 @@ class Node(CoreNode, Work):
             raise ConsensusRefused("this node uses an etcd cluster, and no voters. Manage its members with `etcdctl`")
         return door.group.voters
 
-    def _consensus(self, method: str) -> Service:
+    def _consensus(self, method: str) -> Callable[[], Service]:
         from mesh.consensus.coordination import CoordinationExtension
 
         self._running(f"node.{method}()")
-        return CoordinationExtension.of(self).service
+        return lambda: self._use(CoordinationExtension, f"a call of node.{method}()").service
 
     # -- agents and tools outside of the mesh -------------------------------------------------------------------------
 

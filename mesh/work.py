@@ -6,7 +6,6 @@ import builtins
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import datetime, timedelta
-from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from mesh.agents.extension import CALL_S
@@ -43,8 +42,8 @@ class Work:
         """The same for tasks."""
 
     @abstractmethod
-    def _consensus(self, method: str) -> Service:
-        """The same for locks and keys."""
+    def _consensus(self, method: str) -> Callable[[], Service]:
+        """The same for locks and keys, which look it up at each call: they outlast a restart or a fork."""
 
     def agents(
         self, capability: str | None = None, *, type: str | None = None, tag: str | None = None,
@@ -221,7 +220,7 @@ class Work:
         """
         from mesh.consensus.recipes.lock import Lock
 
-        return Lock(partial(self._consensus, "lock"), "lock", name, ttl, timeout, value)
+        return Lock(self._consensus("lock"), "lock", name, ttl, timeout, value)
 
     def leader(
         self, name: str, ttl: float | timedelta = 10.0, *, timeout: float | timedelta | None = None, value: Any = None
@@ -234,7 +233,7 @@ class Work:
         """
         from mesh.consensus.recipes.lock import Lock
 
-        return Lock(partial(self._consensus, "leader"), "leader", name, ttl, timeout, value)
+        return Lock(self._consensus("leader"), "leader", name, ttl, timeout, value)
 
     def kv(self, name: str, *, values: Any = Any, timeout: float | timedelta = 5.0) -> KeyValues:
         """The linearizable keys ``name``. They need voters, or an etcd cluster.
@@ -244,4 +243,4 @@ class Work:
         """
         from mesh.consensus.recipes.keys import KeyValues
 
-        return KeyValues(partial(self._consensus, "kv"), name, values, timeout)
+        return KeyValues(self._consensus("kv"), name, values, timeout)

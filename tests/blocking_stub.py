@@ -286,9 +286,9 @@ def class_body(imports: Imports, cls: type) -> Iterator[str]:
     for name, annotation in fields.items():
         yield from ("@property", f"def {name}(self) -> {annotation}: ...")
     for name, member in inspect.getmembers_static(cls, inspect.isfunction):
-        if name not in found and not name.startswith("_") and cls not in ROOTS:  # it wraps a method of a built-in type
-            if builtin := getattr(inspect.unwrap(member), "__objclass__", None):
-                yield f"{name} = {builtin.__name__}().{name}"
+        builtin = getattr(inspect.unwrap(member), "__objclass__", None)  # if it wraps a method of a built-in type
+        if builtin and name not in found and not name.startswith("_") and cls not in ROOTS:
+            yield f"{name} = {builtin.__name__}().{name}"
     if "__anext__" in found and "__aiter__" not in found:
         yield "def __iter__(self) -> Self: ..."
     if cls is gossamer.Node:

@@ -135,7 +135,7 @@ class Metrics:
     def values(self) -> dict[str, float]:
         """The current values of the counters and gauges without labels, by name."""
         plain = {name: each for name, each in self.declared.items() if not each.labels and each.kind != "histogram"}
-        return {name: each.read()[()] for name, each in sorted(plain.items())}
+        return {name: value for name, each in sorted(plain.items()) for value in each.read().values()}
 
 
 def _declare(declared: dict[str, T], name: str, what: T) -> None:

@@ -74,6 +74,7 @@ def test_callers_are_served_in_order_and_one_that_gives_up_leaves_the_queue(mesh
     assert tokens == sorted(set(tokens)) and not any(each.result().lost.is_set() for each in tasks)
 
 
+@pytest.mark.slow
 def test_a_cancellation_at_any_moment_leaves_no_lock_behind(mesh: Mesh) -> None:
     async def cancel_at_each_moment() -> None:
         async def hold() -> None:
@@ -94,6 +95,7 @@ def test_a_cancellation_at_any_moment_leaves_no_lock_behind(mesh: Mesh) -> None:
     assert mesh.queue() == []
 
 
+@pytest.mark.slow
 def test_a_holder_that_is_cut_off_gives_up_first_and_its_write_is_fenced(mesh: Mesh) -> None:
     lease, second = mesh.queue_up(mesh.d, ttl=3.0).result(), mesh.queue_up(mesh.b)
     noticed = mesh.world.start_in(mesh.d, lease.lost.wait())
@@ -123,6 +125,7 @@ def test_after_a_freeze_the_holder_knows_at_once_and_the_waiter_waits_again(mesh
     assert waiter.result().token > other.result().token
 
 
+@pytest.mark.slow
 def test_the_next_leader_takes_over_at_a_stop_at_once_and_at_a_death_within_the_time_to_live(mesh: Mesh) -> None:
     (leader,) = [mesh.world.named(it.name) for it in mesh.do(mesh.d, mesh.d.node.voters.list()) if it.leader]
     first = mesh.queue_up(mesh.d, ttl=600.0).result()
@@ -141,6 +144,7 @@ def test_the_next_leader_takes_over_at_a_stop_at_once_and_at_a_death_within_the_
     mesh.world.run_until(third.done, within=6.2)
 
 
+@pytest.mark.slow
 def test_a_client_keeps_its_lock_and_watch_and_writes_once_when_its_member_dies(mesh: Mesh) -> None:
     ann, seen = mesh.client(mesh.d), []
     lease = mesh.queue_up(ann, ttl=3.0).result()
@@ -163,10 +167,13 @@ def test_a_client_keeps_its_lock_and_watch_and_writes_once_when_its_member_dies(
     assert mesh.queue() == []
 
 
+@pytest.mark.slow
 def test_without_a_majority_each_call_names_the_missing_voters(mesh: Mesh) -> None:
     node = mesh.c.node
     mesh.do(mesh.c, node.kv("k").put("a", 1))
-    mesh.a.kill(), mesh.b.kill()
+    mesh.world.run_for(0.5)  # so that c has applied it
+    mesh.a.kill()
+    mesh.b.kill()
 
     async def try_all() -> list[Any]:
         kv = node.kv("k")
@@ -179,6 +186,7 @@ def test_without_a_majority_each_call_names_the_missing_voters(mesh: Mesh) -> No
     assert mesh.do(mesh.c, node.kv("k").get("a", stale=True)) == 1
 
 
+@pytest.mark.slow
 def test_large_lists_and_slow_watches_are_whole(mesh: Mesh) -> None:
     async def use() -> None:
         kv, keys = mesh.a.node.kv("k"), [f"{each:04}" for each in range(1200)]
