@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
+from mesh.base.errors import MeshError
 from mesh.consensus.base.errors import NoQuorum
 from mesh.consensus.extension import ConsensusExtension
 from mesh.consensus.group.group import Group
@@ -14,6 +15,8 @@ from mesh.consensus.raft.interface import Role
 from mesh.consensus.raft.machine import Raft
 from sim.base.faults import Fault
 from sim.base.verdict import Violated
+from sim.chaos.draws import CORE, draw_plan
+from sim.chaos.nemesis import Nemesis
 from sim.checkers.raft import RaftInvariants
 from sim.clients.consensus import ConsensusUsers, FencedResource
 from sim.node import SimNode
@@ -23,6 +26,7 @@ from sim.world import World
 
 PROGRESS_S = 30.0  # links that a cut has closed must be dialled again
 ROUNDS = 3
+CHAOS_S = 8.0
 
 
 class Voters:
@@ -176,6 +180,38 @@ def consensus(world: World) -> None:
         voters.demand_caught_up(each)
     users.check()
     world.sometimes(len(voters.invariants.leaders) > 1, "the leader changed")
+
+
+@scenario(nodes=4, seeds=range(10))
+def consensus_chaos(world: World) -> None:
+    """Keys stay linearizable and a lock has one holder while faults overlap. Afterwards all members make progress."""
+    voters, rng = Voters(world), world.seed.stream("consensus")
+    users = ConsensusUsers(world)
+
+    async def write(member: SimNode[Any]) -> None:
+        """Consensus reads no wall clock, and a member that does not vote needs no disk. Their faults must fire too."""
+        while True:
+            await asyncio.sleep(3 * rng.random())
+            with suppress(MeshError):
+                member.node.register("beside").set(member.name)
+
+    def begin(member: SimNode[Any]) -> None:
+        world.start_in(member, write(member))
+
+    world.on_start.append(begin)
+    for each in world.nodes:
+        begin(each)
+    # One voter may lose its disk. With dead machines or damaged records beside that, a majority could be lost for good.
+    nemesis = Nemesis(world, draw_plan(world, CHAOS_S, [each for each in CORE if each not in ("death", "rot")]))
+    nemesis.run(CHAOS_S)
+    nemesis.end()
+    for each in world.nodes:
+        voters.demand_progress(each)
+    for each in list(voters.members):
+        if each.name in world.forgetful:
+            voters.replace(each, each, each)
+        voters.demand_caught_up(each)
+    users.check()
 
 
 @scenario(nodes=4, seeds=range(10))

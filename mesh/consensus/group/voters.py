@@ -123,7 +123,7 @@ class Voters:
         noticed that it has lost data."""
         until, node = self._deadline(timeout), self._candidate(new)
         leaving = await self._named(old, beside=node)
-        discard = await self._log_to_discard(node) if leaving == node else None
+        discard = await self._log_to_discard(node, until) if leaving == node else None
         await self._change("replacing a voter", until, new=node, old=leaving, discard=discard)
 
     async def choose(self, group: str, *, timeout: float | timedelta = CHANGE_S) -> None:
@@ -241,21 +241,24 @@ class Voters:
             raise ConsensusRefused(f"{str(name)!r} is not a voter. They are {self._directory.names(roster.voters)}")
         return found[0]
 
-    async def _log_to_discard(self, node: NodeId) -> bytes | None:
-        """The id with which ``node`` votes. None if it has two, since a replacement is then under way."""
-        survey = await self._survey(self._group())
-        voters = survey.roster.voters
-        ids = [each for each in survey.roster.names if node_of(each) == node]
-        if len(ids) != 1 or ids[0] not in voters:
-            return None
-        if 2 * sum(each != ids[0] and not survey.problem(each) for each in voters) <= len(voters):
-            if survey.problem(ids[0]):
+    async def _log_to_discard(self, node: NodeId, until: float) -> bytes | None:
+        """The id with which ``node`` votes, once the others are a majority without it. None if it has two ids, since a
+        replacement is then under way."""
+        while True:
+            survey = await self._survey(self._group())
+            voters = survey.roster.voters
+            ids = [each for each in survey.roster.names if node_of(each) == node]
+            if len(ids) != 1 or ids[0] not in voters:
+                return None
+            if 2 * sum(each != ids[0] and not survey.problem(each) for each in voters) > len(voters):
+                return ids[0]
+            if len(voters) < 3 and not survey.problem(ids[0]):
+                raise ConsensusRefused(
+                    f"{self._name(node)!r} must keep its log: there is no majority without it. Add voters first"
+                )
+            if self._context.clock() + AGAIN_S >= until:
                 raise self._unfinished("replacing a voter", survey, None, has_begun=False)
-            raise ConsensusRefused(
-                f"{self._name(node)!r} must keep its log: the other voters that answer are no majority without it. "
-                "Start or add voters first"
-            )
-        return ids[0]
+            await asyncio.sleep(AGAIN_S)
 
     async def _check_is_lost(self) -> Survey:
         survey = await self._survey(self._group())

@@ -229,6 +229,9 @@ def test_a_voter_that_shows_no_problem_gets_a_new_log_unless_it_is_needed(mesh: 
     assert before.raft.me not in group(leader).replica.raft.config.servers
     assert mesh.voters() == {"n1": "", "n2": "", "n3": ""}
     other.kill()
+    with pytest.raises(NoQuorum, match=f"{other.name} does not answer. Nothing changed"):
+        mesh.run(lambda it: it.voters.replace(victim.name, victim.name, timeout=1.0))
+    mesh.run(lambda it: it.voters.remove(other.name))
     with pytest.raises(ConsensusRefused, match="must keep its log"):
         mesh.run(lambda it: it.voters.replace(victim.name, victim.name))
     assert mesh.count() == 2
