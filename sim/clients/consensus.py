@@ -57,7 +57,8 @@ class ConsensusUsers:
 
     async def _use_key(self, member: SimNode[Any]) -> None:
         rng, loop = self._world.seed.stream(f"keys/{member.name}/{member.machine.epoch}"), self._world.loop
-        keys, seen = member.node.kv("history", timeout=TIMEOUT_S), (None, 0)
+        keys = member.node.kv("history", timeout=TIMEOUT_S)
+        seen: tuple[int | None, int] = (None, 0)  # the last value, and its version
         while True:
             await asyncio.sleep(rng.random())
             # No value is written twice, so to compare versions is to compare values.

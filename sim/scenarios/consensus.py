@@ -125,9 +125,10 @@ def _without_majority(voters: Voters, member: SimNode[Any]) -> None:
     with world.partition(*([each] for each in world.nodes)):
         world.run_for(0.5)  # what was on its way
         commit = voters.invariants.commit
-        for call in (lambda keys: keys.put("key", 2), lambda keys: keys.get("key")):
+        keys = member.node.kv("progress", timeout=1.0)
+        for is_write in (True, False):
             with suppress(NoQuorum):
-                world.run_in(member, call(member.node.kv("progress", timeout=1.0)), within=1.1)
+                world.run_in(member, keys.put("key", 2) if is_write else keys.get("key"), within=1.1)
                 raise Violated(f"{member.name} got an answer without a majority")
         if voters.invariants.commit > commit:
             raise Violated("an entry was committed without a majority")
