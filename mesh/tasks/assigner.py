@@ -31,12 +31,13 @@ from mesh.records.members import UNKNOWN_S, VERSION
 from mesh.records.wire import CREATED, Header, Row, encode
 from mesh.tasks import format_2
 from mesh.tasks.decisions import Assign, Decision, Finish, Owner, Situation, decide
+from mesh.tasks.end_log import log_end
 from mesh.tasks.entries import StateChanged
 from mesh.tasks.history import History
 from mesh.tasks.metrics import TaskMetrics
 from mesh.tasks.queue import Kind, Queue
 from mesh.tasks.slots import AT_ONCE
-from mesh.tasks.spans import record_end
+from mesh.tasks.spans import task_span
 from mesh.tasks.status import ENDED, Head, Status, decode_head
 from mesh.tasks.store import TaskStore
 from mesh.tasks.wire import FREE, HELD, HELD_MAX, OFFER, OFFERS_MAX, Free, Offer, Offers, Order, Taken
@@ -417,7 +418,8 @@ class Assigner:
         if await journal.finish(entry, is_as_judged) and entry is not None and head.state not in ENDED:
             self._metrics.other_ends[entry.state] += 1
         if entry is not None and head.state not in ENDED and journal.status.end == entry:
-            record_end(self._context.spans, journal)
+            with task_span(self._context.spans, journal):
+                log_end(journal.status, entry)
 
     # -- agents ------------------------------------------------------------------------------------------------------
 

@@ -25,6 +25,7 @@ from mesh.tasks.attempt import CATCH_UP_S, CLEANUP_S, SLOW_WRITE_S, Attempt
 from mesh.tasks.children import Children
 from mesh.tasks.context import TaskContext
 from mesh.tasks.decisions import canceled
+from mesh.tasks.end_log import log_end
 from mesh.tasks.entries import NOTHING, AnyEntry, AttemptFailed, Ended, Filled, Released, Started, StateChanged
 from mesh.tasks.errors import Fatal, UnfitValue
 from mesh.tasks.format_2 import NEWER_FORM
@@ -204,6 +205,8 @@ class Run:
         await self._unhurried(written)
         if isinstance(entry, Ended):
             self.metrics.ends[entry.state] += 1
+            if not entry.traceback:  # else ``_judge`` has logged it
+                log_end(self.status, entry)
 
     # -- attempts ----------------------------------------------------------------------------------------------------
 

@@ -73,12 +73,6 @@ def task_span(spans: Spans, journal: HasStatus) -> Iterator[None]:
             span.attributes, span.error = attributes_of(status), error_of(status)
 
 
-def record_end(spans: Spans, journal: HasStatus) -> None:
-    """Record the span of a task that has just ended without an owner."""
-    with task_span(spans, journal):
-        pass
-
-
 def step_span(name: str, *, is_once: bool) -> AbstractContextManager[Span | None]:
     """Around one try of a step."""
     active = ACTIVE.get()
