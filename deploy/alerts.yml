@@ -27,6 +27,15 @@ groups:
           summary: "No node of {{ $labels.job }} answers Prometheus."
           description: "Check that the nodes run with `--web`, and the errors on the page of targets."
 
+      # A disk that is nearly full takes some writes, so one scrape that finds it failing counts.
+      - alert: GossamerDiskNotWritable
+        expr: min_over_time(gossamer_disk_writable[5m]) == 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot write to its disk."
+          description: "`gossamer doctor` shows the error. Free disk space there; the node then continues by itself."
+
       # `increase` alone misses damage that a node finds while it starts. So the second part compares with the last
       # earlier value, if there is one, and the third covers a restart after which the counter has its former value.
       - alert: GossamerDataLost
@@ -85,27 +94,41 @@ groups:
           summary: "Tasks of {{ $labels.job }} wait for an agent, and none runs."
           description: "`gossamer task list` shows why. Start a node whose agent offers them."
 
+      # Here and in the next rule the range is longer than `for`, or the failures of rare work would never fire them.
       - alert: GossamerTasksFailing
         expr: |
-          sum by (job, namespace, task) (rate(gossamer_tasks_finished_total{state=~"failed|rejected"}[15m]))
-          / sum by (job, namespace, task) (rate(gossamer_tasks_finished_total{state!="canceled"}[15m])) > 0.1
-        for: 15m
+          sum by (job, namespace, task) (rate(gossamer_tasks_finished_total{state=~"failed|rejected"}[1h]))
+          / sum by (job, namespace, task) (rate(gossamer_tasks_finished_total{state!="canceled"}[1h])) > 0.1
+        for: 5m
         labels:
           severity: warning
         annotations:
-          summary: '{{ $value | humanizePercentage }} of the tasks {{ or $labels.task "that ended without an agent" }} fail.'
+          summary: '{{ $value | humanizePercentage }} of the tasks {{ if $labels.task }}{{ $labels.namespace }}/{{ $labels.task }}{{ else }}that ended without an agent{{ end }} failed in the last hour.'
           description: "`gossamer task list --state failed` lists them."
 
       - alert: GossamerAgentErrors
         expr: |
-          sum by (job, namespace, agent, capability) (rate(gossamer_agent_errors_total[5m]))
-          / sum by (job, namespace, agent, capability) (rate(gossamer_agent_response_time_seconds_count[5m])) > 0.05
-        for: 10m
+          sum by (job, namespace, agent, capability) (rate(gossamer_agent_errors_total[1h]))
+          / sum by (job, namespace, agent, capability) (rate(gossamer_agent_response_time_seconds_count[1h])) > 0.05
+        for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the calls of {{ $labels.agent }}/{{ $labels.capability }} fail."
+          summary: "{{ $value | humanizePercentage }} of the calls of {{ $labels.namespace }}/{{ $labels.agent }}/{{ $labels.capability }} failed in the last hour."
           description: "The logs of the agent's nodes have the exceptions."
+
+      # An agent also refuses calls while it warms up, and those of callers that it does not allow. Then it uses no slot.
+      - alert: GossamerAgentStuck
+        expr: |
+          sum by (job, namespace, agent, capability) (rate(gossamer_agent_refusals_total[10m])) > 0
+          and on (job, namespace, agent) min_over_time(gossamer_agent_slots_used[10m]) > 0
+          unless sum by (job, namespace, agent, capability) (rate(gossamer_agent_response_time_seconds_count[10m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.agent }}/{{ $labels.capability }} refuses calls, and answers none."
+          description: "Its slots are in use. If a function hangs, restart its node. Otherwise raise `max_concurrency`, or add a node."
 
       # The series of an agent ends with its last node, so the agents of the last day count.
       - alert: GossamerAgentUnavailable
@@ -116,5 +139,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The agent {{ $labels.agent }} accepts no work on any node."
+          summary: "The agent {{ $labels.namespace }}/{{ $labels.agent }} accepts no work on any node."
           description: "`gossamer agents` shows its state. If you have removed the agent, silence this alert for a day."

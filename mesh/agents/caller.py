@@ -206,8 +206,10 @@ class Caller:
                 raise tries.failed
             offers = self._directory.offers(selector.namespace, selector.capability, selector.agent)
             if not offers:
+                self._metrics.no_provider += 1
                 raise NoProvider(selector.capability, selector.namespace, selector.agent)
             reasons = tries.refusals or [self._reason_unusable(selector, each) for each in offers]
+            self._metrics.providers_busy += 1
             raise ProvidersBusy(selector.capability, reasons)
         if selector.conversation is not None and selector.conversation.provider in left:
             key = selector.conversation.provider

@@ -56,6 +56,15 @@ class AgentMetrics:
             return lambda: {(each.agent.namespace, each.agent.name): read(each) for each in runners()}
 
         self.calls_made = metrics.counter("agent_calls_total", "Calls of agents that this node has made.")
+        self.no_provider = self.providers_busy = 0
+        metrics.computed(
+            "counter",
+            "agent_calls_unserved_total",
+            "Calls of this node that no agent accepted: no_provider for `NoProvider`, providers_busy for "
+            "`ProvidersBusy`.",
+            ("reason",),
+            lambda: {("no_provider",): self.no_provider, ("providers_busy",): self.providers_busy},
+        )
         self.functions = Series(CallMetrics)
         metrics.computed(
             "histogram",

@@ -278,6 +278,11 @@ class Context:
         if self.peers[self.id].status != "stopping":
             self._runtime.feed(Announce(status))
 
+    @property
+    def can_write(self) -> bool:
+        """False from a failed write to this node's disk until a later one succeeds."""
+        return self.peers[self.id].status != "full" and self._runtime.spaces.journal.fault is None
+
     def is_joining(self, settle_s: float) -> bool:
         """Whether ``wait_for_mesh`` would wait, or this node met its first member less than ``settle_s`` ago."""
         return self.clock() < (self._alone_at if self._met_at is None else self._met_at + settle_s)

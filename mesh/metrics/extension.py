@@ -33,6 +33,11 @@ class MetricsExtension(Extension):
             ("mesh", "name", "id", "version"),
             self._info,
         )
+        context.metrics.gauge(
+            "disk_writable",
+            "0 from a failed write to the node's disk until a later one succeeds, else 1.",
+            lambda: int(context.can_write),
+        )
         _declare_queue_gauges(context.metrics)
         context.serve(HISTORY, self._on_history)
         context.serve(AGENTS, self._on_agents)

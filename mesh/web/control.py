@@ -64,7 +64,7 @@ class Readiness(ControlRequest, frozen=True, tag="readiness"):
         status = context.peers[context.id].status
         if status == "stopping":
             return "the node is stopping"
-        if status == "full" or any(each["kind"] == "disk" for each in node.explain()):
+        if not context.can_write:
             return "the node cannot write to its disk"
         return "the node is looking for other members" if context.is_joining(0.0) else ""
 

@@ -15,6 +15,8 @@ tests:
       - {series: 'up{job="not ours", instance="a"}', values: 0x40}
       - {series: 'up{job="dark", instance="a"}', values: 1x10 0x30}
       - {series: 'gossamer_node_info{job="dark", instance="a"}', values: 1x10 stale}
+      - {series: 'gossamer_disk_writable{job="ill", instance="a"}', values: 1x36 0 1x3}
+      - {series: 'gossamer_disk_writable{job="well", instance="a"}', values: 0x30 1x10}
       - {series: 'gossamer_events_total{job="ill", instance="a", event="state.damaged"}', values: _x35 1x5}
       - {series: 'gossamer_events_total{job="well", instance="a", event="state.damaged"}', values: 0x10 1x30}
       - {series: 'gossamer_events_total{job="ill", instance="a", event="loop.held"}', values: 0+1x40}
@@ -37,6 +39,13 @@ tests:
       - {series: 'gossamer_agent_response_time_seconds_count{job="well", instance="a", agent="a"}', values: 0+25x40}
       - {series: 'gossamer_agent_errors_total{job="ill", instance="a", agent="a"}', values: 0+1x40}
       - {series: 'gossamer_agent_errors_total{job="well", instance="a", agent="a"}', values: 0+1x40}
+      - {series: 'gossamer_agent_refusals_total{job="ill", instance="a", agent="hangs"}', values: 0+1x40}
+      - {series: 'gossamer_agent_slots_used{job="ill", instance="a", agent="hangs"}', values: 1x40}
+      - {series: 'gossamer_agent_response_time_seconds_count{job="ill", instance="a", agent="hangs"}', values: 1x40}
+      - {series: 'gossamer_agent_refusals_total{job="well", instance="a", agent="a"}', values: 0+1x40}
+      - {series: 'gossamer_agent_slots_used{job="well", instance="a", agent="a"}', values: 1x40}
+      - {series: 'gossamer_agent_refusals_total{job="well", instance="a", agent="closed"}', values: 0+1x40}
+      - {series: 'gossamer_agent_slots_used{job="well", instance="a", agent="closed"}', values: 0x40}
       - {series: 'gossamer_agent_availability{job="ill", instance="a", agent="a"}', values: 0x40}
       - {series: 'gossamer_agent_availability{job="well", instance="a", agent="a"}', values: 0x40}
       - {series: 'gossamer_agent_availability{job="well", instance="b", agent="a"}', values: 1x40}
@@ -46,6 +55,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="GossamerMemberDown", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerMeshUnreachable", job="dark"}', value: 1}
+          - {labels: '{alertname="GossamerDiskNotWritable", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerDataLost", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerQueueAlmostFull", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerMessagesDropped", job="ill"}', value: 1}
@@ -53,4 +63,5 @@ tests:
           - {labels: '{alertname="GossamerTasksNotStarting", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerTasksFailing", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerAgentErrors", job="ill"}', value: 1}
+          - {labels: '{alertname="GossamerAgentStuck", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerAgentUnavailable", job="ill"}', value: 1}

@@ -68,6 +68,69 @@ def test_calls_are_timed_and_their_errors_counted(world: World, mesh: list[SimNo
     assert Scrape(caller)("agent_calls_total") == 4 + 4 + 1
 
 
+def test_the_caller_counts_calls_that_no_agent_accepts(world: World, mesh: list[SimNode]) -> None:
+    def unserved() -> list[float]:
+        return [Scrape(caller)("agent_calls_unserved_total", reason=each) for each in ("no_provider", "providers_busy")]
+
+    async def read(capability: str) -> None:
+        with suppress(MeshError):
+            await anext(caller.node.call(capability, stream=True))
+
+    caller = mesh[0]
+    call(world, caller, "boil", {"seconds": -1})
+    assert unserved() == [0, 0]
+    world.start_in(caller, caller.node.call("boil", {"seconds": 1}))
+    world.run_for(0.5)
+    call(world, caller, "boil", {"seconds": 0})
+    assert unserved() == [0, 1]
+    call(world, caller, "unknown")
+    world.run_in(caller, read("unknown"))
+    assert unserved() == [2, 1]
+
+
+@pytest.mark.parametrize("writes", ["task", "state"])
+def test_the_disk_is_not_writable_from_a_failed_write_until_it_recovers(world: World, writes: str) -> None:
+    (node,) = world.spawn(1)
+
+    async def write() -> None:
+        with suppress(Exception):
+            if writes == "task":
+                await node.node.submit("any")
+            else:
+                node.node.counter("n").increment()
+
+    assert Scrape(node)("disk_writable") == 1
+    with node.failing_disk():
+        world.start_in(node, write())
+        world.run_for(5)
+        assert Scrape(node)("disk_writable") == 0
+    world.run_for(40)
+    assert Scrape(node)("disk_writable") == 1
+
+
+def test_each_task_without_a_result_has_one_log_line(
+    world: World, mesh: list[SimNode], caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "gossamer.tasks")
+    first = mesh[0]
+    waiting, running = submit(world, first, "bake", delay=3600), submit(world, first, "bake", {"seconds": 99})
+    ends = [
+        (waiting, "INFO", "was canceled"),
+        (running, "INFO", "was canceled"),
+        (submit(world, first, "unknown", ttl=1), "WARNING", "('unknown') failed: 'expired"),
+        (submit(world, first, "bake", {"seconds": "soon"}), "WARNING", "was rejected"),
+        (submit(world, first, "bake", {"seconds": -1}), "WARNING", "no such time"),
+    ]
+    completed = submit(world, first, "bake", {"seconds": 0})
+    for each in (waiting, running):
+        world.run_in(first, each.cancel())
+    world.run_for(15)
+    for task, level, text in ends:
+        (line,) = (each for each in caplog.records if each.getMessage().startswith(f"the task {task.id}"))
+        assert line.levelname == level and text in line.getMessage()
+    assert completed.id not in caplog.text
+
+
 def test_an_agent_is_available_while_it_takes_work(world: World) -> None:
     (node,) = world.spawn(1)
     agent, checks = Agent("a"), [False]

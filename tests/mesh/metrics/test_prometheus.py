@@ -23,11 +23,9 @@ from tests.mesh.metrics.samples import DEPLOY, Scrape
 
 HERE = Path(__file__).parent
 RULES = DEPLOY / "alerts.yml"
-QUERIES = [
-    target["expr"]
-    for panel in json.loads((DEPLOY / "grafana-dashboard.json").read_text())["panels"]
-    for target in panel.get("targets", ())
-]
+PANELS = json.loads((DEPLOY / "grafana-dashboard.json").read_text())["panels"]
+TARGETS = [(panel, target) for panel in PANELS for target in panel.get("targets", ())]
+QUERIES = [target["expr"] for _, target in TARGETS]
 QUERIES += re.findall(r"^\| [^`]* \| `(.*)` \|$", (DEPLOY.parent / "docs/metrics.md").read_text(), re.M)
 NINE = (
     *("cpu_usage", "memory_usage", "network_io", "task_processing_time", "task_queue_length", "tasks_finished"),
@@ -69,6 +67,8 @@ def test_each_alert_fires_for_its_trouble_only() -> None:
 
 DAMAGE, CPU = 'gossamer_events_total{job="a", event="state.damaged"}', 'gossamer_cpu_usage_seconds_total{job="a"}'
 UP, INFO, AGENT = 'up{job="a"}', 'gossamer_node_info{job="a"}', 'gossamer_agent_availability{job="a", agent="b"}'
+FAILED, ERRORS = 'gossamer_tasks_finished_total{job="a", state="failed"}', 'gossamer_agent_errors_total{job="a"}'
+CALLS = 'gossamer_agent_response_time_seconds_count{job="a"}'
 # An alert, its series with one value a step, the minutes of a step, and at which steps it fires (#).
 GAPS = (
     ("DataLost", {DAMAGE: "1x5 stale 1x5"}, 3, "####........"),
@@ -79,6 +79,8 @@ GAPS = (
     ("DataLost", {DAMAGE: "1x5 0x6", CPU: "1+1x5 1+1x6"}, 3, "####........."),
     ("MeshUnreachable", {UP: "1 0x7 1", INFO: "1 stale _x7 1"}, 300, "..#######."),
     ("MeshUnreachable", {UP: "1 stale", INFO: "1 stale"}, 300, "..###..."),
+    ("TasksFailing", {FAILED: "0 0 1x12"}, 7, "...#######...."),
+    ("AgentErrors", {ERRORS: "0 0 1x12", CALLS: "0 0 1x12"}, 7, "...#######...."),
     ("AgentUnavailable", {AGENT: "1 stale _ _ 1"}, 5, "..##."),
     ("AgentUnavailable", {AGENT: "1 stale"}, 300, "..###..."),
 )
@@ -97,6 +99,38 @@ def test_alerts_outlast_failed_scrapes_restarts_and_series_that_end(tmp_path: Pa
         whole = {"rule_files": [str(RULES)], "evaluation_interval": f"{minutes}m", "tests": [case]}
         (tmp_path / f"{number}.json").write_text(json.dumps(whole))
     code, output = promtool("test", "rules", *map(str, sorted(tmp_path.glob("*.json"))))
+    assert code == 0, output
+
+
+def test_legends_and_summaries_name_each_label_that_separates_their_series() -> None:
+    texts = [(target["expr"], target.get("legendFormat", "")) for _, target in TARGETS]
+    texts += re.findall(r"expr: (.*?)summary: ([^\n]*)", RULES.read_text(), re.S)
+    for query, text in texts:
+        labels = {each for found in re.findall(r" by \((.*?)\)", query) for each in found.split(", ")} - {"le", "job"}
+        assert labels <= set(re.findall(r"(?:\{\{|\$labels\.)(\w+)", text)), query
+
+
+@needs("promtool")
+def test_the_dashboard_shows_nodes_that_have_died(tmp_path: Path) -> None:
+    # With a range, Grafana would show the last value that the range has, however old it is.
+    assert {target.get("instant") for panel, target in TARGETS if panel["type"] == "stat"} == {True}
+    series = {
+        'up{job="a", instance="1"}': "1 0 0 stale",
+        'up{job="a", instance="2"}': "1 1 0 stale",
+        'gossamer_agent_availability{job="a", instance="1"}': "1 stale",
+        'gossamer_agent_availability{job="a", instance="2"}': "1 1 stale",
+        'gossamer_members{job="a", instance="2", state="alive"}': "2 1 stale",
+    }
+    queries = {panel["title"]: target["expr"].replace("$job", "a") for panel, target in TARGETS}
+    checks = [
+        {"expr": queries[title], "eval_time": f"{minute}m", "exp_samples": [{"value": value}]}
+        for title, values in {"Availability": (1, 0.5, 0, 0), "Members alive": (2, 1, 0, 0)}.items()
+        for minute, value in enumerate(values)
+    ]
+    inputs = [{"series": name, "values": values} for name, values in series.items()]
+    case = {"interval": "1m", "input_series": inputs, "promql_expr_test": checks}
+    (tmp_path / "case.json").write_text(json.dumps({"tests": [case]}))
+    code, output = promtool("test", "rules", str(tmp_path / "case.json"))
     assert code == 0, output
 
 
