@@ -33,8 +33,8 @@ from mesh.base.errors import (
     UnknownMember,
 )
 from mesh.core.extension import Context
-from mesh.messaging.content.body import Encoded
 from mesh.messaging.content.part import is_parts
+from mesh.messaging.content.received import Encoded
 from mesh.transport.identity import NodeId
 
 ASKED_MAX = 8  # providers that one call asks, refusals included

@@ -17,8 +17,7 @@ import msgspec
 from mesh.base.errors import Busy
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
-from mesh.messaging.content.body import Encoded
-from mesh.messaging.content.received import Request
+from mesh.messaging.content.received import Encoded, Request
 from mesh.transport.codec import encode_value
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId

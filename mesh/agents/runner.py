@@ -26,8 +26,7 @@ from mesh.agents.wire import FULL, INVALID, OK, SENT, Answer, Ask, as_body, hand
 from mesh.base.errors import AnotherThread, MeshError
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
-from mesh.messaging.content.body import Encoded
-from mesh.messaging.content.received import Declined, Request
+from mesh.messaging.content.received import Declined, Encoded, Request
 from mesh.messaging.content.spans import ACTIVE
 from mesh.transport.identity import NodeId
 

@@ -11,7 +11,7 @@ from typing import Any, TypeVar, get_args, get_origin
 
 import msgspec
 
-from mesh.messaging.content.received import Message, Request
+from mesh.messaging.content.received import Encoded, Message, Request
 from mesh.transport.codec import CONTAINERS_MAX, DEPTH_MAX, decode_value, encode_value
 from mesh.transport.errors import ValueRefused
 
@@ -20,12 +20,6 @@ _STREAMS = (AsyncIterator, AsyncIterable, AsyncGenerator)
 
 class BodyRefused(Exception):
     """A body is not what the handler's annotation says; the text names the field."""
-
-
-class Encoded(msgspec.Struct, gc=False):
-    """A body for which ``encode_value`` was called already."""
-
-    raw: bytes
 
 
 def encode_body(body: Any) -> bytes:

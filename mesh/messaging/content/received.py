@@ -65,3 +65,10 @@ class Declined:
     """What a handler returns if it has done nothing. The caller gets ``answer``, which is not stored under a key."""
 
     answer: Any
+
+
+@dataclass(slots=True)
+class Encoded:
+    """A body or an answer for which ``encode_value`` was called already."""
+
+    raw: bytes
