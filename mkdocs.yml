@@ -82,6 +82,10 @@ nav:
       - Web apps: web-apps.md
       - Deploying a change: deploying.md
       - From Celery and Temporal: from-celery-and-temporal.md
+      - Locks, leaders and keys: consensus.md
+      - Voters: voters.md
+      - Consensus on etcd: etcd.md
+      - Choosing a level of consistency: consistency.md
       - Messages: messages.md
       - Blobs: blobs.md
       - Private records: store.md
