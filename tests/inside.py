@@ -204,3 +204,8 @@ def record_store(node: Any, archive: str = "records") -> Any:
 def call_transfers(node: Any) -> dict[int, Any]:
     """The transfers of large values that the calls of ``node`` have open."""
     return AgentsExtension.of(node).host.caller._transfers._open
+
+
+def extensions(cls: Any) -> tuple[type, ...]:
+    """The extensions that nodes of this class open at their start."""
+    return cls._EXTENSIONS

@@ -20,6 +20,7 @@ from mesh.control.connection import Client
 from mesh.control.server import ControlServer
 from mesh.core.extension import Extension
 from sim.scenarios.split import everybody_sees_everybody
+from tests import inside
 
 PAGE = Path(__file__).resolve().parent.parent / "docs" / "contributing.md"
 BLOCKS = dict(re.findall(r"```python\n# (.*?)\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL))
@@ -31,7 +32,7 @@ def greeting_node(monkeypatch: pytest.MonkeyPatch) -> type[Node]:
         module = ModuleType(f"mesh.greetings.{name}")
         monkeypatch.setitem(sys.modules, module.__name__, module)
         exec(compile(BLOCKS[f"mesh/greetings/{name}.py"], name, "exec", dont_inherit=True), vars(module))
-    members: dict[str, object] = {"_EXTENSIONS": Node._EXTENSIONS}  # as in the body of the class
+    members: dict[str, object] = {"_EXTENSIONS": inside.extensions(Node)}  # as in the body of the class
     exec(BLOCKS["in Node"], {**vars(sys.modules["mesh.greetings.extension"])}, members)
     return type("GreetingNode", (Node,), members)
 

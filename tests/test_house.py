@@ -37,6 +37,7 @@ CORES = (
     "mesh/messaging/topics/window.py", "mesh/base/errors.py", "mesh/base/messages.py",
     "mesh/base/dispatch.py", "mesh/base/wire.py",
     "mesh/protocol/*", "mesh/consensus/raft/*", "mesh/consensus/base/backend.py", "mesh/consensus/base/errors.py",
+    "mesh/records/errors.py", "mesh/keepers/errors.py",
     *(f"mesh/consensus/group/{each}.py" for each in ("machine", "wire", "sessions")),
     *(f"mesh/consensus/embedded/{each}.py" for each in ("wire", "history", "store", "machine")),
     *(f"mesh/web/{each}.py" for each in ("topology", "excerpts", "json_values")),
