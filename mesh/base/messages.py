@@ -405,6 +405,7 @@ class Relayed(LinkMessage, frozen=True, tag=51):
 
     ``box``: nonce (24 bytes) and XChaCha20-Poly1305 of the encoded message; (sender, number) tells repeats. The rest is
     for those on the way: before what it goes, behind what, and how long it may wait with each of them (0: for ever).
+    ``flood``: it goes to all neighbours, since no path to ``to`` was known, or the known one has failed.
     """
 
     lane = Lane.DIRECT
@@ -418,6 +419,7 @@ class Relayed(LinkMessage, frozen=True, tag=51):
     urgent: bool = False
     low: bool = False
     ttl_ms: NUMBER = 0
+    flood: bool = False
 
 
 # -- what a newer version may say ------------------------------------------------------------------------------------

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeAlias, TypeVar
 
-from mesh.base.errors import Closed
+from mesh.base.errors import Closed, RequestTimeout
 from mesh.core.config import NodeConfig
 from mesh.core.handles import OWN_SPACES
 from mesh.core.metrics import Metrics
@@ -199,6 +200,15 @@ class Context:
     def request(self, to: NodeId, name: str, body: Any = None, *, timeout: float | None) -> Coroutine[Any, Any, Any]:
         """Ask what ``serve`` has registered on a member. Raises what ``node.request`` raises."""
         return self.node.request(to, _own(name, OWN), body, timeout=timeout)
+
+    async def query(self, to: NodeId, name: str, body: Any = None, *, timeout: float) -> Any:
+        """A ``request`` that changes nothing. A loss among relays is not reported, so without a link to the member it
+        is sent once more after a third of ``timeout``."""
+        began = self.clock()
+        if not self.is_linked(to):
+            with suppress(RequestTimeout):
+                return await self.request(to, name, body, timeout=timeout / 3)
+        return await self.request(to, name, body, timeout=timeout - min(self.clock() - began, timeout / 3))
 
     def accept_clients(self, on_link: Callable[[Link], None]) -> None:
         """Pass the link of each client that has proven the secret to ``on_link``, which has to close it."""

@@ -10,7 +10,7 @@ from math import inf
 
 from msgspec.structs import replace
 
-from mesh.base.errors import MeshError, StorageFault
+from mesh.base.errors import AnswerLost, MeshError, StorageFault
 from mesh.core.extension import Context
 from mesh.messaging.content.received import Request
 from mesh.records.client import Answers, Client
@@ -25,6 +25,7 @@ from mesh.transport.identity import NodeId
 LIST_BYTES = 64 << 10  # of headers in one message
 LIST_SILENT_S = 5.0  # a member that sends nothing of its list for this long counts as silent
 HEARTBEAT_S = 1.0  # so one that is still searching sends an empty page
+RELAYED_S = 2.0  # a relayed request without any page is sent again then, since a loss on its way is not reported
 AT_ONCE = 200  # copies that are compared with other keepers
 
 
@@ -53,20 +54,28 @@ class Listing:
         await self._context.wait_for_mesh()
         found: dict[str, Header] = {}
         answers: Answers = {}
-        reports: dict[str, int] = {}  # of open copies
+        reports: dict[str, set[bytes]] = {}  # the keepers that have listed an open copy
+
+        async def read(member: bytes, limit: asyncio.Timeout, first_page_s: float | None) -> None:
+            pages = self._context.node.stream(NodeId(member), LIST, encode(query))
+            async with aclosing(pages), asyncio.timeout(first_page_s) as first_page:
+                async for raw in pages:
+                    for each in decode_headers(raw):
+                        if each.key not in found or rank(each) > rank(found[each.key]):
+                            found[each.key] = each
+                        if not each.is_sealed and member in each.config.members:
+                            reports.setdefault(each.key, set()).add(member)
+                    first_page.reschedule(None)
+                    limit.reschedule(asyncio.get_running_loop().time() + LIST_SILENT_S)
 
         async def ask(member: bytes) -> bool:
             try:
                 async with asyncio.timeout(LIST_SILENT_S) as limit:
                     answers.update(await self._client.poll((member,), Find("-")))  # it opens its records for that
-                    async with aclosing(self._context.node.stream(NodeId(member), LIST, encode(query))) as pages:
-                        async for raw in pages:
-                            for each in decode_headers(raw):
-                                if each.key not in found or rank(each) > rank(found[each.key]):
-                                    found[each.key] = each
-                                if not each.is_sealed and member in each.config.members:
-                                    reports[each.key] = reports.get(each.key, 0) + 1
-                            limit.reschedule(asyncio.get_running_loop().time() + LIST_SILENT_S)
+                    try:
+                        await read(member, limit, None if self._context.is_linked(NodeId(member)) else RELAYED_S)
+                    except (AnswerLost, TimeoutError):  # a stream also ends with a link that the overlay replaces
+                        await read(member, limit, None)
             except (MeshError, TimeoutError):
                 return False
             return True
@@ -78,7 +87,7 @@ class Listing:
         doubted = [  # a keeper that has left a record out may have a better copy, or may have removed it
             each
             for each in headers
-            if not each.is_sealed and reports.get(each.key, 0) < len(heard.intersection(each.config.members))
+            if not each.is_sealed and len(reports.get(each.key, ())) < len(heard & {*each.config.members})
         ]
         best: dict[str, Header | None] = {}
         for first in range(0, len(doubted), AT_ONCE):
@@ -159,4 +168,8 @@ class Listing:
 
 def _matching(query: Query, headers: list[Header]) -> list[tuple[int, str]]:
     labels = [(each.key, label_of(each.head)) for each in headers if each.head]
-    return [(-it.at_ms, key) for key, it in labels if query.matches(key, it.name, it.namespace, it.state, it.at_ms)]
+    return [
+        (-it.at_ms, key)
+        for key, it in labels
+        if query.matches(key, it.name, it.namespace, it.state, it.at_ms, it.question)
+    ]

@@ -11,6 +11,7 @@ from mesh.transport.identity import NodeId
 
 PATIENCE_S = 0.5  # a dial on a LAN takes 20 ms, and its first retry comes after 250 (guess)
 AGAIN_S = 30.0  # who could not be dialled is not waited for again so soon
+DIALS_MAX = 4  # at once; further messages are relayed. More would make the overlay evict links that are in use
 TRIED_MAX = 4096  # members whose last attempt is remembered
 
 
@@ -29,7 +30,7 @@ class LinkOnDemand:
         if (known := self._soon.get(peer)) is not None:
             return known[0]
         now = self._env.mono()
-        if self._tried.get(peer, 0) > now or not self._dial(peer):
+        if self._tried.get(peer, 0) > now or len(self._soon) >= DIALS_MAX or not self._dial(peer):
             return None
         self._tried.pop(peer, None)
         self._tried[peer] = now + int(AGAIN_S * SECOND)

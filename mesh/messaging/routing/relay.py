@@ -1,10 +1,13 @@
 """Relays encrypted messages over other members, where there is no link to the receiver.
 
 A node remembers through which neighbour each member's frames last came: that is the way back to it (reverse path).
-Where there is none, the message goes to all neighbours, a bounded number of hops. The seal is XChaCha20-Poly1305 under
-a key that only the two ends can compute (X25519 of their node keys); header and mesh are bound by it, so it also proves
-who sent it. No forward secrecy: who learns a node's key later reads what was recorded. At most once: a relay whose lane
-is full, or that knows no way on, drops the message and counts it; relays never wait, so never for each other.
+Such paths are learned at different times, so together they may form a circle. Where there is no path, or it is a circle
+or too long, the message is flooded: all pass it to all neighbours, a bounded number of hops.
+
+The seal is XChaCha20-Poly1305 under a key that only the two ends can compute (X25519 of their node keys); header and
+mesh are bound by it, so it also proves who sent it. No forward secrecy: who learns a node's key later reads what was
+recorded. At most once: a relay whose lane is full, or that knows no way on, drops the message and counts it; relays
+never wait, so never for each other.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import nacl.bindings as sodium
 import nacl.exceptions
+from msgspec.structs import replace
 
 from mesh.base.messages import Abandon, LinkMessage, Relayed, Reply, Request, Send
 from mesh.base.wire import KindUnknown, decode, encode, with_hops
@@ -24,7 +28,8 @@ from mesh.transport.errors import PeerFault
 from mesh.transport.frame import is_signed_frame
 from mesh.transport.identity import Identity, Mesh, NodeId, signed_bytes
 
-HOPS_MAX = 8  # ceil(log_(D-1) N) + 2 is 7 for a million members at D = 12
+PATH_HOPS_MAX = 16  # the most that the wire allows: a remembered path may be far from the shortest
+HOPS_MAX = 8  # of a flood: ceil(log_(D-1) N) + 2 is 7 for a million members at D = 12
 SEEN_MAX = 65_536  # messages recognised when they come again, by another way; 20 B each
 PATHS_MAX = 65_536  # members whose way back is remembered
 KEYS_MAX = 1024  # shared keys kept: one costs 100 us to compute
@@ -45,7 +50,7 @@ class Relay:
         self._env, self._identity, self._mesh, self._links = env, identity, mesh, links
         self._is_member, self._deliver, self._expiry, self._drop = is_member, deliver, expiry, drop
         self._paths: dict[NodeId, NodeId] = {}  # member -> neighbour
-        self._seen: dict[tuple[bytes, int], None] = {}
+        self._seen: dict[tuple[bytes, int], bool] = {}  # whether this node has passed it on in a flood
         self._keys: dict[NodeId, bytes] = {}
 
     def heard(self, member: NodeId, neighbour: NodeId) -> None:
@@ -68,7 +73,7 @@ class Relay:
         if not message.relayed or to == self._identity.id or not self._is_member(to):
             return False
         plain = encode(message)
-        size, ways = len(plain) + EXTRA, self._ways(to, self._identity.id, None)
+        size, ways = len(plain) + EXTRA, self._ways(to, None) or self._links.values()
         if not any(link.has_room(Lane.SYNC if lane is Lane.SYNC else Lane.DIRECT, size, urgent) for link in ways):
             return False  # before it is sealed: that is dear, and who finds no room comes again
         key = self._key(to)
@@ -81,7 +86,7 @@ class Relay:
         self._note(self._identity.id, number)
         ttl_ms = -(-ttl_ns // MILLISECOND)
         is_urgent = urgent or lane is Lane.CONTROL
-        message = Relayed(to, self._identity.id, number, HOPS_MAX, box, is_urgent, lane is Lane.SYNC, ttl_ms)
+        message = Relayed(to, self._identity.id, number, PATH_HOPS_MAX, box, is_urgent, lane is Lane.SYNC, ttl_ms)
         return self._hand_on(message, encode(message), None)
 
     def take_over(self, peer: NodeId, lane: Lane, frames: Sequence[bytes], *, is_well: bool) -> None:
@@ -100,16 +105,24 @@ class Relay:
     def on_message(self, peer: NodeId, message: Relayed, raw: bytes) -> None:
         """``peer`` handed this on. For us: open it; for others: hand the bytes on as they came, once, one hop less."""
         sender, to = NodeId(message.sender), NodeId(message.to)
-        if (message.sender, message.number) in self._seen:
-            return  # by another way, or our own in a circle
-        self._note(sender, message.number)
+        is_repeat = (message.sender, message.number) in self._seen
+        if not is_repeat:
+            self._note(sender, message.number)
+        elif to == self._identity.id or self._seen[message.sender, message.number]:
+            return
         if to == self._identity.id:
             self._open(sender, peer, message)
-        elif message.hops <= 1 or not self._is_member(to):
+        elif (message.flood and message.hops <= 1) or not self._is_member(to):
             self._drop(DropReason.NO_ROUTE)
         else:
-            self.heard(sender, peer)
-            if not self._hand_on(message, with_hops(raw, message.hops - 1), peer):
+            if not is_repeat:
+                self.heard(sender, peer)
+            if message.flood or (message.hops > 1 and not is_repeat):
+                raw = with_hops(raw, message.hops - 1)
+            else:
+                self._paths.pop(to, None)
+                message, raw = _flooded(message)
+            if not self._hand_on(message, raw, peer):
                 self._drop(DropReason.NO_ROUTE)
 
     def _open(self, sender: NodeId, peer: NodeId, message: Relayed) -> None:
@@ -135,22 +148,28 @@ class Relay:
 
     def _hand_on(self, message: Relayed, raw: bytes, source: NodeId | None) -> bool:
         """Whether somebody took it."""
-        ways = self._ways(NodeId(message.to), NodeId(message.sender), source)
+        ways = self._ways(NodeId(message.to), source, is_flood=message.flood)
+        if not ways:
+            ways = [link for peer, link in self._links.items() if peer not in (source, message.sender)]
+            if not message.flood:
+                message, raw = _flooded(message)
+        if message.flood and (message.sender, message.number) in self._seen:
+            self._seen[message.sender, message.number] = True
         frame = self._expiry.frame(raw, message.ttl_ms * MILLISECOND)
         taken = [link.try_send(Lane.SYNC if message.low else Lane.DIRECT, frame, message.urgent) for link in ways]
         return any(taken)
 
-    def _ways(self, to: NodeId, sender: NodeId, source: NodeId | None) -> list[Link]:
-        """To its receiver, else the way its frames come from, else everybody; not back to ``source``."""
-        for nearer in (to, self._paths.get(to)):
+    def _ways(self, to: NodeId, source: NodeId | None, *, is_flood: bool = False) -> list[Link]:
+        """The link to its receiver, else the one that its frames come from, else none; not back to ``source``."""
+        for nearer in (to, None if is_flood else self._paths.get(to)):
             if nearer is not None and nearer != source and (link := self._links.get(nearer)) is not None:
                 return [link]
-        return [link for peer, link in self._links.items() if peer not in (source, sender)]
+        return []
 
     def _note(self, sender: bytes, number: int) -> None:
         if len(self._seen) >= SEEN_MAX:
             del self._seen[next(iter(self._seen))]
-        self._seen[bytes(sender), number] = None
+        self._seen[bytes(sender), number] = False
 
     def _header(self, to: bytes, sender: bytes, number: int) -> bytes:
         """What the seal binds beside the message: purpose, mesh, both ends, number. Not the hops: they count down."""
@@ -166,3 +185,8 @@ class Relay:
                 del self._keys[next(iter(self._keys))]
             self._keys[other] = key
         return key
+
+
+def _flooded(message: Relayed) -> tuple[Relayed, bytes]:
+    flood = replace(message, hops=HOPS_MAX, flood=True)
+    return flood, encode(flood)

@@ -14,6 +14,8 @@ from mesh.core.config import NodeConfig
 from mesh.messaging.routing import relay
 from mesh.protocol.hyparview import HyParViewConfig
 from mesh.protocol.stack import StackConfig
+from mesh.tasks.control import TaskList
+from mesh.tracing.control import ListTraces
 from mesh.transport.base import Lane
 from mesh.transport.identity import ED25519, Identity, NodeId
 from sim.world import SimNode, World
@@ -238,3 +240,43 @@ def test_real_keys_agree_and_strangers_do_not() -> None:
     ]
     assert key not in others and len(set(others)) == 3
     assert one.agree(b"p", b"m" * 16, NodeId(bytes(32))) is None  # a point of small order
+
+
+@pytest.mark.parametrize("path", ["circle", "too long"])
+def test_a_remembered_path_that_fails_ends_in_a_flood(
+    world: World, start: Start, monkeypatch: pytest.MonkeyPatch, path: str
+) -> None:
+    """Found with 100 members, of which some were missing from each list."""
+    a, b, c, d, far = start(5)
+    far.node.on("name")(_name)
+    with world.partition([a, b, c], [far]):
+        world.run_for(30.0)
+        ways = [(a, b), (b, c), (c, a if path == "circle" else d)]
+        monkeypatch.setattr(relay, "PATH_HOPS_MAX", 16 if path == "circle" else 2)
+        for each, neighbour in ways:
+            inside.relay(each.node).heard(far.node.id, neighbour.node.id)
+        assert world.run(a.node.request(far.node.id, "name", timeout=1.0)) == "far"
+
+
+async def _name(request: Any) -> str:
+    return "far"
+
+
+@pytest.mark.parametrize("asked", [TaskList(), ListTraces()])
+def test_a_question_to_all_members_is_repeated_after_a_loss(world: World, start: Start, asked: Any) -> None:
+    a, b, c = start(3)
+    there, lost = inside.relay(c.node), list[Relayed]()
+    on_message, to_b = there.on_message, list[Relayed]()
+
+    def lose_one(peer: NodeId, message: Relayed, raw: bytes) -> None:
+        to_b.extend([message] if message.to == b.node.id else [])
+        if not lost and len(to_b) == (2 if isinstance(asked, TaskList) else 1):  # a list begins with another request
+            lost.append(message)
+        else:
+            on_message(peer, message, raw)
+
+    with world.partition([a], [b]):
+        world.run_for(30.0)
+        there.on_message = lose_one
+        answer = world.run(asked.answer(a.node))
+    assert lost and answer.get("silent", answer.get("missing")) == []
