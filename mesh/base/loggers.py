@@ -9,6 +9,16 @@ from mesh.base.escaping import escape_lines
 
 FIELDS = "gossamer_fields"  # the attribute of a record with further fields for a line of JSON
 
+_witness = logging.getLogger("gossamer.witness")  # logs nothing, so it is disabled only together with all others
+
+
+def enable_loggers() -> None:
+    """Undo ``disable_existing_loggers``, the default of ``logging.config``: it would hide the failures of tasks."""
+    if _witness.disabled:
+        for name, logger in [*logging.root.manager.loggerDict.items()]:
+            if name.partition(".")[0] == "gossamer" and isinstance(logger, logging.Logger):
+                logger.disabled = False
+
 
 def escaping_logger(name: str) -> logging.Logger:
     """The logger of that name. Its records reach the program's handlers with control characters escaped."""

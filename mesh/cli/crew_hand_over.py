@@ -32,7 +32,7 @@ async def run(options: UpOptions, lines: EventLines) -> None:
     crew = options.crew
     assert crew is not None
     asyncio.get_running_loop().set_exception_handler(surface)
-    logging.getLogger("gossamer.facts").disabled = True
+    logging.getLogger("gossamer.facts").setLevel(logging.CRITICAL)
     if not await _until(lambda: addresses_of(crew), CREW_S):
         raise ControlError("no node of the crew runs that could take this node's data", _REMEDY)
     over = asyncio.Event()

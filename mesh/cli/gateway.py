@@ -69,7 +69,7 @@ async def _run(options: UpOptions, lines: EventLines, *, invitation: dict[str, A
     """Serve clients until a signal arrives, then leave the mesh."""
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(surface)
-    logging.getLogger("gossamer.facts").disabled = True  # the other node shows them
+    logging.getLogger("gossamer.facts").setLevel(logging.CRITICAL)  # the other node shows them
     over = asyncio.Event()
     handle_signals(over.set)
     open_gateways = prepare(options.gateways)

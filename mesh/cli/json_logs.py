@@ -98,11 +98,13 @@ class JsonStream(io.TextIOBase):
     """Replaces ``sys.stdout`` or ``sys.stderr``, and makes an object of each line that a task or thread prints.
 
     ``put`` writes finished lines. A running node replaces it, so that a slow reader cannot block the node.
+    ``is_repeat`` says whether a text is a log line that is also written as an object.
     """
 
     def __init__(self, stream: TextIO, name: str, level: int, formatter: EcsFormatter) -> None:
         self.stream, self._name, self.level, self.formatter = stream, name, level, formatter
         self.put: Callable[[str], None] = self.put_now
+        self.is_repeat: Callable[[str], bool] = lambda text: False
         self._begun: dict[Printer, str] = {}  # lines without their end
         self._is_forked = False
         os.register_at_fork(after_in_child=self._on_fork)
@@ -117,6 +119,8 @@ class JsonStream(io.TextIOBase):
     def write(self, text: str) -> int:
         if text.endswith("\n") and _is_ecs(text[:-1]):
             self.put(text)
+            return len(text)
+        if self.is_repeat(text):
             return len(text)
         printer = _printer()
         whole, _, rest = (self._begun.pop(printer, "") + text).rpartition("\n")

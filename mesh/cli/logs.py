@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import atexit
 import logging
+import os
 import sys
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
+from types import FrameType
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -42,6 +45,21 @@ class _Json(logging.Handler):
         super().__init__()
         self.streams = stdout, stderr
         self.setFormatter(stderr.formatter)
+        stdout.is_repeat = stderr.is_repeat = self._is_repeat
+
+    def _is_repeat(self, text: str) -> bool:
+        """Whether another handler is printing a record that this one gets too. Only the call stack shows that: such a
+        handler may be behind a queue, or print through a library."""
+        frame: FrameType | None = sys._getframe()
+        while frame is not None and frame.f_code is not logging.Handler.handleError.__code__:
+            if frame.f_code is logging.Handler.handle.__code__:
+                with suppress(Exception):  # a record that cannot be formatted
+                    record = frame.f_locals["record"]
+                    is_ours = record.process == os.getpid() and self in _handlers(record.name)
+                    return is_ours and all(word in text for word in record.getMessage().split()[:1])
+                break
+            frame = frame.f_back
+        return False
 
     def emit(self, record: logging.LogRecord) -> None:
         try:

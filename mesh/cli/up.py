@@ -233,7 +233,7 @@ async def _run(
     """``starting`` is closed when the node answers commands. ``page`` is the URL of the page, which uses ``own``."""
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(surface)
-    logging.getLogger("gossamer.facts").disabled = True  # ``EventPrinter`` shows them
+    logging.getLogger("gossamer.facts").setLevel(logging.CRITICAL)  # ``EventPrinter`` shows them
     over = asyncio.Event()
     handle_signals(over.set)
     if options.open:

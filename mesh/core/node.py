@@ -16,6 +16,7 @@ from typing import ClassVar, Self, TypeVar, cast
 
 from mesh.base.durations import to_seconds
 from mesh.base.errors import AnotherLoop, Closed
+from mesh.base.loggers import enable_loggers
 from mesh.base.own_loop import check_home
 from mesh.base.secret_file import given_secret
 from mesh.core.config import DEFAULT, NodeConfig
@@ -134,6 +135,7 @@ class CoreNode(SharedState, Messenger, Membership):
             await self._under_way.wait()
         if self._env is not None:
             raise RuntimeError("this node is already running")
+        enable_loggers()
         self._env = env = self._given_env or system_env(tune_interpreter=self._config.tune_interpreter)
         self._under_way, self._starting = asyncio.Event(), asyncio.timeout(None)
         try:

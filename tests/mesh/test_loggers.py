@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from contextlib import suppress
 
 import pytest
@@ -47,3 +48,14 @@ def test_a_logged_traceback_is_escaped(world: World, caplog: pytest.LogCaptureFi
     world.run_for(2.0)
     assert "Traceback" in caplog.text and r"ValueError: tea \x1b[2J\x9b\x0d\u202e" in caplog.text
     assert caplog.text.replace("\n", "").isprintable()
+
+
+def test_a_node_enables_the_loggers_that_a_configuration_has_disabled(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ours = [logging.getLogger(name) for name in ("gossamer", "gossamer.tasks", "gossamer.witness")]
+    other = logging.getLogger("gossamer_of_another")
+    for each in (*ours, other):
+        monkeypatch.setattr(each, "disabled", True)
+    world.spawn(1)
+    assert other.disabled and not any(each.disabled for each in ours)

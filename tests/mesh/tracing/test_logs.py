@@ -157,7 +157,7 @@ def test_a_failed_step_and_its_task_have_the_fields_of_the_error(
 
 
 PROCESS = """
-import logging, os, sys, threading, click
+import logging.handlers, os, queue, sys, threading, click
 from mesh.cli.logs import show_logs
 from mesh.cli.output import EventLines
 
@@ -168,6 +168,10 @@ with click.Context(click.Command("run")):
     EventLines(json=False)
     for name in ("early", "library"):
         logging.getLogger(name).error(f"<{name}>")
+    behind = logging.handlers.QueueListener(queue.Queue(), logging.StreamHandler())
+    logging.root.addHandler(ahead := logging.handlers.QueueHandler(behind.queue))
+    logging.error("<queued>")
+    behind.start(), behind.stop(), logging.root.removeHandler(ahead)
     logging.basicConfig(level="INFO")
     logging.info("<configured>")
     if not os.fork():
@@ -188,10 +192,11 @@ def test_each_line_of_a_process_appears_once(format: str) -> None:
     patient = "import mesh.cli.output_thread as it; it.WAIT_S = 3600.0"
     command = [sys.executable, "-W", "ignore", "-c", patient + PROCESS, format]
     lines = subprocess.run(command, capture_output=True, text=True, check=True).stderr.splitlines()
-    marks = ["<early>", "<library>", "<configured>", "<child>", "<thread>", "<last>"]
+    marks = ["<early>", "<library>", "<queued>", "<configured>", "<child>", "<thread>", "<last>"]
     assert [mark for line in lines for mark in marks if mark in line] == marks
     if format == "json":
         assert [checked(each)["log.level"] for each in lines] == [
+            "error",
             "error",
             "error",
             "info",
