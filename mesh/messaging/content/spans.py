@@ -31,9 +31,10 @@ CALLS_PER_SPAN = 100  # the first calls in a handler, task or step that has a sp
 LEFT_OUT = "gossamer.calls_left_out"  # an attribute of a span with more calls than were recorded
 CANCELLED = (asyncio.CancelledError, GeneratorExit)
 
-# Where an error of pydantic or msgspec begins to quote the value that it refuses.
-_QUOTE = re.compile(
-    r" \[type=[^,]*, input_value=|(?<=Invalid enum value) |(?:(?<=Invalid value)|(?<=Input tag)) (?=['\"\d])"
+# What comes last before an error of pydantic or msgspec quotes the value that it refuses, or a key on the way to it.
+_BEFORE_QUOTE = re.compile(
+    r"\d validation errors? for [^\s\\]*|Invalid enum value|contains unknown field|`\$[^`\[]*(?=\[)"
+    r"|(?:Invalid value|Input tag)(?= ['\"\d])|(?= \[type=[^,]*, input_value=)"
 )
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -231,7 +232,8 @@ class Spans:
 
 def error_text(text: str) -> str:
     """What a span keeps of an error. A value that was refused is an argument or a result, and may be a secret."""
-    return _QUOTE.split(text[:TEXT_CHARS_MAX], 1)[0]
+    found = _BEFORE_QUOTE.search(text, 0, TEXT_CHARS_MAX)
+    return text[: found.end() if found else TEXT_CHARS_MAX]
 
 
 def valid(value: Any) -> Any:

@@ -10,6 +10,7 @@ import pytest
 
 from gossamer import Agent, BodyInvalid
 from gossamer.sim import World
+from mesh.messaging.content.spans import error_text
 from mesh.tracing.extension import TracingExtension
 from tests.mesh.tasks.support import start
 
@@ -17,6 +18,7 @@ from tests.mesh.tasks.support import start
 class Login(pydantic.BaseModel):
     user: str
     password: pydantic.SecretStr
+    limits: dict[str, int] = {}
 
 
 def define(agent: Agent) -> None:
@@ -31,7 +33,15 @@ def errors(node: Any) -> dict[str, str]:
     return {each.operation: each.error for each in spans.latest(has_failed=True)}
 
 
-@pytest.mark.parametrize("arguments", [{"given": {"password": "hunter2"}}, {"kind": "hunter2"}])
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        {"given": {"password": "hunter2"}},
+        {"kind": "hunter2"},
+        {"hunter2": 1},
+        {"given": {"user": "", "password": "", "limits": {"hunter2": "x"}}},
+    ],
+)
 def test_refused_arguments_fail_the_spans_and_are_not_in_them(world: World, arguments: dict[str, Any]) -> None:
     (node,) = (each.node for each in start(world, 1, define))
     with pytest.raises(BodyInvalid, match="hunter2"):
@@ -51,3 +61,7 @@ def test_a_handler_has_failed_if_its_caller_waited_to_the_end(
     world.run(call())
     world.run_for(1.0)
     assert ("handle" in errors(node)) == has_failed
+
+
+def test_the_path_to_a_refused_value_ends_before_a_key() -> None:
+    assert error_text("Expected `int`, got `str` - at `$.limits['hunter2'].most`").endswith("`$.limits")
