@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from mesh.cli.member_names import Names
 from mesh.cli.node_access import ControlAccess
 from mesh.control import requests
-from mesh.control.connection import LENGTH, REQUEST_BYTES_MAX, Client, pack, unpack
+from mesh.control.connection import LENGTH, REQUEST_BYTES_MAX, Client, pack, unknown_to_node, unpack
 from mesh.control.data_directories import SOCKET, socket_of
 from mesh.control.errors import ControlError, NoNode, Refused, UnknownRequest
 from mesh.control.node_requests import Status
@@ -269,7 +269,6 @@ async def test_a_request_that_the_node_does_not_know_names_both_versions(
         for what, asking in (
             ("the request 'task-list'", lambda: ask(tmp_path, "task-list")),
             ("the request 'task-watch'", lambda: asyncio.to_thread(watch)),
-            ("the value 'later' for want", lambda: ask(tmp_path, "task-wish", id="1", want="later")),
             ("the request 'agents'", ControlAccess(tmp_path).offers),
             ("the request 'watch'", lambda: anext(ControlAccess(tmp_path).changes())),
         ):
@@ -286,6 +285,11 @@ async def test_an_older_command_can_print_why_its_request_is_unknown(tmp_path: P
         refused = unpack(await reader.readexactly(LENGTH.unpack(await reader.readexactly(4))[0]))
         assert refused["text"].startswith("the running node (gossamer 0) does not know this request; use the")
         writer.close()
+
+
+def test_only_a_node_that_does_not_name_the_choices_lacks_a_value() -> None:
+    older = {"error": "Malformed", "text": "the request is not valid: Invalid enum value 'later' - at `$.want`"}
+    assert unknown_to_node(older) == "the value 'later' for want"
 
 
 def test_two_builds_of_one_version_are_not_called_different_versions() -> None:

@@ -160,6 +160,7 @@ async def test_bad_input_gets_its_cause(tmp_path: Path) -> None:
             ("[" * 100_000, "application/json", 400, "not valid JSON"),
             ("[]", "application/json", 400, "JSON object"),
             ('{"limit": {"$json": "x"}}', "application/json", 400, "not valid JSON"),
+            ('{"state": "cancelled"}', "application/json", 422, "failed, canceled, rejected"),
             ('{"limit": 0}', "application/json", 422, "limit"),
             ('{"limit": 100000000000000000000}', "application/json", 422, "64 bits"),
             ('{"name": "\\ud800"}', "application/json", 422, "cannot be sent"),
