@@ -368,7 +368,8 @@ class Attempt:
         """Return with a slot."""
         while not self.own.has_slot and not self.is_closed:
             self.own.request_slot(force=self.why is not None)
-            await self.wait(operation, lambda: self.own.has_slot or self.is_closed)
+            with self.waiting(operation):
+                await self.own.wait_for_slot(lambda: self.is_closed)
         if self.why is None and not self.is_closed:
             self.limits.resume()
 

@@ -65,7 +65,7 @@ class TaskList(ControlRequest, frozen=True, tag="task-list"):
     """The newest ``limit`` tasks that match, whether there are more, and the members that did not answer.
 
     ``since_ms`` is the earliest time of submission, in milliseconds since 1970. ``is_open``: only those that have
-    not ended.
+    not ended. ``is_asking``: only those with an open question.
     """
 
     for_clients = True
@@ -76,6 +76,7 @@ class TaskList(ControlRequest, frozen=True, tag="task-list"):
     since_ms: Annotated[int, Meta(ge=0)] | None = None
     limit: Annotated[int, Meta(ge=1)] | None = None
     is_open: bool = False
+    is_asking: bool = False
 
     async def answer(self, node: CoreNode) -> Any:
         tasks = await TasksExtension.of(node).engine.list(
@@ -85,6 +86,7 @@ class TaskList(ControlRequest, frozen=True, tag="task-list"):
             since=_time(self.since_ms),
             limit=self.limit,
             is_open=self.is_open,
+            is_asking=self.is_asking,
         )
         rows = [{**each.as_dict(), "node": _name(node, each.node)} for each in tasks]
         return {"tasks": rows, "silent": [each.name for each in tasks.silent], "has_more": tasks.has_more}
@@ -261,6 +263,7 @@ def task_fields(node: CoreNode, task: TaskHandle) -> dict[str, Any]:
              "is_parts": each.is_parts}
             for each in status.open_questions
         ],
+        "pause_requested": status.request.do == "pause" and not status.is_over,
         "unresolved": sorted(status.begun.difference(steps)) if can_resolve else [],
     }  # fmt: skip
 

@@ -22,6 +22,7 @@ from mesh.tasks.assigner import Assigner
 from mesh.tasks.children import cancel_children
 from mesh.tasks.entries import Submitted
 from mesh.tasks.errors import KeyTaken
+from mesh.tasks.format_2 import Format2Source
 from mesh.tasks.handle import TaskHandle
 from mesh.tasks.listing import TaskList, list_tasks
 from mesh.tasks.metrics import TaskMetrics
@@ -148,7 +149,8 @@ class Engine(Reasons):
             place=None if plan is None else plan.place,
             is_scheduled=submission.at_ms is not None or (is_first and key is None),
         )
-        self.metrics.submitted.add()
+        if is_new or isinstance(source, Format2Source):  # that format does not report whether a record is new
+            self.metrics.submitted.add()
         handle: TaskHandle = TaskHandle(self, id, source, copies, returns)
         await handle.read_on()
         if key is not None and not is_new:

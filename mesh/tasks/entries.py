@@ -312,6 +312,12 @@ class BackingOff(Entry, frozen=True, tag="backoff"):
     is_backing_off: bool
 
 
+class Queued(Entry, frozen=True, tag="queued"):
+    """Whether the task could continue, and waits for a slot of its owner."""
+
+    is_queued: bool
+
+
 class Progress(Entry, frozen=True, tag="news"):
     """Progress, or a part of the result, for watchers."""
 
@@ -411,6 +417,7 @@ AnyEntry: TypeAlias = (
     | StateChanged
     | Busy
     | BackingOff
+    | Queued
     | Progress
     | AttemptFailed
     | Released

@@ -73,25 +73,26 @@ async def list_tasks(
     store: TaskStore, members: Callable[[], list[Member]], state_of: Callable[[State, str, bool], State],
     *, state: State | None = None, name: str | None = None, namespace: str | None = None,
     since: float | timedelta | datetime | None = None, limit: int | None = None, prefix: str = "",
-    is_open: bool = False,
+    is_open: bool = False, is_asking: bool = False,
 ) -> TaskList:  # fmt: skip
     """The tasks that match, the newest first. ``prefix``: of their ids. ``is_open``: only those that have not ended.
-    ``state_of`` adds what this node knows of an owner. Raises ``ValueError`` for a filter that is not valid."""
+    ``is_asking``: only those with an open question, in whatever state. ``state_of`` adds what this node knows of an
+    owner. Raises ``ValueError`` for a filter that is not valid."""
     _check(state, name, namespace, limit)
     if "/" in prefix or len(prefix) > 128:
         return TaskList()
-    is_open = is_open or state == "recovering"
+    is_open = is_open or is_asking or state == "recovering"
     states = tuple(each for each in STATES if each not in ENDED) if is_open else (state,) if state else ()
     query = Query(
         name, namespace, states, await _since_ms(store, since), 0 if limit is None else min(limit, LIMIT_MAX) + 1,
-        prefix, with_sealed=not is_open and (state is None or state in ENDED),
+        prefix, with_sealed=not is_open and (state is None or state in ENDED), is_asking=is_asking,
     )  # fmt: skip
     while True:
         heads, silent, is_cut = await store.list(query)
         found = [
             summary(id, head, state_of(head.state, head.owner, bool(head.left)))
             for id, head in heads
-            if query.matches(id, head.name, head.namespace, head.state, head.at_ms)
+            if query.matches(id, head.name, head.namespace, head.state, head.at_ms, head.question)
         ]
         found = [each for each in found if state in (None, each.state)]
         if limit is None or len(found) > limit or not is_cut:

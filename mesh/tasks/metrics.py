@@ -34,7 +34,9 @@ class TaskMetrics:
         def reader(read: Callable[[Engine], T], without: T) -> Callable[[], T]:
             return lambda: without if (found := engine()) is None else read(found)
 
-        self.submitted = metrics.counter("tasks_submitted_total", "Tasks that were submitted on this node.")
+        self.submitted = metrics.counter(
+            "tasks_submitted_total", "Tasks that were created on this node. A repeated key creates none."
+        )
         self.functions = Series(RunMetrics)
         self.other_ends = Counter[str]()  # written by the coordinator, for which the name is another member's text
         metrics.computed(
@@ -61,8 +63,9 @@ class TaskMetrics:
         )
         metrics.gauge(
             "task_queue_length",
-            "Tasks that wait for an agent, of those that this node coordinates. Scale by the sum over all nodes.",
-            reader(lambda it: len(it.assigner.queue), 0),
+            "Tasks that wait for an agent, of those that this node coordinates, and its own tasks that wait for a slot "
+            "to continue. Scale by the sum over all nodes.",
+            reader(lambda it: len(it.assigner.queue) + it.worker.waiting_for_slots(), 0),
         )
         metrics.gauge(
             "tasks_delayed",

@@ -11,7 +11,7 @@ from msgspec import Raw
 
 from mesh.keepers.errors import KeepersUnreachable, UnknownBlob
 from mesh.records.clock import SharedClock
-from mesh.tasks.entries import StepCompleted, large_of
+from mesh.tasks.entries import Queued, StepCompleted, large_of
 from mesh.tasks.errors import Fatal
 from mesh.tasks.journal import Journal
 from mesh.tasks.progress import ProgressReports
@@ -19,6 +19,7 @@ from mesh.tasks.slots import Slots
 
 PRELOADED_BYTES_MAX = 64 << 20
 AGAIN_S = 1.0
+QUEUED_S = 1.0  # a longer wait for a slot is recorded, so that other nodes can give it as the reason
 
 
 class Ownership:
@@ -28,7 +29,7 @@ class Ownership:
     def __init__(self, journal: Journal, slots: Slots, clock: SharedClock, wall_ms: Callable[[], int]) -> None:
         self.journal, self.clock, self.wall_ms, self._slots = journal, clock, wall_ms, slots
         self.epoch = 0
-        self.has_slot = True
+        self.has_slot, self._is_queued = True, False
         self.is_leaving = self.must_stop = False
         self.threads: dict[str, asyncio.Future[Any]] = {}  # that still run, by the name of their step
         self._preloaded: dict[bytes, bytes] = {}
@@ -80,6 +81,21 @@ class Ownership:
         else:
             self._slots.request(self._on_slot)
 
+    async def wait_for_slot(self, is_over: Callable[[], object]) -> None:
+        """After ``request_slot``, wait until the task has it, or ``is_over``."""
+        if not await self.wait(lambda: self.has_slot or is_over(), QUEUED_S):
+            self.request_slot()  # it may have got one, and given it back, before this was woken
+            self._record_queued(not self.has_slot)
+            await self.wait(lambda: self.has_slot or is_over())
+        if not is_over():
+            self._record_queued(False)
+
+    def _record_queued(self, is_queued: bool) -> None:
+        if is_queued != self._is_queued and not self.journal.is_format_2:
+            self._is_queued = is_queued
+            self.flush_reports()
+            self.journal.add(Queued(is_queued))
+
     def _on_slot(self) -> None:
         self.has_slot = True
         self.notify()
@@ -89,6 +105,8 @@ class Ownership:
         if self.has_slot:
             self.has_slot = False
             self._slots.give()
+        else:
+            self._is_queued = False  # its attempt has ended, which also ends that in its status
 
     def hold_slot(self, name: str, ended: asyncio.Future[Any]) -> None:
         """The function of that step (or "": of the task) still runs, and takes a slot of its own until it has ended."""

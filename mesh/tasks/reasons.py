@@ -49,6 +49,8 @@ class Reasons:
         match state := self.state_of(status):
             case "unknown":
                 return "its keepers were not asked yet"
+            case "processing" | "scheduled" if status.is_queued:
+                return "it is ready to continue, and waits for a free slot of its agent on its node"
             case "processing" if status.is_joining and not status.is_busy:
                 return self._why_joining(status)
             case "waiting_input":

@@ -215,7 +215,7 @@ class Run:
         except Fatal as gone:
             return self._failed(gone)
         own.request_slot()
-        await own.wait(lambda: own.has_slot or own.is_leaving or self.status.request.do == "cancel")
+        await own.wait_for_slot(lambda: own.is_leaving or self.status.request.do == "cancel")
         if own.is_leaving and self.status.request.do != "cancel":
             return Released("its node takes no tasks")
         own.request_slot(force=True)

@@ -24,6 +24,11 @@ class Slots:
         """How many new tasks may begin now."""
         return 0 if self._waiting else self._runner.free_slots(self._name, self._limit, AT_ONCE)
 
+    @property
+    def waiting(self) -> int:
+        """How many suspended tasks wait to continue."""
+        return len(self._waiting)
+
     def take(self) -> None:
         """Take a slot, also beyond the limit."""
         self._runner.occupy(self._name)

@@ -41,6 +41,7 @@ from mesh.tasks.entries import (
     Migrated,
     OnceStarted,
     Progress,
+    Queued,
     Released,
     Requested,
     Resolved,
@@ -178,7 +179,7 @@ class Status:
     ``is_retried``, ``was_resolved``, ``backoff``, ``released``, ``end``, ``waiting_state``, ``left``, ``wishes``,
     ``sealed_keep_ms``, ``head``, ``show``, ``refusal``, ``has_failed``, ``apply``, ``child_records``, ``attached``,
     ``retries``, ``failed_tries``, ``timed``, ``omitted``, ``omitted_owner``, ``is_joining``, ``is_stale``,
-    ``digests``, ``is_backing_off``, ``retry_text``.
+    ``digests``, ``is_backing_off``, ``is_queued``, ``retry_text``.
     """
 
     id: str
@@ -231,6 +232,7 @@ class Status:
     accepted: set[str] = field(default_factory=set)  # ids of the commands that had an effect
     is_busy: bool = False
     is_backing_off: bool = False
+    is_queued: bool = False
     is_paused: bool = False
     is_orphaned: bool = False  # its owner no longer runs it
     is_migrated: bool = False  # from format 2
@@ -252,10 +254,8 @@ class Status:
         """The state of the task, such as "pending", "processing", "waiting_input" or "completed"."""
         if self.end is not None:
             return self.end.state
-        if self.released is not None and self.request.do == "pause":
-            return "paused"
         if not self.starts or self.released is not None or self.is_retried:
-            return "unknown" if self.task is UNKNOWN else "pending"
+            return "unknown" if self.task is UNKNOWN else "paused" if self.request.do == "pause" else "pending"
         if self.is_orphaned:
             return "recovering"
         if self.is_paused:
@@ -548,6 +548,8 @@ class Status:
                 self.is_busy = entry.is_busy
             case BackingOff():
                 self.is_backing_off = entry.is_backing_off
+            case Queued():
+                self.is_queued = entry.is_queued
             case AttemptFailed():
                 self._leave_attempt()
                 self.attempts.append(Attempt(entry.error, entry.at_ms, entry.step, entry.traceback))
@@ -623,7 +625,7 @@ class Status:
     def _leave_attempt(self) -> None:
         """Open operations stay in the journal, and are waited for again when the function reaches them."""
         self.waits.clear()
-        self.is_busy = self.is_backing_off = self.is_paused = self.is_orphaned = False
+        self.is_busy = self.is_backing_off = self.is_queued = self.is_paused = self.is_orphaned = False
         self.backoff = None
 
     def _end(self, entry: Ended) -> None:

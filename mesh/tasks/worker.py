@@ -131,6 +131,10 @@ class Worker:
 
     # -- slots -------------------------------------------------------------------------------------------------------
 
+    def waiting_for_slots(self) -> int:
+        """How many tasks of this node could continue, and wait for a slot."""
+        return sum(slots.waiting for versions in self._functions.values() for _, slots in versions.values())
+
     def _free(self) -> list[Free]:
         if self._is_stopping:
             return [(*key, 0) for key in self._functions]

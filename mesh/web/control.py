@@ -70,7 +70,7 @@ class Readiness(ControlRequest, frozen=True, tag="readiness"):
 
 
 class Questions(ControlRequest, frozen=True, tag="questions"):
-    """The newest ``limit`` tasks that wait for an answer, with their questions. A task that cannot be read now has an
+    """The newest ``limit`` tasks with open questions, and these questions. A task that cannot be read now has an
     ``error`` instead."""
 
     for_clients = True
@@ -79,7 +79,7 @@ class Questions(ControlRequest, frozen=True, tag="questions"):
 
     async def answer(self, node: CoreNode) -> Any:
         engine = TasksExtension.of(node).engine
-        listed = await engine.list(state="waiting_input", limit=self.limit)
+        listed = await engine.list(is_asking=True, limit=self.limit)
 
         async def questions_of(id: str) -> dict[str, Any]:
             task = engine.task(id)

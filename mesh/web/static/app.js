@@ -50,7 +50,7 @@ function ThemeButton() {
 }
 
 function InboxCount() {
-  const { data } = useLive("task-list", { state: "waiting_input", limit: COUNTED_MAX }, 10_000);
+  const { data } = useLive("task-list", { is_asking: true, limit: COUNTED_MAX }, 10_000);
   return data?.tasks.length > 0 && html`<span class="count">${data.tasks.length}${data.has_more && "+"}</span>`;
 }
 

@@ -29,7 +29,7 @@ function Commands({ task, action }) {
   if (isAsking) {
     return html`${button("Yes, cancel it", command("cancel"), "danger")}${button("Keep it", () => setAsking(false))}`;
   }
-  return html`${task.state === "paused" ? button("Resume", command("resume"), "primary") : button("Pause", command("pause"))}
+  return html`${task.pause_requested || task.state === "paused" ? button("Resume", command("resume"), "primary") : button("Pause", command("pause"))}
     ${button("Cancel…", () => setAsking(true))}`;
 }
 
