@@ -19,6 +19,7 @@ from mesh.agents.values.differences import Difference, differences
 from mesh.agents.values.fields import fields_of, is_structure, keys_of
 from mesh.agents.values.hints import field_types
 from mesh.agents.values.plain import SCALARS, plain
+from mesh.agents.values.schema import default_keyword
 
 __all__ = ["ArgumentsRefused", "Parameters", "plain", "schema_of"]  # the last two were once defined here
 
@@ -48,7 +49,8 @@ class Parameters:
         self._call: str | None = None
         self._defaults: dict[str, Any] = {}  # the results of `pydantic.Field()` that stand for a default
         fields: list[tuple[str, Any] | tuple[str, Any, Any]] = []
-        for name, each in inspect.signature(function).parameters.items():
+        parameters = inspect.signature(function).parameters
+        for name, each in parameters.items():
             if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD, each.POSITIONAL_ONLY):
                 raise TypeError(f"{function!r} takes {each}: callers send arguments by name, so write each one out")
             wanted = hints.get(name, Any)
@@ -83,6 +85,10 @@ class Parameters:
         except TypeError as wrong:
             text = str(wrong).split("\n")[0]
             raise TypeError(f"no arguments can be checked against the annotations of {function!r}: {text}") from None
+        for name in [] if self._single else [each for each, _, *has_default in fields if has_default]:
+            default, part = parameters[name].default, self.schema["properties"][name]
+            if isinstance(default, int | float) or "enum" in part:  # callers see the schema, and a text may be a secret
+                self.schema["properties"][name] = part | default_keyword(default)
         own = {*field_types(fields[0][1]), *self.schema.get("properties", ())} if self._single else ()
         self._wrapper = self._names[0] if own and self._names[0] not in own else None
 

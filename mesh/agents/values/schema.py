@@ -112,7 +112,7 @@ class SchemaWriter:
         defaults = constant_defaults(form.cls)
         for at, field in enumerate(form.fields):
             if field.name in defaults:
-                parts[at] = parts[at] | _default(defaults[field.name])
+                parts[at] = parts[at] | default_keyword(defaults[field.name])
         return {
             "title": type_name(get_origin(form.annotation) or form.annotation),
             "type": "object",
@@ -225,7 +225,7 @@ def _is_flag(form: Form) -> bool:
     return form.kind == "choice" and form.cls is not None and issubclass(form.cls, Flag)
 
 
-def _default(value: Any) -> dict[str, Any]:
+def default_keyword(value: Any) -> dict[str, Any]:
     """The keyword "default", if JSON and MessagePack both have that value."""
     with suppress(TypeError, ValueError, OverflowError):
         msgspec.msgpack.encode(simple := plain(value))

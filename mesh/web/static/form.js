@@ -10,7 +10,7 @@ const REFERENCES_MAX = 20;
 
 const PATTERNS = { integer: String.raw`\s*-?(0|[1-9]\d*)\s*`, number: String.raw`\s*-?(0|[1-9]\d*)(\.\d+)?([eE][+\-]?\d+)?\s*` };
 const LONG_DECIMAL = /^-?(?=[\d.]{17})\d+\.\d+$/; // a float would round it
-const EXAMPLES = new Map([["date-time", "2030-01-31T09:00:00Z"], ["date", "2030-01-31"], ["time", "09:00:00"]]);
+const EXAMPLES = new Map([["date-time", "2030-01-31T09:00:00Z"], ["date", "2030-01-31"], ["time", "09:00:00"], ["duration", "PT1H30M"]]);
 
 const isObject = (value) => typeof value === "object" && value !== null && !Array.isArray(value);
 const textOf = (value) => (typeof value === "string" ? value : json(value, null));
@@ -74,6 +74,19 @@ function read(field, data) {
   return field.kind === "any" && !isJson(text) ? text : { $json: text };
 }
 
+/** The same value as the text of JSON. */
+function written(field, data, indent = "") {
+  if (field.kind !== "object") {
+    const value = read(field, data);
+    return value?.$json ?? JSON.stringify(value);
+  }
+  const lines = field.parts.flatMap((part) => {
+    const text = written(part, data, `${indent}  `);
+    return text === undefined ? [] : [`\n${indent}  ${JSON.stringify(part.label)}: ${text}`];
+  });
+  return lines.length ? `{${lines.join(",")}\n${indent}}` : "{}";
+}
+
 function hintOf({ kind, schema }) {
   if (kind === "any") return "JSON, or else text";
   if (kind === "json") return schema.type === "array" ? "a JSON array" : schema.type ? "a JSON object" : "JSON";
@@ -106,7 +119,7 @@ function Control({ field, id }) {
   const check = ({ target }) =>
     target.setCustomValidity(kind === "json" && target.value && !isJson(target.value) ? "This is not valid JSON." : "");
   return html`<textarea ...${common} class=${kind} rows="1" spellcheck=${kind === "string"} onInput=${check}
-    placeholder=${preset ?? EXAMPLES.get(schema.format)} />`;
+    defaultValue=${field.text} placeholder=${preset ?? EXAMPLES.get(schema.format)} />`;
 }
 
 function Field({ field, isTop }) {
@@ -124,23 +137,32 @@ function Field({ field, isTop }) {
   </div>`;
 }
 
-/** Calls `onSubmit` with the value. `children` are further buttons. What was typed stays when the page refreshes. */
+/**
+ * Calls `onSubmit` with the value. `children` are further buttons. What was typed stays when the page refreshes.
+ * The fields and the JSON are both kept while the other is shown. The JSON is written anew if the fields have changed.
+ */
 export function SchemaForm({ schema, label, submit, isBusy, onSubmit, children }) {
   const [isRaw, setRaw] = useState(false);
+  const [text, setText] = useState(null);
   const key = json(schema ?? null, null);
   const made = useMemo(() => fieldOf(schema, label), [key]);
-  const field = isRaw ? { ...made, kind: "json", schema: {} } : made;
+  const raw = { ...made, kind: "json", schema: {}, text };
+  function toggle({ target }) {
+    if (!isRaw) setText(written(made, new FormData(target.form)));
+    setRaw(!isRaw);
+  }
   function send(event) {
     event.preventDefault();
-    if (!isBusy) onSubmit({ $form: read(field, new FormData(event.target)), $schema: key });
+    if (!isBusy) onSubmit({ $form: read(isRaw ? raw : made, new FormData(event.target)), $schema: key });
   }
-  return html`<form class="form" onSubmit=${send} key=${`${isRaw} ${key}`}>
-    <${Field} field=${field} isTop />
+  return html`<form class="form" onSubmit=${send} key=${key}>
+    <fieldset class="mode" disabled=${isRaw}><${Field} field=${made} isTop /></fieldset>
+    ${text !== null && html`<fieldset class="mode" disabled=${!isRaw} key=${text}><${Field} field=${raw} isTop /></fieldset>`}
     <div class="buttons">
       <button class="primary" aria-disabled=${Boolean(isBusy)}>${isBusy ? "Sending…" : submit}</button>
       ${children}
       ${!["any", "json"].includes(made.kind) &&
-      html`<button type="button" class="quiet" onClick=${() => setRaw(!isRaw)}>${isRaw ? "Use the form" : "Write JSON"}</button>`}
+      html`<button type="button" class="quiet" onClick=${toggle}>${isRaw ? "Use the form" : "Write JSON"}</button>`}
     </div>
   </form>`;
 }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 import pytest
@@ -175,3 +175,10 @@ def test_a_lone_structure_is_taken_by_its_fields_or_by_its_name() -> None:
         assert Parameters(clean).read(given, None) == {"options": Options(dry_run=True)}
     clean.__annotations__["options"] = Nested
     assert Parameters(clean).read({"options": {"a": 1}}, None) == {"options": Nested({"a": 1})}
+
+
+def test_the_schema_has_the_defaults_of_parameters_that_cannot_be_secrets() -> None:
+    def function(needed: int, count: int = 3, size: Literal["s", "m"] = "m", key: str = "hunter2") -> None: ...
+
+    defaults = {name: each.get("default") for name, each in Parameters(function).schema["properties"].items()}
+    assert defaults == {"needed": None, "count": 3, "size": "m", "key": None}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -87,20 +88,25 @@ async def test_a_question_is_answered_in_the_form_of_its_schema(tab: Tab, tmp_pa
 
     @agent.task("order")
     async def order(ctx: TaskContext) -> Order:
-        return await ctx.ask("What do we send?", {"stock": LARGE}, returns=Order)
+        return await ctx.ask("What do we send?", {"stock": LARGE, "to": "a\u202eb"}, returns=Order)
 
     async with served(tmp_path, [agent], ("ann", "ben"), write=True) as page:
         await tab.open(page.url)
         task = await page.nodes[0].submit(order)
         await tab.use(".side a", "Inbox")
         await tab.shows(".question pre", str(LARGE))
+        await tab.shows(".question pre", r"a\u202eb")
         await tab.focus(".question input")
         await tab.press(" ")
         for text in ("0", "Oslo", '["red"]'):
             await tab.press("Tab")
             await tab.type(text)
+        await tab.use(".question button", "Write JSON")
+        typed = json.loads(await tab.until("document.querySelector('.mode:enabled textarea').value"))
+        assert typed == {"accept": True, "count": 0, "to": {"city": "Oslo"}, "tags": ["red"]}
         await tab.use(".question button", "Answer")
         await tab.shows(".question [role=alert]", "count")
+        await tab.use(".question button", "Use the form")
 
         await tab.focus(".question input[pattern]")
         await tab.evaluate("document.activeElement.select()")
