@@ -23,6 +23,7 @@ from mesh.agents.results import marked
 from mesh.agents.values.plain import plain
 from mesh.agents.waiting import HOLDER
 from mesh.agents.wire import FULL, INVALID, OK, SENT, Answer, Ask, as_body, handler_name
+from mesh.base.error_texts import message_of
 from mesh.base.errors import AnotherThread, MeshError
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
@@ -328,7 +329,7 @@ class Runner:
             try:
                 return await threads.call(work, (), {})
             except (AnotherThread, RuntimeError) as error:
-                if not isinstance(error, AnotherThread) and not str(error).startswith(_NO_LOOP):
+                if not isinstance(error, AnotherThread) and not message_of(error).startswith(_NO_LOOP):
                     raise
             self._needs_loop.append(work)
             log.warning(

@@ -7,6 +7,7 @@ and stops at 1,000 fields. So values of the application go into one string.
 from __future__ import annotations
 
 import asyncio
+import codecs
 import io
 import json
 import logging
@@ -60,9 +61,9 @@ class EcsFormatter(logging.Formatter):
             fields["message"] = fields["message"].removesuffix(f"\n{stack}")
         if record.exc_info and (error := record.exc_info[1]) is not None:
             fields["error.type"], fields["error.message"] = type(error).__name__, _text(str, error)
-            fields["error.stack_trace"] = record.exc_text or self.formatException(record.exc_info)
-        elif record.stack_info:
-            fields["error.stack_trace"] = record.stack_info
+            record.exc_text = record.exc_text or self.formatException(record.exc_info)
+        if stacks := "\n".join(filter(None, (record.exc_text, record.stack_info))):  # a pickled record has only these
+            fields["error.stack_trace"] = stacks
         if extra := {name: value for name, value in vars(record).items() if name not in USUAL}:
             fields["gossamer.data"] = _data(extra)
         return json.dumps({name: _cut(each) if isinstance(each, str) else each for name, each in fields.items()})
@@ -158,12 +159,33 @@ class JsonStream(io.TextIOBase):
     def fileno(self) -> int:
         return self.stream.fileno()
 
+    def detach(self) -> Any:
+        """For a program that wraps the result in a stream with another encoding. This one stays usable."""
+        return _Bytes(self)
+
     @property
     def encoding(self) -> str:  # type: ignore[override]
         return self.stream.encoding
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.stream, name)  # such as ``buffer`` and ``reconfigure``
+
+
+class _Bytes(io.BufferedIOBase):
+    """Passes UTF-8 on to a ``JsonStream``."""
+
+    def __init__(self, text: JsonStream) -> None:
+        self._text, self._decode = text, codecs.getincrementaldecoder("utf-8")("backslashreplace").decode
+
+    def write(self, data: Any) -> int:
+        self._text.write(self._decode(bytes(data)))
+        return len(data)
+
+    def writable(self) -> bool:
+        return True
+
+    def fileno(self) -> int:
+        return self._text.fileno()
 
 
 def _printer() -> Printer:

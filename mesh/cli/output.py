@@ -6,6 +6,7 @@ import os
 import shutil
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any, TextIO
 
 from mesh.base.escaping import escape, escape_lines
@@ -100,6 +101,14 @@ def complain(text: str, remedy: str = "") -> None:
         pass  # standard error is closed, or the disk is full; the exit code still reports the failure
 
 
+def _file(stream: Any, original: Any) -> Any:
+    """``stream``, or ``original`` if the program has replaced it by an object that is no text file."""
+    with suppress(AttributeError, OSError, ValueError):
+        if stream.fileno() >= 0 and stream.encoding and callable(stream.isatty):
+            return stream
+    return original
+
+
 class EventLines:
     """Event lines of a running node, and all that goes to standard error meanwhile.
 
@@ -114,11 +123,12 @@ class EventLines:
 
         self.json, self._streams = json, json_streams()
         self._stderr = sys.stderr
-        self._out = self._errors = Writer(sys.stdout, self._dropped)
-        if not os.path.sameopenfile(sys.stdout.fileno(), sys.stderr.fileno()):  # else they stay in order
-            self._errors = Writer(sys.stderr, self._dropped)
+        self.stdout, stderr = _file(sys.stdout, sys.__stdout__), _file(sys.stderr, sys.__stderr__)
+        self._out = self._errors = Writer(self.stdout, self._dropped)
+        if not os.path.sameopenfile(self.stdout.fileno(), stderr.fileno()):  # else they stay in order
+            self._errors = Writer(stderr, self._dropped)
         if self._streams is None:
-            sys.stderr = Errors(self._stderr, self._errors)
+            sys.stderr = Errors(stderr, self._errors)
         else:
             self._streams[0].put, self._streams[1].put = self._out.put_and_wait, self._errors.put_and_wait
 
@@ -146,7 +156,7 @@ class EventLines:
         if self.json:
             return
         if self._streams is None:
-            self._out.put(wrap(text, sys.stdout) + "\n")
+            self._out.put(wrap(text, self.stdout) + "\n")
         else:
             self._streams[0].write(text + "\n")
 

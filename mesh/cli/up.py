@@ -274,7 +274,7 @@ async def _run(
             lines.say(f"{kind.upper()} clients: {url}")
         if page:
             lines.say(f"page: {page}")
-        if sys.stdout.isatty():
+        if lines.stdout.isatty():
             lines.say(HINT)
         if options.secret_file is None and not options.open and options.listen is None:
             complain(REACH_OTHERS)
@@ -286,7 +286,7 @@ async def _run(
         if printing.done():
             printing.result()  # raises its error, if it failed
             await over.wait()
-        over_ctrl_c = "\r" if sys.stdout.isatty() else ""
+        over_ctrl_c = "\r" if lines.stdout.isatty() else ""
         lines.say(f"{over_ctrl_c}stopping; its state stays in {escape(str(data))}")
     finally:
         own.on_stopping()

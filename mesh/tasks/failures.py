@@ -19,6 +19,8 @@ from uuid import UUID
 
 import msgspec
 
+from mesh.base.error_texts import leaves, message_of, summary
+
 TEXT_CHARS_MAX = 3000
 TEXT_BYTES_MAX = 6000  # leaves room for the details where a character takes four bytes
 FAILURE_BYTES_MAX = 16 << 10
@@ -67,18 +69,6 @@ class _TooLarge(BaseException):
     """Ends an attempt to record an error. No ``Exception``, because those of the application are ignored."""
 
 
-def leaves(error: BaseException) -> list[BaseException]:
-    """The errors in a group and in its groups, in order; any other error by itself."""
-    found, pending = [], [error]
-    while pending:
-        each = pending.pop()
-        if isinstance(each, BaseExceptionGroup):
-            pending += reversed(each.exceptions)
-        else:
-            found.append(each)
-    return found
-
-
 def chain(error: BaseException) -> list[BaseException]:
     """``error``, and all that it leads to as a member of a group, a cause or a context; each once, nearest first."""
     found, seen = [error], {id(error)}
@@ -96,30 +86,16 @@ def chain(error: BaseException) -> list[BaseException]:
 
 def describe(error: BaseException) -> Failure:
     """The record of ``error``. Long texts and collections in it are cut so that it fits. Never raises."""
-    text = _headline(error)
-    if isinstance(error, BaseExceptionGroup):
-        text += ": " + "; ".join(dict.fromkeys(_headline(each)[:500] for each in leaves(error)))
+    text = summary(error)
     text = _cut(text[: TEXT_CHARS_MAX + 1].encode(errors="backslashreplace").decode(), TEXT_CHARS_MAX)
     text = text.encode()[:TEXT_BYTES_MAX].decode(errors="ignore")
     room = FAILURE_BYTES_MAX - len(text.encode()) - 16  # 16: the headers of MessagePack
     for limits in _LIMITS:
         with suppress(Exception, _TooLarge):
-            details = msgspec.msgpack.encode(_Recorder(limits, _message(error)).error(error, 0))
+            details = msgspec.msgpack.encode(_Recorder(limits, message_of(error)).error(error, 0))
             if len(details) <= room:
                 return Failure(text, details)
     return Failure(text)
-
-
-def _headline(error: BaseException) -> str:
-    message = _message(error)
-    return f"{type(error).__name__}: {message}" if message else type(error).__name__
-
-
-def _message(error: object) -> str:
-    try:
-        return str.__str__(str(error))
-    except Exception:  # noqa: BLE001 - the application's `__str__`
-        return "<str() failed>"
 
 
 def _cut(text: str, chars: int) -> str:
@@ -163,7 +139,7 @@ class _Recorder:
 
     def error(self, error: Any, depth: int) -> _Error:
         self._open.add(id(error))
-        message, record = _message(error), _Error(_lineage(type(error)))
+        message, record = message_of(error), _Error(_lineage(type(error)))
         self._spend(10 * len(record.classes))
         attributes = _attributes(error)
         if isinstance(error, BaseExceptionGroup):

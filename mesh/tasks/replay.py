@@ -10,6 +10,7 @@ from collections.abc import Collection, Coroutine, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple, TypeAlias
 
+from mesh.base import error_texts
 from mesh.tasks import failures
 from mesh.tasks.entries import NAMED, TIMER, AttemptFailed, Ended, StepFailed, TimerStarted
 from mesh.tasks.errors import Fatal, NameInUse
@@ -262,7 +263,7 @@ class Errors:
         error: at a retry by a person, or for the next attempt if the function has begun nothing since. A retry also
         clears other steps and children that failed after the last call.
         """
-        chain, leaves = {*map(id, failures.chain(error))}, failures.leaves(error)
+        chain, leaves = {*map(id, failures.chain(error))}, error_texts.leaves(error)
         first = next((at for at, each in enumerate(self._raised) if id(each.error) in chain), len(self._raised))
         is_timeout_or_group = any(isinstance(each, TimeoutError | BaseExceptionGroup) for each in failures.chain(error))
         causes = [

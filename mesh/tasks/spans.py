@@ -44,7 +44,9 @@ def origin_of(trace_id: str) -> tuple[int, str]:
 
 def attributes_of(status: Status) -> dict[str, str | int | bool]:
     """What a task's span shows besides its name and error."""
+    kind = status.error.partition(":")[0]  # the class of an exception, or a word such as "expired"
     return {
+        **({"error.type": kind if kind.isidentifier() else status.state} if error_of(status) else {}),
         STATE: status.state,
         "gossamer.namespace": status.task.namespace,
         "gossamer.task.starts": status.starts,

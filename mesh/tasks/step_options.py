@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, ParamSpec, TypeVar, overload
 
+from mesh.base import error_texts
 from mesh.base.durations import positive_seconds, seconds, to_seconds
-from mesh.tasks import failures
 from mesh.tasks.errors import Fatal
 from mesh.tasks.replay import RETRY_MAX_S, RETRY_S
 
@@ -29,7 +29,7 @@ class Policy:
         """The pause after ``error``, when ``failed`` tries have failed before it; None if no try follows."""
         if failed >= (task_retries if self.retries is None else self.retries):
             return None
-        if any(isinstance(each, self.fatal) for each in (error, *failures.leaves(error))):
+        if any(isinstance(each, self.fatal) for each in (error, *error_texts.leaves(error))):
             return None
         return min(self.backoff_s * 2.0 ** min(failed, 30), max(RETRY_MAX_S, self.backoff_s))
 

@@ -101,7 +101,7 @@ def _exporter_names() -> list[str]:
     protocol = next(filter(None, map(os.environ.get, variables)), "http/protobuf").strip().lower()
     if "otlp" in names and protocol not in OTLP:
         raise ValueError(f"the protocol of OTLP is {' or '.join(OTLP)}, not {protocol!r}")
-    return [OTLP[protocol] if each == "otlp" else each for each in names]
+    return [*dict.fromkeys(OTLP[protocol] if each == "otlp" else each for each in names)]
 
 
 def _exporter(name: str) -> Any:

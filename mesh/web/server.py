@@ -38,6 +38,8 @@ HEADERS = {
     "Cache-Control": "no-store",
 }
 
+HEADER_BYTES_MAX = 256 << 10  # Chromium's limit. A browser sends the cookies of all ports of a host, in one header
+
 Handler = Callable[[web.Request, str], Awaitable[web.Response]]
 
 
@@ -48,6 +50,7 @@ async def serving(address: str, access: Access, api: Api) -> AsyncIterator[str]:
     runner = web.AppRunner(
         _Routes(access, api).application(),
         access_log=None,
+        max_field_size=HEADER_BYTES_MAX,
         handler_cancellation=True,  # a page that was closed leaves no work in the node
         keepalive_timeout=IDLE_S,
         shutdown_timeout=STOP_S,

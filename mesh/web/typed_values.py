@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import json
+import math
 from typing import Any
 
 from mesh.gateway.base.numbers import Written, with_integers
@@ -24,13 +25,19 @@ def loads(text: str | bytes) -> Any:
 def _from_page(fields: dict[str, Any]) -> Any:
     match fields:
         case {"$json": str(text)} if len(fields) == 1:
-            return json.loads(text, object_hook=_with_bytes, parse_float=Written)
+            return json.loads(text, object_hook=_with_bytes, parse_float=_number)
         case {"$form": value, "$schema": str(schema)} if len(fields) == 2:
             try:
                 return with_integers(value, json.loads(schema))
             except (AttributeError, LookupError, TypeError):  # a peer wrote the schema; the node checks the value
                 return with_integers(value, None)
     return _with_bytes(fields)
+
+
+def _number(text: str) -> Written:
+    if math.isinf(number := Written(text)):
+        raise ValueError(f"the number {text:.40} is too large for a float")
+    return number
 
 
 def _with_bytes(fields: dict[str, Any]) -> Any:

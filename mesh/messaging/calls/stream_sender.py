@@ -10,6 +10,7 @@ from math import inf
 from typing import Any
 
 from mesh.base.dispatch import Handled
+from mesh.base.error_texts import summary
 from mesh.base.errors import AnswerLost, Closed, MeshError, NotReached
 from mesh.base.messages import StreamEnd, StreamGrant, StreamItem, StreamOpen, StreamStop
 from mesh.messaging.calls.handlers import STREAMED, size_of
@@ -173,7 +174,7 @@ class StreamSenders:
                     async for value in values:
                         await self._send_one(key, feed, encode_body(value))
         except (AnswerLost, Closed, NotReached) as wrong:  # a way is gone: tell whoever still listens
-            fault = Fault(FAILED, shortened(f"{type(wrong).__name__}: {wrong}"))
+            fault = Fault(FAILED, shortened(summary(wrong)))
         except Exception as wrong:  # noqa: BLE001 - a user's handler may raise anything; it is logged, and told
             what = f"the stream {message.name!r} of {peer.short}"
             fault = handler.fault(wrong) if isinstance(handler, UploadStream) else fault_of(wrong, what, context, span)

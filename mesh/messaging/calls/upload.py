@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterable
 from typing import Any
 
+from mesh.base.error_texts import summary
 from mesh.messaging.content.failures import FAILED, Fault, shortened
 from mesh.messaging.content.handler import Handler
 from mesh.messaging.content.received import handling
@@ -26,7 +27,7 @@ class UploadStream(Handler):
     def fault(self, wrong: Exception) -> Fault:
         """What ``peer`` is told of it."""
         self.wrong = wrong
-        return Fault(FAILED, shortened(f"{type(wrong).__name__}: {wrong}"))
+        return Fault(FAILED, shortened(summary(wrong)))
 
     async def _make(self, request: object) -> AsyncGenerator[Any, None]:
         handling.set(self._cause)  # what the items need follows from what the asker handles, not from the question

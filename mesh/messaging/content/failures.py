@@ -7,6 +7,7 @@ from functools import partial
 from typing import NamedTuple
 
 from mesh.base.callbacks import write
+from mesh.base.error_texts import summary
 from mesh.base.errors import (
     AnswerLost,
     BacklogFull,
@@ -66,7 +67,7 @@ def fault_of(wrong: Exception, what: str, context: Context, span: Span | None = 
             note(logging.WARNING, "the handler failed on %s%s: %s", what, where, wrong)
             return Fault(DISK, str(wrong))
     note(logging.ERROR, "the handler failed on %s%s", what, where, wrong=wrong)
-    return Fault(FAILED, shortened(f"{type(wrong).__name__}: {wrong}"))
+    return Fault(FAILED, shortened(summary(wrong)))
 
 
 def shortened(words: str) -> str:

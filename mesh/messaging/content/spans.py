@@ -20,6 +20,7 @@ from typing import Any, NamedTuple, Protocol, Self
 
 import msgspec
 
+from mesh.base.error_texts import summary
 from mesh.messaging.content.metadata import NOTHING, SAMPLED, Context, Trace
 from mesh.messaging.content.received import handling
 from mesh.messaging.content.span_buffer import SpanBuffer
@@ -138,10 +139,8 @@ class Span(msgspec.Struct, eq=False):
         if isinstance(error, CANCELLED):
             self.note("gossamer.cancelled", True)
             return
-        self.error = type(error).__name__
-        self.note("error.type", self.error)
-        with suppress(Exception):  # an application's error may fail to become text
-            self.error = error_text(f"{self.error}: {error}".removesuffix(": "))
+        self.note("error.type", type(error).__name__)
+        self.error = error_text(summary(error))
 
 
 class Sending(Span):

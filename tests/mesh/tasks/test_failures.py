@@ -26,7 +26,8 @@ from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
 from mesh import Fatal, NodeId, RequestTimeout, TaskFailed, Uncertain
-from mesh.tasks.failures import FAILURE_BYTES_MAX, TEXT_CHARS_MAX, Failure, chain, describe, leaves, rebuild
+from mesh.base.error_texts import leaves
+from mesh.tasks.failures import FAILURE_BYTES_MAX, TEXT_CHARS_MAX, Failure, chain, describe, rebuild
 
 
 class Declined(Fatal):

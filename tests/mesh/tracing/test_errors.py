@@ -8,7 +8,7 @@ from typing import Any, Literal
 import pydantic
 import pytest
 
-from gossamer import Agent, BodyInvalid
+from gossamer import Agent, BodyInvalid, HandlerFailed
 from gossamer.sim import World
 from mesh.messaging.content.spans import error_text
 from mesh.tracing.extension import TracingExtension
@@ -65,3 +65,23 @@ def test_a_handler_has_failed_if_its_caller_waited_to_the_end(
 
 def test_the_path_to_a_refused_value_ends_before_a_key() -> None:
     assert error_text("Expected `int`, got `str` - at `$.limits['hunter2'].most`").endswith("`$.limits")
+
+
+class Unprintable(Exception):
+    def __str__(self) -> str:
+        raise TypeError
+
+
+@pytest.mark.parametrize(
+    ("error", "text"), [(Unprintable(), "Unprintable"), (ExceptionGroup("all", [KeyError("the cause")]), "the cause")]
+)
+def test_the_caller_and_the_spans_get_the_text_of_any_error(world: World, error: Exception, text: str) -> None:
+    def failing(agent: Agent) -> None:
+        @agent.capability("fail")
+        async def fail() -> None:
+            raise error
+
+    (node,) = (each.node for each in start(world, 1, failing))
+    with pytest.raises(HandlerFailed, match=text):
+        world.run(node.call("fail"))
+    assert text in errors(node)["handle"] and text in errors(node)["call"]

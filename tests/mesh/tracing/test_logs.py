@@ -85,6 +85,11 @@ async def test_tasks_that_print_in_turns_keep_their_own_lines() -> None:
     assert messages == ["ann 1", "bob 2", "cy without an end", "last"]
 
 
+def test_a_record_from_another_process_keeps_its_traceback_and_its_stack() -> None:
+    record = logging.makeLogRecord({"levelname": "ERROR", "name": "a", "exc_text": "Traceback", "stack_info": "Stack"})
+    assert checked(EcsFormatter().format(record))["error.stack_trace"] == "Traceback\nStack"
+
+
 def test_printed_text_becomes_objects() -> None:
     file, formatter = io.StringIO(), EcsFormatter()
     stream = JsonStream(file, "stdout", logging.INFO, formatter)
@@ -165,6 +170,7 @@ logging.getLogger("early").addHandler(logging.StreamHandler())
 logging.getLogger("library").addHandler(logging.NullHandler())
 with click.Context(click.Command("run")):
     show_logs("warning", sys.argv[1])
+    sys.stdout = type('Tee', (), {'write': len, 'flush': int})()
     EventLines(json=False)
     for name in ("early", "library"):
         logging.getLogger(name).error(f"<{name}>")

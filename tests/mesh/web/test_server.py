@@ -161,6 +161,7 @@ async def test_bad_input_gets_its_cause(tmp_path: Path) -> None:
             ("[]", "application/json", 400, "JSON object"),
             ('{"limit": {"$json": "x"}}', "application/json", 400, "not valid JSON"),
             ('{"state": "cancelled"}', "application/json", 422, "failed, canceled, rejected"),
+            ('{"limit": {"$json": "1e999"}}', "application/json", 400, "too large"),
             ('{"limit": 0}', "application/json", 422, "limit"),
             ('{"limit": 100000000000000000000}', "application/json", 422, "64 bits"),
             ('{"name": "\\ud800"}', "application/json", 422, "cannot be sent"),
@@ -168,6 +169,7 @@ async def test_bad_input_gets_its_cause(tmp_path: Path) -> None:
             async with page.http.post(page.url + "api/task-list", data=body, headers={"Content-Type": kind}) as answer:
                 assert answer.status == status and words in await answer.text(), body[:40]
                 assert "default-src 'none'" in answer.headers["Content-Security-Policy"]
+        assert (await page.get("", headers={"Cookie": "other=" + "x" * 20_000}))[0] == 200
         large = aiohttp.BytesPayload(b" " * (REQUEST_BYTES_MAX + 1), content_type="application/json")
         async with page.http.post(page.url + "api/status", data=large) as answer:
             assert answer.status == 413
