@@ -48,7 +48,7 @@ CORES = (
     *(f"mesh/state/replica/{each}.py" for each in ("forks", "backup", "own_log", "retirement", "rejected_writes")),
     *(f"mesh/state/replica/{each}.py" for each in ("base", "folding", "bridge", "spooled_logs")),
     *(f"mesh/state/replica/{each}.py" for each in ("new_document", "joining", "rebuilding")),
-    "mesh/core/diagnosis.py", "mesh/cli/values.py", "mesh/base/escaping.py",
+    "mesh/core/diagnosis.py", "mesh/cli/values.py", "mesh/base/escaping.py", "mesh/base/error_texts.py",
 )  # fmt: skip
 
 # Named by a core only as a type of what it is given; a draw from the global generator is caught as a call.
