@@ -234,7 +234,7 @@ async def _run(
     """``starting`` is closed when the node answers commands. ``page`` is the URL of the page, which uses ``own``."""
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(surface)
-    logging.getLogger("gossamer.facts").disabled = True  # ``EventPrinter`` shows them
+    logging.getLogger("gossamer.facts").setLevel(logging.CRITICAL)  # ``EventPrinter`` shows them
     over = asyncio.Event()
     handle_signals(over.set)
     if options.open:
@@ -275,7 +275,7 @@ async def _run(
             lines.say(f"{kind.upper()} clients: {url}")
         if page:
             lines.say(f"page: {page}")
-        if sys.stdout.isatty():
+        if lines.stdout.isatty():
             lines.say(HINT)
         if options.secret_file is None and not options.open and options.listen is None:
             complain(REACH_OTHERS)
@@ -287,7 +287,7 @@ async def _run(
         if printing.done():
             printing.result()  # raises its error, if it failed
             await over.wait()
-        over_ctrl_c = "\r" if sys.stdout.isatty() else ""
+        over_ctrl_c = "\r" if lines.stdout.isatty() else ""
         lines.say(f"{over_ctrl_c}stopping; its state stays in {escape(str(data))}")
     finally:
         own.on_stopping()

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeAlias, TypeVar
 
-from mesh.base.errors import Closed
+from mesh.base.errors import Closed, RequestTimeout
 from mesh.base.messages import Note
 from mesh.core.config import NodeConfig
 from mesh.core.handles import OWN_SPACES
@@ -208,6 +209,15 @@ class Context:
     def request(self, to: NodeId, name: str, body: Any = None, *, timeout: float | None) -> Coroutine[Any, Any, Any]:
         """Ask what ``serve`` has registered on a member. Raises what ``node.request`` raises."""
         return self.node.request(to, _own(name, OWN), body, timeout=timeout)
+
+    async def query(self, to: NodeId, name: str, body: Any = None, *, timeout: float) -> Any:
+        """A ``request`` that changes nothing. A loss among relays is not reported, so without a link to the member it
+        is sent once more after a third of ``timeout``."""
+        began = self.clock()
+        if not self.is_linked(to):
+            with suppress(RequestTimeout):
+                return await self.request(to, name, body, timeout=timeout / 3)
+        return await self.request(to, name, body, timeout=timeout - min(self.clock() - began, timeout / 3))
 
     def listen(self, name: str, callback: Callable[[NodeId, bytes], object]) -> None:
         """Pass the sender and the body of each ``send`` to ``callback``. It runs inside a step of the node."""

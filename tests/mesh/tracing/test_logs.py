@@ -85,6 +85,11 @@ async def test_tasks_that_print_in_turns_keep_their_own_lines() -> None:
     assert messages == ["ann 1", "bob 2", "cy without an end", "last"]
 
 
+def test_a_record_from_another_process_keeps_its_traceback_and_its_stack() -> None:
+    record = logging.makeLogRecord({"levelname": "ERROR", "name": "a", "exc_text": "Traceback", "stack_info": "Stack"})
+    assert checked(EcsFormatter().format(record))["error.stack_trace"] == "Traceback\nStack"
+
+
 def test_printed_text_becomes_objects() -> None:
     file, formatter = io.StringIO(), EcsFormatter()
     stream = JsonStream(file, "stdout", logging.INFO, formatter)
@@ -157,7 +162,7 @@ def test_a_failed_step_and_its_task_have_the_fields_of_the_error(
 
 
 PROCESS = """
-import logging, os, sys, threading, click
+import logging.handlers, os, queue, sys, threading, click
 from mesh.cli.logs import show_logs
 from mesh.cli.output import EventLines
 
@@ -165,9 +170,14 @@ logging.getLogger("early").addHandler(logging.StreamHandler())
 logging.getLogger("library").addHandler(logging.NullHandler())
 with click.Context(click.Command("run")):
     show_logs("warning", sys.argv[1])
+    sys.stdout = type('Tee', (), {'write': len, 'flush': int})()
     EventLines(json=False)
     for name in ("early", "library"):
         logging.getLogger(name).error(f"<{name}>")
+    behind = logging.handlers.QueueListener(queue.Queue(), logging.StreamHandler())
+    logging.root.addHandler(ahead := logging.handlers.QueueHandler(behind.queue))
+    logging.error("<queued>")
+    behind.start(), behind.stop(), logging.root.removeHandler(ahead)
     logging.basicConfig(level="INFO")
     logging.info("<configured>")
     if not os.fork():
@@ -188,10 +198,11 @@ def test_each_line_of_a_process_appears_once(format: str) -> None:
     patient = "import mesh.cli.output_thread as it; it.WAIT_S = 3600.0"
     command = [sys.executable, "-W", "ignore", "-c", patient + PROCESS, format]
     lines = subprocess.run(command, capture_output=True, text=True, check=True).stderr.splitlines()
-    marks = ["<early>", "<library>", "<configured>", "<child>", "<thread>", "<last>"]
+    marks = ["<early>", "<library>", "<queued>", "<configured>", "<child>", "<thread>", "<last>"]
     assert [mark for line in lines for mark in marks if mark in line] == marks
     if format == "json":
         assert [checked(each)["log.level"] for each in lines] == [
+            "error",
             "error",
             "error",
             "info",
