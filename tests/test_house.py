@@ -58,6 +58,7 @@ CORE_NEVER = frozenset(
 
 # The world beside ``Env``: clocks, randomness, threads. Only its two implementations hold the door.
 DOORS = (
+    "mesh/cli/guard.py", "mesh/cli/held_command.py",  # they supervise real processes, and never run in a world
     "transport/system/__init__.py", "transport/threads.py", "transport/host_names.py", "sim/*",
     "transport/switch_interval.py", "mesh/agents/threads.py",
     "mesh/core/reserved_loop.py",  # for threads of the program, which the simulator does not have

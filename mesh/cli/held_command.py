@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from mesh.consensus.recipes.lock import Lock
 
 LOST = 75  # the exit code; EX_TEMPFAIL of sysexits.h
-NOTICE = 0.2  # of the time to live: so long before the lease is given up, the command gets SIGTERM
+NOTICE = 0.2  # of the time to live: between the SIGTERM for the command and the end of the lease
 REPORTS = 20  # of the deadline to the guard, in one time to live
 PASSED_ON = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2)
 SI_KERNEL = 0x80  # Linux: no process has sent the signal
@@ -67,9 +67,9 @@ class HeldCommand:
             self._interrupted_by = number
             self._waiting.cancel()
         elif not (is_typed and number in (signal.SIGINT, signal.SIGQUIT)):  # a terminal sends these to the command too
-            self._tell(f"signal {number:d}")
+            self._send(f"signal {number:d}")
 
-    def _tell(self, line: str) -> None:
+    def _send(self, line: str) -> None:
         with suppress(OSError):  # it has ended, or is frozen
             self._socket.send(f"{line}\n".encode())
 
@@ -80,8 +80,8 @@ class HeldCommand:
 
         async def report() -> None:
             while not await lease.lost.wait(self._ttl_s / REPORTS):
-                self._tell(f"until {deadline()}")
-            self._tell(f"until {deadline()}")
+                self._send(f"until {deadline()}")
+            self._send(f"until {deadline()}")
 
         self._socket, theirs = socket.socketpair()
         with self._socket:
@@ -98,20 +98,22 @@ class HeldCommand:
                 code = os.waitstatus_to_exitcode((await asyncio.to_thread(os.waitpid, pid, 0))[1])
             finally:
                 reporting.cancel()
-            said = b""
+            reports = b""
             with suppress(OSError):
-                said = self._socket.recv(1 << 16)
+                reports = self._socket.recv(1 << 16)
         if code < 0:  # the guard was killed, and this process has adopted what it guarded
             guard.kill_descendants()
             return 128 - code
-        return self._conclude(code, dict(line.partition(" ")[::2] for line in said.decode().splitlines()))
+        return self._conclude(code, dict(line.partition(" ")[::2] for line in reports.decode().splitlines()))
 
-    def _conclude(self, code: int, said: dict[str, str]) -> int:
-        if "failed" in said:
-            complain(f"{self._words[0]}: {said['failed']}", "give a program; for a line of the shell use sh -c '…'")
-        if "left" in said:
-            complain(f"the processes {said['left']} could not be ended, and no longer hold {self._name!r}", "end them")
-        if "late" in said:
+    def _conclude(self, code: int, reports: dict[str, str]) -> int:
+        if "failed" in reports:
+            complain(f"{self._words[0]}: {reports['failed']}", "give a program; for a line of the shell use sh -c '…'")
+        if "left" in reports:
+            complain(
+                f"the processes {reports['left']} could not be ended, and no longer hold {self._name!r}", "end them"
+            )
+        if "late" in reports:
             complain(
                 f"the lease on {self._name!r} was lost or could not be renewed, so the command was ended",
                 "gossamer doctor shows whether the voters answer; a longer --ttl outlasts longer faults",

@@ -49,7 +49,7 @@ def _ask(what: str, data: Path | None, mesh: str | None, as_json: bool, **fields
 @click.argument("names", nargs=-1, required=True, metavar="NAME...")
 @click.option("--force", is_flag=True, help="All voters are lost for good: begin again, without their keys.")
 def found(names: tuple[str, ...], **options: Any) -> None:
-    """Make these running members the voters. Do this once for a mesh.
+    """Make these running members the voters, once for a mesh.
 
     Three voters continue without one of them, and five without two. Each needs a data directory.
     """
@@ -98,7 +98,7 @@ def choose(**options: Any) -> None:
 @_change
 @click.option("--yes", is_flag=True, help="Do not ask.")
 def recover(yes: bool, **options: Any) -> None:
-    """Continue with the remaining voters, after a majority is lost for good.
+    """Continue after a majority of the voters is lost for good.
 
     Writes that only the lost voters had are lost. Make sure that these voters are stopped, and stay so.
     """
