@@ -84,7 +84,7 @@ def delete(key: str, if_version: int | None, as_json: bool, **where: Any) -> Non
 @click.argument("prefix", default="")
 @_stale_option
 def list_keys(prefix: str, stale: bool, as_json: bool, **where: Any) -> None:
-    """List the keys that begin with PREFIX, with their versions and values."""
+    """List the keys that begin with PREFIX, and their values."""
     with _keys(**where) as keys:
         found = keys.list(prefix, stale=stale)
     rows = [{"key": key, "value": value, "version": found.versions[key]} for key, value in found.items()]
@@ -95,7 +95,7 @@ def list_keys(prefix: str, stale: bool, as_json: bool, **where: Any) -> None:
 @click.argument("prefix", default="")
 @click.option("--after", type=click.IntRange(0, (1 << 63) - 1), default=None, help="Begin after this version.")
 def watch(prefix: str, after: int | None, as_json: bool, **where: Any) -> None:
-    """Print each change of the keys that begin with PREFIX, until Ctrl-C."""
+    """Print each change of keys with PREFIX, until Ctrl-C."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # ends like Ctrl-C: exit 0
     out = Output(json=as_json)
     with suppress(KeyboardInterrupt), _keys(**where) as keys:

@@ -81,7 +81,10 @@ def remove(**options: Any) -> None:
 @click.argument("old")
 @click.argument("new")
 def replace(**options: Any) -> None:
-    """Replace the voter OLD by the member NEW. Give one name twice for a voter that has lost its data."""
+    """Replace the voter OLD by the member NEW.
+
+    Give one name twice for a voter that has lost its data.
+    """
     _ask("replace", **options)
 
 
