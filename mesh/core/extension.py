@@ -73,6 +73,8 @@ class Peer:
 class Extension:
     """A feature of a node. One object lives as long as the node, and is opened for each of its runs.
 
+    If ``drain`` or ``hand_over`` raises, or runs far beyond its time, the node logs that and goes on with its stop.
+
     Nodes import all their extensions when they start, so an extension imports its heavy parts when they are first used.
 
     ``control``: the modules whose ``ControlRequest`` classes the node answers for commands and clients.
@@ -109,7 +111,8 @@ class Extension:
         """The node will stop: take no new work, and let running work finish within ``grace_s``."""
 
     async def hand_over(self, deadline: float) -> None:
-        """All extensions have drained: give what this node holds to other members, by ``deadline`` of the clock."""
+        """All extensions have drained: give what this node holds to other members, by ``deadline`` of the clock. The
+        other extensions do so at the same time."""
 
     def close(self) -> None:
         """The node ends, also after a start that failed. It cancels what ``Context.spawn`` has started."""
@@ -291,6 +294,11 @@ class Context:
         """Show ``status`` to all members, in ``Peer.status``. A node that is stopping stays so."""
         if self.peers[self.id].status != "stopping":
             self._runtime.feed(Announce(status))
+
+    @property
+    def can_write(self) -> bool:
+        """False from a failed write to this node's disk until a later one succeeds."""
+        return self.peers[self.id].status != "full" and self._runtime.spaces.journal.fault is None
 
     def is_joining(self, settle_s: float) -> bool:
         """Whether ``wait_for_mesh`` would wait, or this node met its first member less than ``settle_s`` ago."""

@@ -18,7 +18,7 @@ from mesh.keepers.batcher import ANSWERED_S
 from mesh.records.client import Client
 from mesh.records.events import MajorityOverridden
 from mesh.records.keeper import Keeper
-from mesh.records.log import extended, next_ballot
+from mesh.records.log import extended, next_ballot, provisional_term
 from mesh.records.members import REPLACE_S
 from mesh.records.reconciler import Reconciler
 from mesh.records.retention import Retention
@@ -32,6 +32,7 @@ TICK_S = 2.0
 WAKE_EVERY = 5  # ticks: how often readers look although they were not woken
 SETTLE_S = 0.02  # changes of members often come together
 AGAIN_S = 0.1  # between looks while a member hands over
+AGAIN_EACH_S = 0.001  # and this for each open record, so that the looks take about 1 % of the time
 JOBS_MAX = 128  # records that are worked on at once
 HINTS_MAX = 100_000  # records that wait for that; past it others ask again
 LEARNING_S = 5.0  # a copy that does not name this node yet is kept for this long after the last request
@@ -63,7 +64,7 @@ class Repair:
         self.on_tick: Callable[[], object] = lambda: None
         self._unwatch = context.on_members(self._has_other_members.set)
         self._background: list[Any] = []
-        keeper.on_behind = self.compare
+        keeper.on_behind, keeper.on_wanted = self.compare, self._learn
 
     def close(self) -> None:
         """The node stops. Its store is closed from now on, so nothing that reads it may take another step."""
@@ -95,9 +96,15 @@ class Repair:
         if len(self._queue) >= HINTS_MAX + len(self._store.open):
             return
         if is_new:
-            self._learning[key] = self._context.clock() + LEARNING_S
+            is_fetching = key in self._learning and key in self._running
+            self._learn(key)
+            if is_fetching:  # the asker repeats its question until the copy is here
+                return
         self._queue[key] = (*dict.fromkeys((*members, *(self._queue.get(key) or ()))),)
         self._start_workers()
+
+    def _learn(self, key: str) -> None:
+        self._learning[key] = self._context.clock() + LEARNING_S
 
     # -- time and members --------------------------------------------------------------------------------------------
 
@@ -113,8 +120,9 @@ class Repair:
         try:
             while True:
                 is_busy = self._store.open and any(map(self._members.is_stopping, self._incarnations))
+                again_s = min(TICK_S / 2, AGAIN_S + len(self._store.open) * AGAIN_EACH_S)
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(AGAIN_S if is_busy else self._ticked + TICK_S - self._context.clock()):
+                    async with asyncio.timeout(again_s if is_busy else self._ticked + TICK_S - self._context.clock()):
                         await self._has_other_members.wait()
                     await asyncio.sleep(SETTLE_S)
                 if self._context.clock() - self._ticked >= TICK_S - SETTLE_S:
@@ -171,12 +179,15 @@ class Repair:
         """Queue the records whose keepers this node should change."""
         verdicts: dict[tuple[object, ...], bool] = {}  # whether keepers change does not depend on the id
         for key, row in self._store.open.items():
+            if key in self._running or key in self._queue:
+                continue
             config = row.header.config
-            which = config.keepers, config.joining, row.header.committed < config.seq
+            is_contested = bool(config.joining) and row.header.promised > row.header.term[0]
+            which = config.keepers, config.joining, row.header.committed < config.seq, is_contested
             if (is_wanted := verdicts.get(which)) is None:
                 is_wanted = verdicts[which] = self._is_mine(config) and self._should_change(row.header)
-            if is_wanted and key not in self._running:
-                self._queue.setdefault(key, None)
+            if is_wanted:
+                self._queue[key] = None
         self._start_workers()
 
     def _is_mine(self, config: Config) -> bool:
@@ -186,7 +197,7 @@ class Repair:
         """Whether the keepers of a record should change, and can."""
         config = header.config
         if self._members.missing(config):
-            return self._without_majority(config) is not None
+            return self._without_majority(config) is not None or self._is_left_growing(header)
         if config.joining or header.committed < config.seq:
             return True
         return self._members.target(header.id, config.keepers) != config.keepers
@@ -204,6 +215,19 @@ class Repair:
             return (members.me,)
         rest = tuple(each for each in config.members if not members.is_retired(each))
         return rest if rest != config.members and rest and not members.missing(Config(rest)) else None
+
+    def _is_left_growing(self, header: Header) -> bool:
+        """Whether two keepers were adding a third, and the other one's process ended. This one may end the change.
+
+        Every majority of the three has one of the two, and both have all that was committed before the change. No
+        other change can be committed instead, since this keeper has promised no later ballot. So the second line of the
+        change may follow without the other keeper. It is provisional: if the other has written further, that wins.
+        """
+        config, me = header.config, self._members.me
+        if len(config.keepers) != 2 or len(config.joining) != 3 or not {me} < {*config.keepers} < {*config.joining}:
+            return False
+        (other,) = [self._members.peer(each) for each in config.keepers if each != me]
+        return other is not None and other.has_ended and header.promised <= header.term[0]
 
     # -- one record --------------------------------------------------------------------------------------------------
 
@@ -236,7 +260,9 @@ class Repair:
             return is_done
         if key in self._keeper.doubted or not self._should_change(row.header):
             return is_done
-        if self._members.missing(row.header.config):
+        if self._is_left_growing(row.header):
+            await self._finish_growing(key)
+        elif self._members.missing(row.header.config):
             await self._override(key)
         else:
             await self._change_keepers(row.header)
@@ -261,6 +287,16 @@ class Repair:
             writer.commit()
         else:
             await writer.change_keepers(target)
+
+    async def _finish_growing(self, key: str) -> None:
+        async with self._keeper.turn():
+            row = self._store.open.get(key)
+            if row is None or key in self._keeper.unverified or not self._is_left_growing(row.header):
+                return
+            term = provisional_term(row.header, next_ballot([row.header], 0))
+            line = Line(term, Kind.CONFIG, encode(Config(row.header.config.joining)))
+            self._store.put(row, extended(row.header, [line], b""), [line])
+        self.compare(key)
 
     async def _override(self, key: str) -> None:
         """Change the keepers without a majority, by a write to this copy alone."""

@@ -11,7 +11,7 @@ from typing import Any, TypeVar, get_args, get_origin
 
 import msgspec
 
-from mesh.messaging.content.received import Message, Request
+from mesh.messaging.content.received import Encoded, Message, Request
 from mesh.transport.codec import CONTAINERS_MAX, DEPTH_MAX, decode_value, encode_value
 from mesh.transport.errors import ValueRefused
 
@@ -25,6 +25,8 @@ class BodyRefused(Exception):
 def encode_body(body: Any) -> bytes:
     """The bytes of ``body``: a MessagePack value, in which dataclasses and msgspec structs go as dicts of their fields.
     Raises ``ValueRefused``."""
+    if type(body) is Encoded:
+        return body.raw
     try:
         return encode_value(body)
     except ValueRefused:
