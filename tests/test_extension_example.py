@@ -55,14 +55,20 @@ def test_it_serves_stores_and_reports_over_a_restart(greeting_node) -> None:
 
 
 @pytest.mark.parametrize("phase", ["drain", "hand_over"])
-@pytest.mark.parametrize("trouble", ["failed", "was cancelled"])
-def test_an_extension_that_fails_or_hangs_in_a_stop_holds_up_no_other(phase: str, trouble: str) -> None:
+@pytest.mark.parametrize("trouble", [TimeoutError, asyncio.CancelledError, None])
+def test_an_extension_that_fails_or_hangs_in_a_stop_holds_up_no_other(phase: str, trouble, caplog) -> None:
     handed_over = []
 
     async def misbehave(self, _):
-        if trouble == "failed":
-            raise TimeoutError
-        await asyncio.Event().wait()
+        if trouble is not None:
+            raise trouble
+        try:
+            await asyncio.Event().wait()
+        except asyncio.CancelledError:
+            await asyncio.sleep(1000.0)
+
+    def close(self):
+        raise KeyError
 
     class Good(Extension):
         async def hand_over(self, deadline):
@@ -71,11 +77,12 @@ def test_an_extension_that_fails_or_hangs_in_a_stop_holds_up_no_other(phase: str
 
     with World(seed=1) as world:
         (one,) = world.spawn(1)
-        Good.of(one.node), type("Bad", (Extension,), {phase: misbehave}).of(one.node)
+        Good.of(one.node), type("Bad", (Extension,), {phase: misbehave, "close": close}).of(one.node)
         stop = one.begin_stop()
         world.run_until(stop.done, within=90.0)
         assert handed_over and stop.exception() is None
-        assert f"Bad.misbehave {trouble}" in str(world.logged)
+        assert f"Bad.misbehave {'failed' if trouble else 'was cancelled'}" in caplog.text
+        assert "Bad.close failed" in caplog.text
 
 
 async def test_its_command_reaches_it_and_its_metric_is_shown(greeting_node, tmp_path: Path) -> None:

@@ -74,7 +74,7 @@ class Peer:
 class Extension:
     """A feature of a node. One object lives as long as the node, and is opened for each of its runs.
 
-    If ``drain`` or ``hand_over`` raises, or runs far beyond its time, the node logs that and goes on with its stop.
+    If ``drain``, ``hand_over`` or ``close`` raises or runs far beyond its time, the node logs that and goes on.
 
     Nodes import all their extensions when they start, so an extension imports its heavy parts when they are first used.
 

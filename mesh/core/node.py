@@ -6,14 +6,14 @@ import asyncio
 import contextlib
 import errno
 import logging
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from datetime import timedelta
 from functools import partial
 from itertools import islice
 from os import PathLike
 from pathlib import Path
 from types import TracebackType
-from typing import ClassVar, Self, TypeVar, cast
+from typing import Any, ClassVar, Self, TypeVar, cast
 
 from mesh.base.durations import to_seconds
 from mesh.base.errors import AnotherLoop, Closed
@@ -223,7 +223,7 @@ class CoreNode(SharedState, Messenger, Membership):
     def _end(self, runtime: Runtime) -> None:
         """Close the extensions. From here on calls raise ``Closed``, and readers end."""
         for each in reversed([*self._extensions.values()]):
-            each.close()
+            _close(each)
         self._remember(runtime)
         self._runtime = self._listener = self._context = None
         self._end_readers()
@@ -283,8 +283,12 @@ class CoreNode(SharedState, Messenger, Membership):
         if (found := self._extensions.get(kind)) is None:
             found = kind()
             if self._context is not None:
-                found.open(self._context)
-                found.start()
+                try:
+                    found.open(self._context)
+                    found.start()
+                except BaseException:
+                    _close(found)
+                    raise
             self._extensions[kind] = found
         return cast(E, found)
 
@@ -424,13 +428,23 @@ def system_env(*, tune_interpreter: bool = False) -> Env:
 
 
 async def _contained(
-    extension: Extension, phase: Callable[[float], Awaitable[None]], argument: float, *, within_s: float
+    extension: Extension, phase: Callable[[float], Coroutine[Any, Any, None]], argument: float, *, within_s: float
 ) -> None:
     """Run one phase of a stop. An extension that fails or hangs in it is logged, and does not hold up the others."""
-    limit = asyncio.timeout(within_s)
+    name, task = f"{type(extension).__name__}.{phase.__name__}", asyncio.ensure_future(phase(argument))
     try:
-        async with limit:
-            await phase(argument)
+        await asyncio.wait([task], timeout=within_s)
+    finally:
+        is_late = task.cancel()  # it is not awaited again, since it may ignore this
+    if is_late:
+        log.error("%s was cancelled after %g s; the node stops all the same", name, within_s)
+    elif task.cancelled() or task.exception() is not None:
+        error = None if task.cancelled() else task.exception()
+        log.error("%s failed; the node stops all the same", name, exc_info=error)
+
+
+def _close(extension: Extension) -> None:
+    try:
+        extension.close()
     except Exception:
-        outcome = f"was cancelled after {within_s:g} s" if limit.expired() else "failed"
-        log.exception("%s.%s %s; the node stops all the same", type(extension).__name__, phase.__name__, outcome)
+        log.exception("%s.close failed; the node stops all the same", type(extension).__name__)
