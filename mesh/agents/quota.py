@@ -26,7 +26,7 @@ from mesh.agents.quota_reclaim import Reclaimer
 from mesh.agents.quota_service import LEDGERS, SHARE, SPACE, keys_in, node_of, period_of
 from mesh.agents.usage import Usage
 from mesh.agents.waiting import without_slot
-from mesh.base.errors import MeshError
+from mesh.base.errors import Closed, MeshError
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.state.space import Space
@@ -132,6 +132,8 @@ class Quota:
                 if (left := deadline - self._context.clock()) <= 0:
                     raise
             await without_slot(asyncio.sleep(min(pause, max(left, AGAIN_S))))
+            if self._quotas.is_closed:
+                raise Closed("the wait for a quota", "the node stopped")
             pause = min(2 * pause, AGAIN_MAX_S)
 
     async def _need(self, units: int) -> None:
@@ -248,6 +250,7 @@ class Quotas:
         self.space: Space = node.space(SPACE)
         self._quotas: dict[str, Quota] = {}
         self.hand_over = HandOver(node, context, lambda: [self.by_key(key) for key in keys_in(self.space)])
+        self.is_closed = False
         self._following = context.spawn(self._follow(), "quotas")
 
     def quota(self, name: str, per: float | None) -> Quota:
@@ -278,4 +281,5 @@ class Quotas:
 
     def close(self) -> None:
         """Stop watching the ledgers."""
+        self.is_closed = True
         self._following.cancel()

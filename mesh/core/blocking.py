@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
-from collections.abc import Awaitable, Callable, Iterator
+import logging
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from concurrent.futures import CancelledError
 from contextlib import ExitStack, suppress
 from enum import Enum
 from functools import cache, cached_property, partial, wraps
@@ -27,6 +29,8 @@ from mesh.transport.system import LoopThread
 
 _VALUES = (Struct, Enum, BaseException, Event, str, bytes, tuple, list, dict)
 _ASYNC_PROTOCOLS = ("__aiter__", "__aenter__")
+
+log = logging.getLogger("gossamer")
 
 
 def begin(node: Any) -> Any:
@@ -115,12 +119,18 @@ class Blocking:
         """Call ``function`` on the node's thread, and wait for its result."""
         call = partial(function, *map(self._unwrap, args), **{name: self._unwrap(it) for name, it in kwargs.items()})
         if self._thread.is_here():
-            return call()
+            result = call()
+            return _awaited_in_handler(result, _Unawaited(result)) if inspect.iscoroutine(result) else result
         if self._thread.has_ended:
             raise Closed("this object of a node")
         if is_reserved(self._thread):
             return self._wrap(run_reserved(self._thread, partial(_call_without_waiting, call)))
-        return self._wrap(self._thread.run(partial(_call_and_wait, call)))
+        try:
+            return self._wrap(self._thread.run(partial(_call_and_wait, call)))
+        except CancelledError:
+            if not self._thread.is_closing:
+                raise
+            raise Closed("this call", "the node stopped") from None
 
     def _wrap(self, result: Any) -> Any:
         """``result`` in a form that other threads may use."""
@@ -194,6 +204,26 @@ def _is_pending(result: Any) -> bool:
 
 async def _awaited(result: Awaitable[Any]) -> Any:
     return await result
+
+
+class _Unawaited:
+    """Logs a call that a handler has dropped. A plain function cannot wait on the node's thread, but it may return the
+    call or start a task with it, so the mistake shows only when the call is collected."""
+
+    def __init__(self, call: Coroutine[Any, Any, Any]) -> None:
+        self._call = call
+
+    def __del__(self) -> None:
+        if inspect.getcoroutinestate(self._call) == inspect.CORO_CREATED:
+            self._call.close()
+            log.error(
+                "%s() was not carried out: handlers run on the node's thread, so write `async def` and await it",
+                self._call.__name__,  # type: ignore[attr-defined]
+            )
+
+
+async def _awaited_in_handler(call: Coroutine[Any, Any, Any], _: _Unawaited) -> Any:
+    return await call
 
 
 async def _call_and_wait(call: Callable[[], Any]) -> Any:

@@ -136,6 +136,16 @@ def test_an_iterator_inside_a_call_and_a_copy_are_refused_with_a_remedy() -> Non
             copy.copy(node.map("m"))
 
 
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_a_call_that_a_plain_handler_drops_is_logged_and_one_that_it_returns_is_made(caplog) -> None:
+    with Node("a", listen="127.0.0.1:0", discovery=False) as node:
+        node.on("echo")(lambda request: request.body)
+        node.on("returns")(lambda _: node.request("a", "echo", 7))
+        node.on("drops")(lambda _: [node.request("a", "echo", 7), 0][1])
+        assert node.request("a", "returns") == 7 and "not carried out" not in caplog.text
+        assert node.request("a", "drops") == 0 and "request() was not carried out" in caplog.text
+
+
 def test_a_block_may_end_after_the_node() -> None:
     with ExitStack() as later:
         with quiet("ann") as node:

@@ -77,6 +77,8 @@ class LoopThread:
     """An event loop in a thread of its own, for callers that have none. ``farewell`` is called when the program ends
     while it still runs: early enough, other than ``atexit``, for threads to do their work."""
 
+    is_closing = False
+
     def __init__(self) -> None:
         self.farewell: Callable[[], None] | None = None
         self._begun: set[asyncio.Task[Any]] = set()  # asyncio itself holds tasks weakly
@@ -121,6 +123,7 @@ class LoopThread:
 
     def close(self) -> None:
         """End whatever still runs there, then the thread. Who waits for it gets ``CancelledError``."""
+        self.is_closing = True
 
         async def end() -> None:
             rest = asyncio.all_tasks() - {asyncio.current_task()}

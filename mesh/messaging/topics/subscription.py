@@ -151,7 +151,10 @@ class Subscription:
 
     def __aiter__(self) -> Subscription:
         if not self._was_open:
-            raise RuntimeError("this subscription is not open: read it inside `async with … as messages:`")
+            raise RuntimeError(
+                "this subscription is not open: read a subscription or group inside `async with … as messages:`, or "
+                "`with` without asyncio"
+            )
         return self
 
     async def __anext__(self) -> TopicMessage:
