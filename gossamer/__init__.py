@@ -80,6 +80,7 @@ __all__ = [
     "Lease",
     "LeaseExpired",
     "LeaseLost",
+    "LeaseNotReleased",
     "LinkLost",
     "LinkOpened",
     "List",
@@ -291,7 +292,7 @@ if TYPE_CHECKING:
         OutcomeUnknown,
         VersionMismatch,
     )
-    from mesh.consensus.base.events import LeaseExpired
+    from mesh.consensus.base.events import LeaseExpired, LeaseNotReleased
     from mesh.consensus.group.events import VoterFailed, VotersChanged, VotersConflict, VotersLeaderChanged
     from mesh.consensus.group.status import Voter, VoterGroup
     from mesh.consensus.group.voters import Voters
@@ -428,6 +429,7 @@ else:
         "OutcomeUnknown": "mesh.consensus.base.errors.OutcomeUnknown",
         "VersionMismatch": "mesh.consensus.base.errors.VersionMismatch",
         "LeaseExpired": "mesh.consensus.base.events.LeaseExpired",
+        "LeaseNotReleased": "mesh.consensus.base.events.LeaseNotReleased",
         "VoterFailed": "mesh.consensus.group.events.VoterFailed",
         "VotersChanged": "mesh.consensus.group.events.VotersChanged",
         "VotersConflict": "mesh.consensus.group.events.VotersConflict",

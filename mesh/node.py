@@ -241,12 +241,7 @@ class Node(CoreNode, Work):
 
         Raises ``ConsensusRefused`` if this node uses an etcd cluster.
         """
-        door = self._use(ConsensusExtension, "node.voters")
-        if door.url is not None:
-            from mesh.consensus.base.errors import ConsensusRefused
-
-            raise ConsensusRefused("this node uses an etcd cluster, and no voters. Manage its members with `etcdctl`")
-        return door.group.voters
+        return self._use(ConsensusExtension, "node.voters").voters
 
     def _consensus(self, method: str) -> Callable[[], Service]:
         from mesh.consensus.coordination import CoordinationExtension

@@ -32,10 +32,14 @@ def _holding(kind: str, ttl_s: float, first: str) -> click.Command:
         "--ttl", type=Seconds(), default=ttl_s, show_default=True,
         help="How long the others wait for a holder that has crashed or is cut off.",
     )  # fmt: skip
+    @click.option(
+        "--break", "token", type=int, default=None, metavar="TOKEN",
+        help="Take NAME from the holder with this token, which must have stopped.",
+    )  # fmt: skip
     @node_options
     def hold(
         name: str, words: tuple[str, ...], no_wait: bool, timeout: float | None, conflict_exit_code: int, ttl: float,
-        data: Path | None, mesh: str | None, as_json: bool,
+        token: int | None, data: Path | None, mesh: str | None, as_json: bool,
     ) -> int:  # fmt: skip
         import asyncio
         from functools import partial
@@ -46,9 +50,14 @@ def _holding(kind: str, ttl_s: float, first: str) -> click.Command:
 
         if no_wait and timeout is not None:
             raise click.UsageError("--no-wait and --timeout cannot be combined")
+        if words and token is not None:
+            raise click.UsageError("--break and COMMAND cannot be combined")
         with own_client(data, mesh) as client:
             if not words:
                 with client as blocking:
+                    if token is not None and not getattr(blocking, kind)(name).evict(token):
+                        complain(f"no caller of {name!r} has the token {token}. `gossamer {kind} NAME` lists them")
+                        return 1
                     queue = getattr(blocking, kind)(name).queue()
                 rows = [
                     {"name": each.name, "token": each.token, "state": "waits" if at else "holds"}

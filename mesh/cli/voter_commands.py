@@ -99,6 +99,7 @@ def choose(**options: Any) -> None:
 
 
 @_change
+@click.option("--force", is_flag=True, help="Also if a majority answers: it has voters from a backup.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 def recover(yes: bool, **options: Any) -> None:
     """Continue after a majority of the voters is lost for good.

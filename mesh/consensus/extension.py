@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from mesh.base.errors import MeshError
 from mesh.consensus.base.names import NOTES, REQUESTS, SPACE, TABLE
 from mesh.core.extension import Context, Extension
 from mesh.core.metrics import EMPTY, Fill, Labels
@@ -15,6 +16,7 @@ if TYPE_CHECKING:
     from mesh.consensus.group.group import Group
     from mesh.consensus.group.machine import StateMachine
     from mesh.consensus.group.replica import Replica
+    from mesh.consensus.group.voters import Voters
 
 GAUGES: dict[str, tuple[str, Callable[[Replica], float]]] = {
     "has_leader": ("1 if this voter knows a leader.", lambda each: each.has_leader),
@@ -35,6 +37,7 @@ class ConsensusExtension(Extension):
         self._group: Group | None = None
         self.new_machine: Callable[[], StateMachine] = self._key_value_machine
         self.url: str | None = None
+        self._fault = ""  # the last reported reason why there is no group
 
     def _key_value_machine(self) -> StateMachine:
         from mesh.consensus.embedded.machine import KeyValueMachine
@@ -93,12 +96,33 @@ class ConsensusExtension(Extension):
             self._group = Group(self.context, self.new_machine)
         return self._group
 
+    @property
+    def voters(self) -> Voters:
+        """Raises ``ConsensusRefused`` if this node uses an etcd cluster."""
+        if self.url is not None:
+            from mesh.consensus.base.errors import ConsensusRefused
+
+            raise ConsensusRefused("this node uses an etcd cluster, and no voters. Manage its members with `etcdctl`")
+        return self.group.voters
+
+    def _group_for_message(self) -> Group | None:
+        """None if the node has stopped, or cannot open the space. The sender repeats its message."""
+        try:
+            return None if self._context is None else self.group
+        except MeshError as error:
+            from mesh.consensus.group.events import VoterFailed
+
+            if self._fault != str(error):
+                self._fault = str(error)
+                self.context.emit(VoterFailed(f"cannot open the space {SPACE}", self._fault))
+            return None
+
     def _on_note(self, sender: NodeId, body: bytes) -> None:
-        if self._context is not None:
-            self.group.on_note(sender, body)
+        if (group := self._group_for_message()) is not None:
+            group.on_note(sender, body)
 
     async def _on_request(self, request: Request[bytes]) -> bytes:
-        return b"" if self._context is None else await self.group.on_request(request.body)
+        return b"" if (group := self._group_for_message()) is None else await group.on_request(request.body)
 
     def _of_replica(self, read: Callable[[Replica], float]) -> Callable[[], dict[Labels, float]]:
         return lambda: {(): float(read(self._group.replica))} if self._group and self._group.replica else {}

@@ -23,7 +23,7 @@ class VotersRequest(ControlRequest, frozen=True, kw_only=True):
     timeout: Seconds = 30.0
 
     async def answer(self, node: CoreNode) -> list[dict[str, Any]]:
-        voters = ConsensusExtension.of(node).group.voters
+        voters = ConsensusExtension.of(node).voters
         await self.change(voters)
         return [*map(_row, await voters.list(timeout=min(1.0, self.timeout)))]
 
@@ -73,8 +73,10 @@ class ChooseVoters(VotersRequest, frozen=True, tag="voters.choose"):
 
 
 class RecoverVoters(VotersRequest, frozen=True, tag="voters.recover"):
+    force: bool = False
+
     async def change(self, voters: Voters) -> None:
-        await voters.recover(timeout=self.timeout)
+        await voters.recover(force=self.force, timeout=self.timeout)
 
 
 class VotersStatus(ControlRequest, frozen=True, tag="voters.status"):

@@ -3,6 +3,9 @@
 The node runs on an event loop in a thread of its own. The program holds a proxy, which runs each call on that thread
 and waits for its result. A result that is bound to the loop gets a proxy, too (``is_loop_bound``), so a new feature
 needs no code here. ``blocking_types.pyi`` has the signatures for type checkers.
+
+A class can depart from this in two ways. ``_blocking_NAME(do, …)`` replaces the method ``NAME``, and runs in the
+caller's thread. ``_enter_as`` and ``_exit_as`` replace those of ``async with``, and receive the caller's thread.
 """
 
 from __future__ import annotations
@@ -157,7 +160,8 @@ class Blocking:
             return self._do(getattr, self._live, name)
         found = getattr(self._live, name)
         if inspect.isroutine(found):
-            return wraps(found)(partial(self._do, found))
+            own = None if self._thread.is_here() else getattr(type(self._live), f"_blocking_{name}", None)
+            return wraps(found)(partial(self._do, found) if own is None else partial(own, self._live, self._do))
         return found if self._thread.is_here() else self._wrap(found)
 
     def __dir__(self) -> list[str]:
@@ -247,11 +251,17 @@ def _next(self: Blocking) -> Any:
 
 
 def _enter(self: Blocking) -> Any:
+    if hasattr(type(self._live), "_enter_as"):
+        return self._do(self._live._enter_as, self._thread.caller())
     return self._do(self._live.__aenter__)
 
 
 def _exit(self: Blocking, *error: Any) -> Any:
-    return None if self._thread.has_ended else self._do(self._live.__aexit__, *error)
+    if self._thread.has_ended:
+        return None
+    if hasattr(type(self._live), "_exit_as"):
+        return self._do(self._live._exit_as, self._thread.caller())
+    return self._do(self._live.__aexit__, *error)
 
 
 def _enter_atomic(self: Blocking) -> Any:

@@ -13,13 +13,14 @@ import msgspec
 
 from mesh.base.errors import MeshError
 from mesh.consensus.base.backend import TIMEOUT_S, Backend, Compare, Delete, Entry, Put, Range, Transaction
-from mesh.consensus.base.errors import OutcomeUnknown, no_quorum
+from mesh.consensus.base.errors import OutcomeUnknown, needed_for, no_quorum
 from mesh.core.extension import Context
 from mesh.records.log import is_majority
 from mesh.records.records import Found, Records
 from mesh.records.wire import Config
 
 PREFIX = b"tasks/"
+WHAT = "submitting an exclusive task with a key"
 SETTLED_MS = 600_000  # no submitter still acts on a registration of this age: it tries for less than a minute
 CHECKED = 2  # old registrations for each new one, so that at most about half of them are of forgotten tasks
 OWED_MAX = 1000  # checks that wait; further ones are left out
@@ -53,6 +54,10 @@ class KeyRegistry:
     async def register(self, id: str, found: Found) -> tuple[bytes, ...]:
         """The keepers on which to create ``id``, which the search ``found`` has not found. There are none if the caller
         has to search again. Raises ``NoQuorum``, ``ConsensusFull`` and ``KeepersUnreachable``."""
+        with needed_for(WHAT):
+            return await self._register(id, found)
+
+    async def _register(self, id: str, found: Found) -> tuple[bytes, ...]:
         key, now_ms = PREFIX + id.encode(), await self._now_ms()
         entries = (await self._backend.read(Range.of_key(key), timeout=TIMEOUT_S)).entries
         keepers = self._records.place(id).keepers
@@ -69,7 +74,7 @@ class KeyRegistry:
         try:
             outcome = await self._backend.transact(Transaction((unchanged,), (put,)), timeout=TIMEOUT_S)
         except OutcomeUnknown as unsure:  # about the registration; there is certainly no task
-            raise no_quorum("the key of an exclusive task", unsure.missing, nodes=unsure.nodes) from None
+            raise no_quorum(WHAT, unsure.missing, nodes=unsure.nodes) from None
         if outcome.succeeded and not entries:
             self._sweep_later(key)
         return keepers if outcome.succeeded else ()

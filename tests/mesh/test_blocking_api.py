@@ -173,6 +173,7 @@ CALLS: dict[str, Callable[[Any, Any], Any]] = {
     "Blobs.__aiter__": lambda it, _: list(filled(it, "put", b"a")),
     "LostEvent.wait": lambda it, _: it.wait(0),
     "KeyValues.update": lambda it, _: it.update("a", str),
+    "Lock.evict": lambda it, _: it.evict(1),
     "Voters.found": lambda it, _: it.found("ann"),
     "Voters.add": lambda it, _: it.add("ann"),
     "Voters.remove": lambda it, _: it.remove("ann"),
@@ -204,6 +205,25 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BlockingNode]:
 
         yield node
         node.stop(grace=0)
+
+
+def test_the_function_of_an_update_may_use_the_node(node: BlockingNode) -> None:
+    kv = node.kv(fresh())
+    kv.put("step", 2)
+    assert kv.update("sum", lambda old: old + kv.get("step"), 1) == 3
+
+
+def test_threads_that_share_a_lock_release_their_own_lease(node: BlockingNode) -> None:
+    lock = node.lock(fresh())
+
+    def hold() -> None:
+        with lock:
+            pass
+
+    with lock as lease, ThreadPoolExecutor(1) as other:
+        lease.release()
+        other.submit(hold).result()
+        assert lock.holder() is None
 
 
 def use(result: Any) -> None:

@@ -15,7 +15,8 @@ MeshError
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 
 from mesh.base.errors import MeshError
 from mesh.records.errors import NoQuorum
@@ -64,6 +65,18 @@ def no_quorum(
     return error
 
 
+@contextmanager
+def needed_for(what: str) -> Iterator[None]:
+    """Let a ``NoQuorum`` name ``what`` the program has called, instead of the step that has failed."""
+    try:
+        yield
+    except NoQuorum as error:
+        _, needs, rest = str(error).partition(" needs a majority")
+        if needs:
+            error.args = (what + needs + rest,)
+        raise
+
+
 class VersionMismatch(MeshError):
     """``key`` has the version ``actual``, and the write required ``expected``. 0 means that the key does not exist.
     Nothing was written."""
@@ -76,13 +89,16 @@ class VersionMismatch(MeshError):
 
 
 class Compacted(MeshError):
-    """The changes after version ``after`` are no longer kept. A watch can begin after ``oldest`` or later."""
+    """The changes after version ``after`` are no longer kept. A watch can begin after ``oldest`` or later.
+
+    If ``after`` is the greater one, the store has not reached that version, and ``oldest`` is its newest.
+    """
 
     def __init__(self, after: int, oldest: int) -> None:
-        super().__init__(
-            f"the changes after version {after} are no longer kept, only those after {oldest}. "
-            "List the keys again, and watch after the version of that list"
-        )
+        why = f"the changes after version {after} are no longer kept, only those after {oldest}"
+        if after > oldest:
+            why = f"version {after} is ahead of the keys, which are at {oldest}: they were restored, or are other ones"
+        super().__init__(f"{why}. List the keys again, and watch after the version of that list")
         self.after, self.oldest = after, oldest
 
 

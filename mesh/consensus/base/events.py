@@ -7,7 +7,7 @@ from typing import ClassVar
 
 from mesh.protocol.facts import Fact
 
-__all__ = ["LeaseExpired"]
+__all__ = ["LeaseExpired", "LeaseNotReleased"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,3 +20,15 @@ class LeaseExpired(Fact):
     lock: str
     token: int
     cause: str
+
+
+@dataclass(frozen=True, slots=True)
+class LeaseNotReleased(Fact):
+    """This node has stopped before a majority confirmed the release of ``lock``. Other callers may have to wait for
+    ``ttl_s`` seconds, in which the voters run."""
+
+    name: ClassVar[str] = "lease.not_released"
+    level: ClassVar[str] = "warning"
+    lock: str
+    token: int
+    ttl_s: float

@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator
 from typing import TYPE_CHECKING
 
 from mesh.consensus.base.backend import PAGE_ENTRIES_MAX, Backend, Changes, Outcome, Page, Range, Transaction
+from mesh.consensus.base.errors import Compacted
 from mesh.consensus.embedded.wire import Grant, Read, Renew, Revoke, Transact, Watch, decode_result, encode
 
 if TYPE_CHECKING:
@@ -35,12 +36,23 @@ class EmbeddedBackend(Backend):
         return decode_result(raw, Outcome)
 
     async def watch(self, keys: Range, after: int, *, timeout: float) -> AsyncGenerator[Changes, None]:
-        wait = min(POLL_S, timeout / 2)
         while True:
-            raw = await self._group.peek(encode(Watch(keys, after)), what="a watch", timeout=timeout, wait=wait)
-            changes = Changes((), after) if raw is None else decode_result(raw, Changes)
+            try:
+                changes = await self._poll(Watch(keys, after), timeout)
+            except Compacted as error:
+                if error.oldest > after:
+                    raise
+                # That voter has not reached ``after``. Only the leader knows whether it merely lags.
+                raw = await self._group.read(encode(Read(keys, 1, 0)), what="a watch", timeout=timeout)
+                if (revision := decode_result(raw, Page).revision) < after:
+                    raise Compacted(after, revision) from None
+                changes = await self._poll(Watch(keys, after, is_confirmed=True), timeout)
             after = changes.revision
             yield changes
+
+    async def _poll(self, watch: Watch, timeout: float) -> Changes:
+        raw = await self._group.peek(encode(watch), what="a watch", timeout=timeout, wait=min(POLL_S, timeout / 2))
+        return Changes((), watch.after) if raw is None else decode_result(raw, Changes)
 
     async def grant(self, lease: int, ttl_s: float, *, timeout: float) -> None:
         await self._lease(Grant(lease, ttl_s), timeout)

@@ -10,6 +10,7 @@ import msgspec
 from mesh.consensus.base.backend import Changes
 from mesh.consensus.embedded.store import Limits, Store
 from mesh.consensus.embedded.wire import (
+    Checkpoint,
     Command,
     Expire,
     Query,
@@ -22,7 +23,9 @@ from mesh.consensus.embedded.wire import (
 )
 
 GRACE_S = 1.0  # a new leader leaves each lease this long for a renewal, or a third of its time to live if that is less
-AGAIN_S = 1.0  # until an expiry that was not applied is proposed again
+AGAIN_S = 1.0  # until an expiry or a checkpoint that was not applied is proposed again
+CHECKPOINT_AFTER = 0.4  # of the time to live; a holder renews before that, so most leases need none
+CHECKPOINT_MAX_S = 60.0  # at most this long between two; a restart of the voters can add this much to a lease
 WATCHES_MAX = 10_000  # whose positions are remembered; beyond it, all search the history again
 
 _command = msgspec.msgpack.Decoder(Command).decode
@@ -34,12 +37,15 @@ class KeyValueMachine:
 
     Every voter counts a lease's time from when it applies the grant or the renewal. The holder counts from before it
     sent that command, so it gives up first, whichever voter leads by then.
+
+    A voter that restarts applies these commands anew. So the leader records the time that is left in checkpoints, as
+    etcd does. That is safe: the holder had at most that time when it was measured, and has less when it is applied.
     """
 
     def __init__(self, clock: Callable[[], float], limits: Limits | None = None) -> None:
         self._clock, self.store = clock, Store(limits or Limits())
         self._deadlines: dict[int, float] = {}
-        self._next_due = math.inf  # no deadline is earlier
+        self._next_due = math.inf  # no deadline or checkpoint is earlier
         self._searched: dict[Watch, tuple[int, int]] = {}  # up to which revision it has no event; bytes passed over
 
     def apply(self, command: bytes) -> bytes:
@@ -55,10 +61,17 @@ class KeyValueMachine:
         result = self.store.apply(decoded)
         if id not in leases:
             self._deadlines.pop(id, None)
-        elif leases[id].renewals != before:
-            self._deadlines[id] = deadline = self._clock() + leases[id].ttl_s
-            self._next_due = min(self._next_due, deadline)
+        else:
+            deadline = self._clock() + leases[id].left_s
+            self._deadlines[id] = min(deadline, self._deadlines[id]) if leases[id].renewals == before else deadline
+            self._next_due = min(self._next_due, self._deadlines[id], self._checkpoint_at(id))
         return result
+
+    def _checkpoint_at(self, id: int) -> float:
+        """In whole seconds, so that many leases share one search and one entry."""
+        lease = self.store.leases[id]
+        recorded_at = self._deadlines[id] - lease.left_s
+        return math.ceil(recorded_at + min(max(CHECKPOINT_AFTER * lease.ttl_s, AGAIN_S), CHECKPOINT_MAX_S))
 
     def advance(self, generation: int) -> None:
         """See ``Store.advance``."""
@@ -75,9 +88,9 @@ class KeyValueMachine:
         self._restart_deadlines()
 
     def _restart_deadlines(self) -> None:
-        """Any lease may have been renewed just now."""
+        """Any lease may have had its renewal or checkpoint just now."""
         now = self._clock()
-        self._deadlines = {id: now + each.ttl_s for id, each in self.store.leases.items()}
+        self._deadlines = {id: now + each.left_s for id, each in self.store.leases.items()}
         self._next_due = now
         self._searched.clear()
 
@@ -95,6 +108,8 @@ class KeyValueMachine:
             if decoded.revision > self.store.revision:
                 return None
             return encode_result(self.store.read(decoded.keys, decoded.limit, decoded.revision))
+        if decoded.after > self.store.revision and not decoded.is_confirmed:
+            return encode_result(Refusal("compacted", after=decoded.after, oldest=self.store.revision))
         return self._watch(decoded)
 
     def _watch(self, watch: Watch) -> bytes | None:
@@ -118,10 +133,17 @@ class KeyValueMachine:
             self._deadlines[id] = max(self._deadlines[id], now + min(GRACE_S, each.ttl_s / 3))
 
     def due(self, now: float) -> Sequence[bytes]:
-        """The expiries of leases whose time is over."""
+        """The expiries of leases whose time is over, and the checkpoints of others."""
         if now < self._next_due:
             return ()
-        over = [id for id, deadline in self._deadlines.items() if deadline <= now]
-        self._deadlines.update(dict.fromkeys(over, now + AGAIN_S))
-        self._next_due = min(self._deadlines.values(), default=math.inf)
-        return [encode(Expire(id, self.store.leases[id].renewals)) for id in over]
+        commands: list[Command] = []
+        self._next_due = math.inf
+        for id, deadline in self._deadlines.items():
+            renewals, at = self.store.leases[id].renewals, self._checkpoint_at(id)
+            if deadline <= now:
+                commands.append(Expire(id, renewals))
+                self._deadlines[id] = now + AGAIN_S
+            elif at <= now:
+                commands.append(Checkpoint(id, renewals, deadline - now))
+            self._next_due = min(self._next_due, self._deadlines[id], at if at > now else now + AGAIN_S)
+        return [*map(encode, commands)]

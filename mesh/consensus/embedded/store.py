@@ -31,13 +31,25 @@ from mesh.consensus.base.backend import (
     Transaction,
 )
 from mesh.consensus.embedded.history import Change, History
-from mesh.consensus.embedded.wire import Command, Expire, Grant, Refusal, Renew, Revoke, Transact, encode, encode_result
+from mesh.consensus.embedded.wire import (
+    Checkpoint,
+    Command,
+    Expire,
+    Grant,
+    Refusal,
+    Renew,
+    Revoke,
+    Transact,
+    encode,
+    encode_result,
+)
+from mesh.consensus.group.machine import GENERATION_BITS
 
 ENTRY_BYTES = 256  # what a key or a remembered result counts beside its bytes; about its cost in memory
 FRAMING_BYTES = 40  # at most what an entry or an event adds to its key and value in a result
 LEASE_KEYS_MAX = 64  # so that the events of its end fit into one result
 NOT_RENEWABLE = -1  # instead of the number of renewals
-GENERATION_SHIFT = 40  # a generation has 2**40 revisions: 3 years at 10,000 writes a second
+GENERATION_SHIFT = 63 - GENERATION_BITS  # so one step has 2**40 revisions: 3 years at 10,000 writes a second
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,9 +63,10 @@ class Limits:
 
 
 class LeaseState(Struct, array_like=True):
-    """A lease. ``keys`` are deleted with it."""
+    """A lease. ``keys`` are deleted with it. Its holder has at most ``left_s`` unless it renews it."""
 
     ttl_s: float
+    left_s: float
     renewals: int = 0
     keys: list[bytes] = []
 
@@ -94,11 +107,14 @@ class Store:
             case Grant() if lease is None and len(self.leases) >= self.limits.leases_max:
                 return encode_result(Refusal("leases", f"the voters hold {len(self.leases)} leases, their limit"))
             case Grant():
-                self.leases.setdefault(command.lease, LeaseState(command.ttl_s))
+                self.leases.setdefault(command.lease, LeaseState(command.ttl_s, command.ttl_s))
             case Renew():
                 if lease is None or lease.renewals == NOT_RENEWABLE:
                     return encode_result(Refusal("lease"))
-                lease.renewals += 1
+                lease.renewals, lease.left_s = lease.renewals + 1, lease.ttl_s
+            case Checkpoint():
+                if lease is not None and command.renewals == lease.renewals:
+                    lease.left_s = min(lease.left_s, command.left_s)
             case Revoke() | Expire():
                 if lease is not None and (isinstance(command, Revoke) or command.renewals == lease.renewals):
                     self.revision += bool(lease.keys)
@@ -188,7 +204,7 @@ class Store:
         self._results.clear()
         self._results_size = 0
         for each in self.leases.values():
-            each.renewals = NOT_RENEWABLE
+            each.renewals, each.left_s = NOT_RENEWABLE, each.ttl_s  # its last renewal may be among the missed ones
 
     # -- queries -----------------------------------------------------------------------------------------------------
 

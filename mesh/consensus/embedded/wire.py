@@ -56,13 +56,23 @@ class Read(Struct, frozen=True, array_like=True, tag=5):
 
 
 class Watch(Struct, frozen=True, array_like=True, tag=6):
-    """Ask for the next ``Changes``."""
+    """Ask for the next ``Changes``. A voter that has not reached ``after`` refuses, unless it ``is_confirmed`` that
+    the leader has."""
 
     keys: Range
     after: int
+    is_confirmed: bool = False
 
 
-Command: TypeAlias = Transact | Grant | Renew | Revoke | Expire
+class Checkpoint(Struct, frozen=True, array_like=True, tag=7):
+    """Record the time that a lease has left, unless a further renewal came first."""
+
+    lease: int
+    renewals: int
+    left_s: float
+
+
+Command: TypeAlias = Transact | Grant | Renew | Revoke | Expire | Checkpoint
 Query: TypeAlias = Read | Watch
 
 

@@ -13,11 +13,15 @@ from msgspec import DecodeError, msgpack
 
 from mesh.base.errors import MeshError
 from mesh.consensus.base.names import SPACE
-from mesh.consensus.group.wire import Charter, Roster, node_of
+from mesh.consensus.group.disk import LOST
+from mesh.consensus.group.machine import GENERATION_BITS, GENERATION_STEP
+from mesh.consensus.group.wire import Charter, Report, Roster, node_of
 from mesh.core.extension import Context
 
 T = TypeVar("T")
 NO_ROSTER = Roster(0, (), (), {})
+EPOCH_S = 1_735_689_600  # 2025-01-01 UTC
+CLOCK_MAX_S = 2**GENERATION_BITS - 2**16 * GENERATION_STEP  # in 2092; a later time is ignored, so that steps remain
 
 
 def short_hash(value: object) -> str:
@@ -65,10 +69,24 @@ class Directory:
         """Their names in a row."""
         return ", ".join(sorted(map(self.name, voters)))
 
+    def problem(self, voter: bytes, report: Report | None) -> str:
+        """Why ``voter`` takes no part, given the report of its node. Empty if it does."""
+        if report is not None:
+            return report.problem if report.voter == voter else LOST
+        name = self.name(voter)
+        present = [each.id for each in self._context.peers.values() if each.is_present and each.name == name]
+        return "runs with a new data directory" if present and node_of(voter) not in present else "does not answer"
+
     def next_charter(self, group: str = "", founders: tuple[bytes, ...] = ()) -> Charter:
         """A charter that replaces all known ones. Without ``group`` it names a new one, after its founders: members
-        that found the same voters at the same time then found the same group."""
-        generation = max((each.generation + 1 for each in self.charters.values()), default=0)
+        that found the same voters at the same time then found the same group.
+
+        After the first, a generation is at least the wall time in seconds. So it is also above that of an earlier
+        charter which this member has missed.
+        """
+        generation = max((each.generation + GENERATION_STEP for each in self.charters.values()), default=0)
+        if generation and (now_s := self._context.now_ms() // 1000 - EPOCH_S) < CLOCK_MAX_S:
+            generation = max(generation, now_s)
         replaces = tuple(self.charters)
         return Charter(group or short_hash((founders, replaces))[:8], generation, replaces, founders)
 

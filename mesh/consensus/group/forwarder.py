@@ -12,7 +12,6 @@ from msgspec import Struct
 from mesh.base.errors import Closed
 from mesh.consensus.base.errors import ConsensusFull, NoQuorum, no_quorum
 from mesh.consensus.group.directory import Directory
-from mesh.consensus.group.disk import LOST
 from mesh.consensus.group.machine import VALUE_BYTES_MAX
 from mesh.consensus.group.wire import Batch, Note, Opened, Probe, Refused, Report, Results, batches, node_of
 from mesh.core.extension import Context
@@ -268,7 +267,7 @@ class Forwarder:
             since = max(began, self._context.clock() - 2 * PATIENCE_S)
             for voter in sorted(directory.roster(self._group).voters, key=directory.name):
                 at, report = self._reports.get(node_of(voter), (0.0, None))
-                if problem := problem_of(voter, report if at >= since else None):
+                if problem := directory.problem(voter, report if at >= since else None):
                     missing.append(voter)
                     words.append(f"{directory.name(voter)} {problem}")
             why = ", ".join(words) or "all answer this node, but no leader has reached a majority in time"
@@ -280,10 +279,3 @@ class Forwarder:
             remedy=remedy,
             may_take_effect=may_take_effect,
         )
-
-
-def problem_of(voter: bytes, report: Report | None) -> str:
-    """Why ``voter`` takes no part, given the report of its node. Empty if it does."""
-    if report is None:
-        return "does not answer"
-    return report.problem if report.voter == voter else LOST

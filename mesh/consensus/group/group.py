@@ -34,6 +34,7 @@ from mesh.transport.identity import NodeId
 
 T = TypeVar("T")
 TRANSFER_S = 2.0  # a node that stops waits at most this long for another leader
+QUIET_S, LINGER_S = 0.1, 0.5  # before that, it waits for such a pause between writes, but no longer than this
 PEEK_S = 1.0  # for the answer of one voter, beyond the wait that was asked for
 AGAIN_S = 0.05
 
@@ -115,7 +116,13 @@ class Group:
             raise Closed(what)
 
     async def hand_over(self) -> None:
-        """If this node leads, let another voter take over."""
+        """If this node leads, let another voter take over. Members that stop at the same time release their locks
+        first, since there may be no majority afterwards."""
+        until, index = self._context.clock() + LINGER_S, None
+        while (replica := self.replica) and replica.has_leader and self._context.clock() < until:
+            if index == (index := replica.raft.log.last_index):
+                break
+            await asyncio.sleep(QUIET_S)
         until = self._context.clock() + TRANSFER_S
         if (replica := self.replica) is not None and replica.transfer():
             # Stay until the successor leads, since it may need our vote.

@@ -13,7 +13,6 @@ from mesh.base.errors import AmbiguousName, UnknownMember
 from mesh.consensus.base.errors import ConsensusRefused, NoQuorum, no_quorum
 from mesh.consensus.group import wire
 from mesh.consensus.group.directory import Directory
-from mesh.consensus.group.forwarder import problem_of
 from mesh.consensus.group.status import Voter, VoterGroup
 from mesh.consensus.group.wire import Report, Roster, node_of
 from mesh.core.extension import Context
@@ -37,13 +36,13 @@ class Ask(Protocol):
 class Survey:
     """What the members of a group have answered. ``roster`` is the leader's if there is one, else the last known."""
 
-    def __init__(self, group: str, roster: Roster, reports: dict[NodeId, Report]) -> None:
-        self.group, self.reports = group, reports
+    def __init__(self, directory: Directory, group: str, roster: Roster, reports: dict[NodeId, Report]) -> None:
+        self._directory, self.group, self.reports = directory, group, reports
         self.leader = max((each for each in reports.values() if each.is_leader), key=lambda r: r.term, default=None)
         self.roster = (self.leader.roster if self.leader else None) or roster
 
     def problem(self, voter: bytes) -> str:
-        return problem_of(voter, self.reports.get(node_of(voter)))
+        return self._directory.problem(voter, self.reports.get(node_of(voter)))
 
     def has_majority(self, voters: tuple[bytes, ...]) -> bool:
         return 2 * sum(not self.problem(each) for each in voters) > len(voters)
@@ -88,7 +87,7 @@ class Voters:
             await asyncio.sleep(AGAIN_S)
         if directory.groups and not force:
             return
-        nodes = sorted(map(self._candidate, names))
+        nodes = sorted([await self._candidate(each) for each in names])
         if len(set(nodes)) < len(nodes):
             raise ValueError("a member is named twice: name each voter once")
         while force or not directory.groups:
@@ -112,7 +111,7 @@ class Voters:
 
     async def add(self, name: str | NodeId, *, timeout: float | timedelta = CHANGE_S) -> None:
         """Make a member a voter. It first copies the log as a learner, and counts only when it has caught up."""
-        await self._change("adding a voter", self._deadline(timeout), new=self._candidate(name))
+        await self._change("adding a voter", self._deadline(timeout), new=await self._candidate(name))
 
     async def remove(self, name: str | NodeId, *, timeout: float | timedelta = CHANGE_S) -> None:
         """Remove a voter or learner. It need not be online."""
@@ -121,7 +120,7 @@ class Voters:
     async def replace(self, old: str | NodeId, new: str | NodeId, *, timeout: float | timedelta = CHANGE_S) -> None:
         """Add ``new``, then remove ``old``. The same name twice gives a voter a new copy of the log, also if it has not
         noticed that it has lost data."""
-        until, node = self._deadline(timeout), self._candidate(new)
+        until, node = self._deadline(timeout), await self._candidate(new)
         leaving = await self._named(old, beside=node)
         discard = await self._log_to_discard(node, until) if leaving == node else None
         await self._change("replacing a voter", until, new=node, old=leaving, discard=discard)
@@ -137,11 +136,15 @@ class Voters:
             await self._publish(directory.next_charter(found[0]), directory.roster(found[0]))
         await self._change("choosing a group", until)
 
-    async def recover(self, *, timeout: float | timedelta = CHANGE_S) -> None:
+    async def recover(self, *, force: bool = False, timeout: float | timedelta = CHANGE_S) -> None:
         """Continue with the voters that are left, after a majority is lost for good. The last writes may be lost.
-        Later versions and tokens are greater than all earlier ones. Make sure first that the lost voters do not run."""
+        Later versions and tokens are greater than all earlier ones. Make sure first that the lost voters do not run.
+
+        ``force``: also if a majority answers. That is needed if it has a voter from a backup, which has forgotten
+        versions and tokens.
+        """
         until, directory = self._deadline(timeout), self._directory
-        survey = await self._check_is_lost()
+        survey = await (self._survey(self._group()) if force else self._check_is_lost())
         left = {node: each for node, each in survey.reports.items() if each.last > (0, 0)}
         if not left:
             raise ConsensusRefused(
@@ -186,9 +189,8 @@ class Voters:
         roster = self._directory.roster(group)
         nodes = [*dict.fromkeys([*map(node_of, roster.names), *([also] if also else [])])]
         reports = await asyncio.gather(*(self._ask(each, wire.Inspect(group), Report, timeout) for each in nodes))
-        return Survey(
-            group, roster, {node: each for node, each in zip(nodes, reports, strict=True) if each is not None}
-        )
+        answers = {node: each for node, each in zip(nodes, reports, strict=True) if each is not None}
+        return Survey(self._directory, group, roster, answers)
 
     def _describe(self, survey: Survey) -> VoterGroup:
         roster, reports, leader = survey.roster, survey.reports, survey.leader
@@ -212,12 +214,15 @@ class Voters:
     def _is_present(self, name: str | NodeId) -> bool:
         return any(each.is_present and _means(name, each.id, each.name) for each in self._context.peers.values())
 
-    def _candidate(self, name: str | NodeId) -> NodeId:
+    async def _candidate(self, name: str | NodeId) -> NodeId:
         """The member that ``name`` means, if it can vote."""
         known = [each for each in self._context.peers.values() if _means(name, each.id, each.name)]
         present = [each for each in known if each.is_present]
         if not known:
             raise UnknownMember(str(name))
+        if len(present) > 1:  # a member with a new disk has a new id, and its former one may not be down yet
+            reports = await asyncio.gather(*(self._ask(each.id, wire.Inspect(""), Report, ASK_S) for each in present))
+            present = [each for each, report in zip(present, reports, strict=True) if report is not None] or present
         if len(present) > 1:
             raise AmbiguousName(str(name), [each.id for each in present])
         peer = (present or known)[0]
@@ -264,7 +269,8 @@ class Voters:
         survey = await self._survey(self._group())
         if survey.has_majority(survey.roster.voters):
             raise ConsensusRefused(
-                "a majority of the voters answers, so nothing needs a recovery. Use `gossamer voters replace OLD NEW`"
+                "a majority of the voters answers, so nothing needs a recovery. Use `gossamer voters replace OLD NEW`; "
+                "or `gossamer voters recover --force` if it is a majority only with voters from a backup"
             )
         return survey
 

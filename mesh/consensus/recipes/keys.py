@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
+from copy import deepcopy
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
 from mesh.base.durations import positive_seconds
 from mesh.consensus.base.backend import Compare, Delete, Entry, Get, Outcome, Put, Range, Transaction
-from mesh.consensus.base.errors import LeaseLost, VersionMismatch
-from mesh.consensus.recipes.lease import Lease, condition_of
+from mesh.consensus.base.errors import VersionMismatch
+from mesh.consensus.recipes.lease import Lease, condition_of, refusal_of
 from mesh.consensus.recipes.listing import read_all
 from mesh.consensus.recipes.service import Service, wait_for_all
 from mesh.consensus.recipes.values import decode_value, encode_text, encode_value, prefix_of
@@ -124,21 +125,37 @@ class KeyValues:
 
     async def update(self, key: str, function: Callable[[Any], Any], default: Any = None) -> Any:
         """Replace the value by ``function(value)``, and return the result. A key that does not exist counts as
-        ``default``. If another write comes between, ``function`` is called again; the 100th time this raises
-        ``VersionMismatch``."""
+        a copy of ``default``. If another write comes between, ``function`` is called again; the 100th time this raises
+        ``VersionMismatch``. In the blocking form ``function`` runs in the caller's thread."""
         attempt = 1
         while True:
             entry = await self.entry(key)
-            value = function(default if entry is None else entry.value)
-            try:
-                await self.put(key, value, 0 if entry is None else entry.version)
-            except VersionMismatch:
-                if attempt == UPDATES_MAX:
-                    raise
-            else:
+            value = function(deepcopy(default) if entry is None else entry.value)
+            if await self._replace(key, entry, value, attempt):
                 return value
-            await asyncio.sleep(self._service().rng.random() * min(PAUSE_S * 2**attempt, PAUSE_MAX_S))
             attempt += 1
+
+    def _blocking_update(
+        self, do: Callable[..., Any], /, key: str, function: Callable[[Any], Any], default: Any = None
+    ) -> Any:
+        attempt = 1
+        while True:
+            entry = do(self.entry, key)
+            value = function(deepcopy(default) if entry is None else entry.value)
+            if do(self._replace, key, entry, value, attempt):
+                return value
+            attempt += 1
+
+    async def _replace(self, key: str, entry: KeyEntry | None, value: Any, attempt: int) -> bool:
+        """One attempt of ``update``. False, after a pause: another write came between."""
+        try:
+            await self.put(key, value, 0 if entry is None else entry.version)
+        except VersionMismatch:
+            if attempt == UPDATES_MAX:
+                raise
+            await asyncio.sleep(self._service().rng.random() * min(PAUSE_S * 2**attempt, PAUSE_MAX_S))
+            return False
+        return True
 
     def _key(self, key: str) -> bytes:
         return self._prefix + encode_text("a key", key)
@@ -170,7 +187,7 @@ class KeyValues:
                 await service.backend.read(Range.of_key(compare[-1].key), timeout=self._timeout_s) if versions else None
             )
             if held is None or not held.entries:
-                raise LeaseLost(lease.name, "the voters have ended it, and nothing was written")
+                raise refusal_of(lease)
         for key, expected in versions.items():
             found = outcome.found[0] if otherwise else await self._read(key)
             if (actual := 0 if found is None else found.modified) != expected:

@@ -11,12 +11,14 @@ from mesh.base.durations import to_seconds
 from mesh.base.errors import Closed, MeshError
 from mesh.consensus.base.backend import TIMEOUT_S, Compare
 from mesh.consensus.base.errors import LeaseLost
-from mesh.consensus.base.events import LeaseExpired
+from mesh.consensus.base.events import LeaseExpired, LeaseNotReleased
 from mesh.consensus.recipes.service import Service, wait_for_all
 
 TRUSTED = 0.9  # of the time to live; the rest is for clocks that drift, and for the holder to stop its work
 RENEW_AFTER = 1 / 3  # of the time to live
 AGAIN_S = 0.1  # between attempts that fail
+RELEASE_AGAIN_S = 0.5  # the same for a release, which no caller waits for
+ENDED = "it has expired, or was ended by an eviction or a recovery"
 
 
 class LostEvent(asyncio.Event):
@@ -43,8 +45,8 @@ class LostEvent(asyncio.Event):
 class Lease:
     """The right to a lock or a leadership, until it is released or lost. ``name`` is that of the lock."""
 
-    def __init__(self, claim: Claim) -> None:
-        self._claim = claim
+    def __init__(self, claim: Claim, service: Callable[[], Service]) -> None:
+        self._claim, self._service, self._loop = claim, service, asyncio.get_running_loop()
         self.name: str = claim.name
 
     @property
@@ -73,7 +75,12 @@ class Lease:
         It never raises. If no majority confirms it within 5 s, it continues in the background until the lease has
         expired. After a loss it does not wait.
         """
-        await self._claim.release()
+        if not self._loop.is_closed():
+            await self._claim.release()
+        else:  # its tasks and its connection have ended with the loop
+            self._claim.end()
+            with suppress(MeshError):
+                await self._service().backend.revoke(self._claim.id, timeout=TIMEOUT_S)
 
     def __repr__(self) -> str:
         state = "held" if self.remaining else "lost" if self.lost.is_set() else "released"
@@ -85,6 +92,12 @@ def condition_of(lease: Lease) -> Compare:
     if not isinstance(lease, Lease):
         raise TypeError(f"if_held is the lease that `async with node.lock(…)` gives, not {lease!r:.80}")
     return Compare(lease._claim.key, "created", lease.token)
+
+
+def refusal_of(lease: Lease) -> LeaseLost:
+    """The error for a write whose ``condition_of`` did not hold. The lease counts as lost from now on."""
+    lease._claim.lose(ENDED)
+    return LeaseLost(lease.name, f"{lease._claim.why_ended}, and nothing was written")
 
 
 class Claim:
@@ -100,6 +113,9 @@ class Claim:
         self._renewed = service.clock()  # when the last request was sent that the voters have confirmed
         self._cause = ""  # why it was lost
         self._ended = asyncio.Event()  # lost or released
+        self._wake = asyncio.Event()  # ends the wait for the next renewal
+        self._is_granted = False
+        self.was_renewed = False  # in time, at least once
         self._release: asyncio.Event | None = None
         service.on_close[self._on_close] = None
 
@@ -112,7 +128,12 @@ class Claim:
         """See ``Lease``."""
         self._refresh()
         if self._ended.is_set():
-            raise LeaseLost(self.name, self._cause or "it was released")
+            raise LeaseLost(self.name, self.why_ended)
+
+    @property
+    def why_ended(self) -> str:
+        """For an error, after its end."""
+        return self._cause or "it was released"
 
     async def release(self) -> None:
         """See ``Lease``."""
@@ -123,6 +144,7 @@ class Claim:
     async def grant(self, timeout_s: float) -> None:
         """Create it, and renew it from now on."""
         await self._service.backend.grant(self.id, self._ttl_s, timeout=timeout_s)
+        self._is_granted = True
         self._service.spawn(self._keep_alive(), "renewal of a lease")
 
     async def begin(self, token: int, timeout_s: float) -> None:
@@ -137,23 +159,32 @@ class Claim:
             self.lose("its renewal took longer than its time to live")
         self.check()
         self.token = token
+        self._service.evictions.add(self._wake, token)
         self._service.spawn(self._expire(), "expiry of a lease")
 
     def lose(self, cause: str) -> None:
         """Mark it as lost. The voters are not asked to end it, so the holder has the rest of its time to stop."""
         if not self._ended.is_set():
             self._cause = cause
-            self._ended.set()
+            self.end()
             self.lost.set()
             self.on_lost()
             if self._service.is_open:
                 self._service.emit(LeaseExpired(self.name, self.token, cause))
 
+    def end(self) -> None:
+        """Stop renewing it."""
+        self._ended.set()
+        self._wake.set()
+        self._service.evictions.discard(self._wake)
+
     def abandon(self) -> asyncio.Event:
         """Release it in the background, which no cancellation of the caller interrupts. The event is set after that."""
         if self._release is None:
             self._refresh()
-            self._ended.set()
+            self.end()
+            if self._is_granted:
+                self._service.unreleased[self.id] = LeaseNotReleased(self.name, self.token, self._ttl_s)
             self._release = asyncio.Event()
             self._service.on_close.pop(self._on_close)
             self._service.releases[self._release] = None
@@ -174,8 +205,8 @@ class Claim:
         self.lose("its node or client has stopped")
         self.abandon()
 
-    async def _has_ended_within(self, seconds: float) -> bool:
-        await wait_for_all({self._ended: None}, seconds)
+    async def _has_ended_within(self, seconds: float, wake: asyncio.Event) -> bool:
+        await wait_for_all({wake: None}, seconds)
         self._refresh()
         return self._ended.is_set()
 
@@ -184,35 +215,42 @@ class Claim:
         await self._service.backend.keep_alive(self.id, timeout=timeout_s)
         self._refresh()  # a late answer revives nothing
         self._renewed = max(self._renewed, sent)
+        self.was_renewed |= self._time_left() > 0
 
     async def _keep_alive(self) -> None:
         pause = 0.0
         while not await self._has_ended_within(
-            max(pause, self._renewed + RENEW_AFTER * self._ttl_s - self._service.clock())
+            pause or max(0.0, self._renewed + RENEW_AFTER * self._ttl_s - self._service.clock()), self._wake
         ):
+            self._wake.clear()
             try:
                 pause = 0.0
                 await self._renew(TIMEOUT_S)
             except LeaseLost:
-                self.lose("the voters have ended it")
+                self.lose(ENDED)
             except MeshError:
                 pause = AGAIN_S
 
     async def _expire(self) -> None:
         """Set ``lost`` in time, also while a renewal hangs."""
-        while not await self._has_ended_within(max(self._time_left(), 0.001)):
+        while not await self._has_ended_within(max(self._time_left(), 0.001), self._ended):
             pass
 
     async def _revoke(self, done: asyncio.Event) -> None:
-        expired = self._service.clock() + self._ttl_s
+        """A lease whose grant was not confirmed has no key, and blocks no caller. So it gets one attempt."""
+        expired = self._service.clock() + (self._ttl_s if self._is_granted else 0.0)
         try:
             while True:
                 try:
-                    return await self._service.backend.revoke(self.id, timeout=TIMEOUT_S)
+                    await self._service.backend.revoke(self.id, timeout=TIMEOUT_S)
+                    break
                 except MeshError as error:
-                    if isinstance(error, Closed) or not self._service.is_open or self._service.clock() >= expired:
-                        return None
-                await asyncio.sleep(max(AGAIN_S, self._ttl_s / 30))
+                    if isinstance(error, Closed) or not self._service.is_open:
+                        return
+                if self._service.clock() >= expired:
+                    break
+                await asyncio.sleep(RELEASE_AGAIN_S)
+            self._service.unreleased.pop(self.id, None)
         finally:
             del self._service.releases[done]
             done.set()

@@ -14,14 +14,16 @@ from typing import Any
 from mesh.base.durations import seconds
 from mesh.base.errors import Closed
 from mesh.consensus.base.backend import TIMEOUT_S, Compare, Entry, Put, Range, Transaction, refused
-from mesh.consensus.base.errors import Compacted, LeaseLost, LockTimeout, OutcomeUnknown, no_quorum
-from mesh.consensus.recipes.lease import AGAIN_S, Claim, Lease
+from mesh.consensus.base.errors import Compacted, LeaseLost, LockTimeout, OutcomeUnknown, needed_for, no_quorum
+from mesh.consensus.recipes.evictions import evict
+from mesh.consensus.recipes.lease import AGAIN_S, ENDED, Claim, Lease
 from mesh.consensus.recipes.listing import read_all
 from mesh.consensus.recipes.service import Service
 from mesh.consensus.recipes.values import decode_value, encode_value, prefix_of
 
 TTL_MIN_S, TTL_MAX_S = 0.1, 30 * 86_400.0
 VALUE_BYTES_MAX = 4096  # each caller reads the values of the whole queue
+TRIES_MAX = 5  # leases in a row that expire before their first renewal; then the time to live is too short
 STEP_MIN_S = 1.0  # a request to the voters gets this long, however little of the caller's timeout is left
 
 
@@ -64,45 +66,54 @@ class Lock:
         self._entered: list[tuple[object, Lease]] = []
 
     async def __aenter__(self) -> Lease:
-        lease = await self.acquire()
-        self._entered.append((asyncio.current_task(), lease))
-        return lease
+        return await self._enter_as(asyncio.current_task())
 
     async def __aexit__(self, *error: object) -> None:
-        # Several are in a block only if all but the last have lost their lease. A thread leaves in another task than it
-        # entered: it then releases the oldest lease, which never takes the lock from its holder.
-        own = (at for at, (task, _) in enumerate(self._entered) if task is asyncio.current_task())
+        await self._exit_as(asyncio.current_task())
+
+    async def _enter_as(self, caller: object) -> Lease:
+        """``caller`` is a task, or the thread that uses the blocking form."""
+        lease = await self.acquire()
+        self._entered.append((caller, lease))
+        return lease
+
+    async def _exit_as(self, caller: object) -> None:
+        # Several are in a block only if the leases of all but the last have ended. If a block is left by another caller
+        # than entered it, the oldest lease is released, which never takes the lock from its holder.
+        own = (at for at, (each, _) in enumerate(self._entered) if each is caller)
         await self._entered.pop(max(own, default=0))[1].release()
 
     async def acquire(self) -> Lease:
         """Wait for the lock. The caller has to ``release`` the lease.
 
         Raises ``LockTimeout``, ``NoQuorum``, and ``Closed`` if the node or client stops. After an error or a
-        cancellation the caller has left the queue.
+        cancellation the caller has left the queue. ``LeaseLost``: ``ttl`` is too short for the way to the voters.
         """
-        service = self._service()
+        service, tries, what = self._service(), 0, f"acquiring {self.name!r}"
         deadline = service.clock() + self._timeout_s
         while service.is_open:
             claim = Claim(service, self.name, self._prefix, self._ttl_s)
             try:
-                await self._join(service, claim, deadline)
-                await self._wait(service, claim, deadline)
+                with needed_for(what):
+                    await self._join(service, claim, deadline)
+                    await self._wait(service, claim, deadline)
             except LeaseLost:
-                claim.lose("the voters have ended it")
+                claim.lose(ENDED)
                 claim.abandon()
-                if service.is_open and service.clock() >= deadline:
+                tries = 0 if claim.was_renewed else tries + 1
+                if service.is_open and (tries == TRIES_MAX or service.clock() >= deadline):
                     raise LeaseLost(self.name, "it expired while it was acquired; use a longer ttl") from None
             except LockTimeout:
                 await claim.release()
                 raise
             except OutcomeUnknown as error:
                 claim.abandon()
-                raise no_quorum(f"acquiring {self.name!r}", error.missing, nodes=error.nodes) from error
+                raise no_quorum(what, error.missing, nodes=error.nodes) from error
             except BaseException:
                 claim.abandon()
                 raise
             else:
-                return Lease(claim)
+                return Lease(claim, self._service)
         raise Closed(f"the wait for {self.name!r}", "its node or client has stopped")
 
     def _step_s(self, service: Service, deadline: float) -> float:
@@ -162,6 +173,20 @@ class Lock:
         """Who holds the lock or leads now, or None. One that has died is named until its lease has expired. Raises
         ``NoQuorum``."""
         return next(iter(await self.queue()), None)
+
+    async def evict(self, token: int) -> bool:
+        """Break the lock: end the lease of the holder or waiter with this token. Returns whether there was one.
+
+        The next caller has the lock at once, so make sure first that the holder has stopped. Raises ``NoQuorum``.
+        """
+        if type(token) is not int:
+            raise TypeError(f"token is the int that `holder()` or `queue()` shows, not {token!r:.80}")
+        with needed_for(f"breaking {self.name!r}"):
+            for each in (await self._read(service := self._service()))[0]:
+                if each.created == token:
+                    await evict(service.backend, each.lease)
+                    return True
+        return False
 
     async def watch(self) -> AsyncGenerator[Holder | None, None]:
         """The current holder, and then each new one. A slow reader skips to the latest. Raises ``NoQuorum``."""

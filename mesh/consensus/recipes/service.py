@@ -9,6 +9,7 @@ from random import Random
 from typing import Any
 
 from mesh.consensus.base.backend import Backend
+from mesh.consensus.recipes.evictions import EvictionWatch
 from mesh.protocol.facts import Fact
 
 CLOSE_S = 2.0  # how long a stop waits for releases; leases that are left expire
@@ -29,6 +30,10 @@ class Service:
     on_close: dict[Callable[[], None], None] = field(default_factory=dict)  # of each lease and watch that is in use
     releases: dict[asyncio.Event, None] = field(default_factory=dict)  # each is set at its end
     watches_starting: dict[asyncio.Event, None] = field(default_factory=dict)  # the same
+    unreleased: dict[int, Fact] = field(default_factory=dict)  # by lease: what a stop has to report
+
+    def __post_init__(self) -> None:
+        self.evictions = EvictionWatch(self.backend, self.spawn)
 
     def end(self) -> None:
         """Mark all leases as lost, begin to release them, and end all watches."""
@@ -37,9 +42,11 @@ class Service:
             each()
 
     async def close(self) -> None:
-        """The same, and wait for the releases."""
+        """The same, and wait for the releases. Each that fails is reported."""
         self.end()
         await wait_for_all(self.releases, CLOSE_S)
+        while self.unreleased:
+            self.emit(self.unreleased.popitem()[1])
 
 
 async def wait_for_all(events: dict[asyncio.Event, None], timeout_s: float) -> None:

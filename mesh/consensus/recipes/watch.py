@@ -10,6 +10,7 @@ from typing import Any, Self
 
 from mesh.base.errors import Closed
 from mesh.consensus.base.backend import Event, Range
+from mesh.consensus.base.errors import Compacted, needed_for
 from mesh.consensus.recipes.service import Service
 from mesh.consensus.recipes.values import decode_value
 
@@ -100,8 +101,10 @@ class Feed:
         """Return after the next answer of the voters, or raise what came instead."""
         if not self._service.is_open:
             raise Closed("this watch", "its node or client has stopped")
-        if not self._is_reading and (self._error is None or self.after is not None):
-            self._start()  # an error that no reader waited for has lost nothing, unless it has moved the beginning
+        # Other errors that no reader waited for have lost nothing.
+        has_gap = isinstance(self._error, Compacted) or (self._error is not None and self.after is None)
+        if not self._is_reading and not has_gap:
+            self._start()
         if self._is_reading:
             self._changed.clear()
             await self._changed.wait()
@@ -132,9 +135,13 @@ class Feed:
     async def _read(self) -> None:
         backend = self._service.backend
         try:
+            with needed_for("a watch"):
+                revision = (await backend.read(self._keys, limit=1, timeout=self._timeout_s)).revision
             if self.after is None:
-                self.after = (await backend.read(self._keys, limit=1, timeout=self._timeout_s)).revision
+                self.after = revision
                 self._notify()
+            elif self.after > revision:
+                raise Compacted(self.after, revision)
             async with aclosing(backend.watch(self._keys, self.after, timeout=self._timeout_s)) as watch:
                 async for changes in watch:
                     self.events += changes.events

@@ -23,7 +23,7 @@ from mesh.consensus.base.errors import Compacted, ConsensusFull, ConsensusRefuse
 from mesh.consensus.embedded.machine import KeyValueMachine
 from mesh.consensus.embedded.store import Limits
 from mesh.consensus.embedded.wire import Command, Grant, Read, Renew, Revoke, Transact, Watch, decode_result, encode
-from mesh.consensus.group.machine import VALUE_BYTES_MAX
+from mesh.consensus.group.machine import GENERATION_STEP, VALUE_BYTES_MAX
 
 ALL = Range(b"a", b"z")
 KEYS = [b"a", b"b", b"ba", b"c", b"d"]
@@ -160,7 +160,7 @@ def test_a_lease_ends_after_its_last_renewal_and_an_overtaken_expiry_does_nothin
     voter = Voter()
     voter.do(Grant(7, 3.0))
     voter.write(Put(b"a", b"", 7))
-    assert not voter.machine.due(2.9)
+    voter.tick(2.9)
     voter.now = 3.0
     (expiry,) = voter.machine.due(3.0)
     voter.do(Renew(7))
@@ -177,15 +177,41 @@ def test_a_new_leader_leaves_time_for_a_renewal_but_not_a_whole_time_to_live() -
     voter = Voter()
     voter.do(Grant(7, 30.0))
     voter.machine.lead(40.0)
-    assert not voter.machine.due(40.9)
-    assert voter.machine.due(41.0)
+    voter.tick(40.9)
+    assert voter.machine.store.leases
+    voter.tick(41.0)
+    assert not voter.machine.store.leases
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_restarts_neither_shorten_a_lease_nor_keep_it_for_ever(seed: int) -> None:
+    """Checkpoints are applied late, also after a further renewal. A restart replays the log or restores a snapshot."""
+    voter, rng, log, late, renewed = Voter(), Random(seed), [encode(Grant(7, 60.0))], [], 0
+    voter.machine.apply(log[0])
+    for now in range(1, 400):
+        voter.now = now
+        if now < 200 and now - renewed >= rng.randrange(25, 55):
+            renewed, late = now, [encode(Renew(7)), *late]
+        for each in late:
+            log.append(each)
+            voter.machine.apply(each)
+        late = [*voter.machine.due(now)]
+        if now % 35 == 0:
+            snapshot, voter.machine = voter.machine.snapshot(), KeyValueMachine(lambda: voter.now)
+            if rng.random() < 0.5:
+                voter.machine.restore(snapshot)
+            else:
+                for each in log:
+                    voter.machine.apply(each)
+        assert voter.machine.store.leases or now >= renewed + 60
+    assert not voter.machine.store.leases
 
 
 def test_after_a_recovery_versions_are_greater_and_old_leases_run_out() -> None:
     voter = Voter()
     voter.do(Grant(7, 3.0))
     voter.write(Put(b"a", b"", 7))
-    voter.machine.advance(1)
+    voter.machine.advance(GENERATION_STEP)
     assert voter.write(Put(b"b", b"")).revision > 1 << 40
     with pytest.raises(Compacted):
         voter.watch(2)
