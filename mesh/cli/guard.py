@@ -37,6 +37,19 @@ def adopt_orphans() -> None:
     _prctl(PR_SET_CHILD_SUBREAPER, 1)
 
 
+def environment() -> dict[str, str]:
+    """The variables of this process, without the LC_CTYPE that Python sets in the C locale (PEP 538).
+
+    Only Linux shows the value that the process was started with.
+    """
+    variables = dict(os.environ)
+    with suppress(OSError), open("/proc/self/environ", "rb") as file:  # noqa: PTH123
+        given = os.fsdecode(file.read()).split("\0")
+        variables.pop("LC_CTYPE", None)
+        variables.update(each.partition("=")[::2] for each in given if each.startswith("LC_CTYPE="))
+    return variables
+
+
 def _prctl(option: int, value: int) -> None:
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(option, *map(ctypes.c_ulong, (value, 0, 0, 0)))
@@ -97,7 +110,7 @@ class Guard:
             self._say("late")
             return 1
         try:
-            process = subprocess.Popen(command, close_fds=False, preexec_fn=_prepare)
+            process = subprocess.Popen(command, close_fds=False, env=environment(), preexec_fn=_prepare)
         except OSError as failed:
             self._say(f"failed {failed.strerror}")
             return NOT_FOUND if isinstance(failed, FileNotFoundError) else NOT_EXECUTABLE

@@ -37,6 +37,7 @@ class HeldCommand:
         self._interrupted_by = 0
         self._signals = {each for each in PASSED_ON if signal.getsignal(each) is not signal.SIG_IGN}  # as by nohup
         signal.pthread_sigmask(signal.SIG_BLOCK, self._signals)
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # while it is ignored, the system discards exit codes
 
     async def run(self, client: Client, lock: Callable[[], Lock]) -> int:
         """Wait for the lock, run the command, and release the lock. Returns the exit code."""
@@ -90,7 +91,7 @@ class HeldCommand:
             with theirs:
                 theirs.set_inheritable(True)
                 settings = map(str, (theirs.fileno(), deadline(), NOTICE * self._ttl_s))
-                environment = {**os.environ, "GOSSAMER_LOCK": self._name, "GOSSAMER_TOKEN": str(lease.token)}
+                environment = {**guard.environment(), "GOSSAMER_LOCK": self._name, "GOSSAMER_TOKEN": str(lease.token)}
                 arguments = [sys.executable, "-I", "-S", guard.__file__, *settings, *self._words]
                 pid = os.posix_spawn(sys.executable, arguments, environment)  # noqa: ASYNC221 - returns at once
             reporting = asyncio.create_task(report())
@@ -108,7 +109,8 @@ class HeldCommand:
 
     def _conclude(self, code: int, reports: dict[str, str]) -> int:
         if "failed" in reports:
-            complain(f"{self._words[0]}: {reports['failed']}", "give a program; for a line of the shell use sh -c '…'")
+            remedy = "give a program, or a script that begins with #!; for a line of the shell use sh -c '…'"
+            complain(f"{self._words[0]}: {reports['failed']}", remedy)
         if "left" in reports:
             complain(
                 f"the processes {reports['left']} could not be ended, and no longer hold {self._name!r}", "end them"

@@ -5,8 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
-from mesh.cli.options import Seconds, command, node_options
+from mesh.cli.group import Command
+from mesh.cli.options import Seconds, node_options
 from mesh.cli.output import Output, complain
 
 _HELP = """{first}
@@ -18,8 +20,35 @@ Exits with the code of COMMAND; 1 if NAME was not acquired, and 75 if it was los
 """
 
 
+class _Runs(Command):
+    """Its options end at ``--``, or at the first word after NAME. All later words belong to COMMAND."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        options = [each for each in self.get_params(ctx) if isinstance(each, click.Option)]
+        with_value = {name for each in options if not each.is_flag for name in each.opts}
+        at, has_name = 0, False
+        while at < len(args) and args[at] != "--":
+            if not args[at].startswith("-"):
+                if has_name:
+                    args = [*args[:at], "--", *args[at:]]
+                    break
+                has_name = True
+            at += 2 if args[at] in with_value else 1
+        is_for_command = at < len(args)
+        rest = super().parse_args(ctx, args)
+        is_for_command |= any(
+            ctx.get_parameter_source(each) is ParameterSource.COMMANDLINE
+            for each in ("no_wait", "timeout", "conflict_exit_code", "ttl")
+        )
+        if is_for_command and not ctx.params.get("words") and not ctx.resilient_parsing:
+            raise click.UsageError(
+                "COMMAND is missing. To list who holds NAME, leave out --, -n, -w, -E and --ttl", ctx
+            )
+        return rest
+
+
 def _holding(kind: str, ttl_s: float, first: str) -> click.Command:
-    @command(kind, help=_HELP.format(first=first))
+    @click.command(kind, cls=_Runs, help=_HELP.format(first=first))
     @click.argument("name")
     @click.argument("words", nargs=-1, metavar="[-- COMMAND...]")
     @click.option("-n", "--no-wait", is_flag=True, help="Fail if another one holds it.")

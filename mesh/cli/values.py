@@ -7,7 +7,7 @@ import binascii
 import json
 import math
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from mesh.base.escaping import escape as escape
@@ -21,6 +21,10 @@ class ValueUnreadable(ValueError):
     """VALUE looks like a tagged value, but is invalid. Nothing was sent."""
 
 
+class _TooLarge(ValueUnreadable):
+    """A number would become infinity."""
+
+
 class Number(float):
     """A JSON number with a fraction or an exponent. ``text`` has the digits that were typed."""
 
@@ -28,17 +32,28 @@ class Number(float):
         self.text = text
 
 
-def parse(text: str, number: type[float] = float) -> Any:
+def _finite(digits: str) -> float:
+    if math.isinf(number := float(digits)):
+        raise _TooLarge(f"{digits:.80} is too large for a float")
+    return number
+
+
+def parse(text: str, number: Callable[[str], float] = _finite) -> Any:
     """Parse ``text`` as JSON, or return it unchanged if it is not JSON.
 
-    ``{"$bytes": BASE64}`` is bytes. NaN and Infinity are no JSON, hence plain strings. Raises ``ValueUnreadable``
-    for a ``$bytes`` whose base64 is broken, and for JSON nested too deeply to be meant.
+    ``{"$bytes": BASE64}`` is bytes. NaN and Infinity are no JSON, hence plain strings, and so is a word like
+    12345e678 that no float can hold. Raises ``ValueUnreadable`` for such a number in a list or an object, for a
+    ``$bytes`` whose base64 is broken, and for JSON nested too deeply to be meant.
     """
     try:
         return json.loads(text, object_hook=_tagged, parse_constant=_no_constant, parse_float=number)
     except json.JSONDecodeError:
         return text
     except _NotJson:
+        return text
+    except _TooLarge:
+        if text.lstrip().startswith(("[", "{")):
+            raise
         return text
     except RecursionError:
         raise ValueUnreadable("the value is nested too deeply") from None
