@@ -155,7 +155,7 @@ users = attrgetter("_users")
 
 def added(node: Any) -> list[Any]:
     """The agents of a node."""
-    return AgentsExtension.of(node)._added
+    return AgentsExtension.of(node).added
 
 
 # Kept records

@@ -9,8 +9,8 @@ from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import timedelta, tzinfo
-from typing import Any, TypeVar
-from weakref import WeakKeyDictionary
+from typing import Any, Protocol, TypeVar
+from weakref import WeakSet
 
 from msgspec.structs import replace
 
@@ -54,6 +54,15 @@ class Loop:
     work: Work
 
 
+class Home(Protocol):
+    """A node that an agent was added to. ``added`` has all its agents."""
+
+    added: list[Agent]
+
+    def refresh(self, agent: Agent) -> None:
+        """Serve and publish the functions that ``agent`` has now. Any thread may call this."""
+
+
 class Agent:
     """A named group of functions that every node of a mesh can call.
 
@@ -89,7 +98,14 @@ class Agent:
         self.warmups: list[Work] = []
         self.checks: list[Callable[[], Any]] = []
         self.problem = ""  # why the server that it stands for cannot be used now
-        self.added_to = WeakKeyDictionary[object, list[Agent]]()  # for each node that has it: all agents there
+        self.added_to = WeakSet[Home]()
+
+    def __getstate__(self) -> dict[str, Any]:
+        """A copy belongs to no node."""
+        return {**vars(self), "added_to": None}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state, added_to=WeakSet[Home]())
 
     @property
     def node(self) -> Any:
@@ -169,6 +185,7 @@ class Agent:
                 raise ValueError(f"the agent {self.name!r} has a task {name!r} already: give this one another version")
             self._check_late(name, tasks=(made.offer,))
             self.tasks.append(made)
+            self._refresh()
             with suppress(AttributeError):  # for tests, which are given the function
                 function.task = self, made  # type: ignore[attr-defined]
             return function
@@ -237,7 +254,9 @@ class Agent:
             listed = offer and offer.described(function, parameters, takes_call=parameters.takes_call)
             if listed is not None:
                 self._check_late(name, capabilities=(listed,))
-            self.functions[name] = Function(name, function, parameters, timeout_s, limit, listed)
+            # A new dict, since a node in another thread may be reading the old one.
+            self.functions = {**self.functions, name: Function(name, function, parameters, timeout_s, limit, listed)}
+            self._refresh()
             return function
 
         return register
@@ -246,13 +265,17 @@ class Agent:
         self, name: str, capabilities: tuple[Capability, ...] = (), tasks: tuple[Capability, ...] = ()
     ) -> None:
         """Repeat the check of ``node.add`` for a function that is decorated after it. Raises ``ValueError``."""
-        for agents in self.added_to.values():
+        for home in self.added_to:
             entry = self.entry()
             check_listable(
                 replace(entry, capabilities=entry.capabilities + capabilities, tasks=entry.tasks + tasks),
-                [each.entry() for each in agents if each is not self],
+                [each.entry() for each in home.added if each is not self],
                 f"{name!r} was not added to the agent {self.name!r}",
             )
+
+    def _refresh(self) -> None:
+        for home in self.added_to:
+            home.refresh(self)
 
     def __repr__(self) -> str:
         return f"Agent({self.name!r}, namespace={self.namespace!r})"

@@ -28,7 +28,7 @@ class AgentsExtension(Extension):
     task_runner: Callable[[], TaskRunner]
 
     def __init__(self) -> None:
-        self._added: builtins.list[Agent] = []  # they start again with the node
+        self.added: builtins.list[Agent] = []  # they start again with the node
         self._host: Host | None = None
 
     def open(self, context: Context) -> None:
@@ -36,7 +36,7 @@ class AgentsExtension(Extension):
         self._metrics = AgentMetrics(context.metrics, lambda: self._host.runners.values() if self._host else ())
 
     def start(self) -> None:
-        for each in self._added:
+        for each in self.added:
             self.host.add(each)
 
     def close(self) -> None:
@@ -55,16 +55,20 @@ class AgentsExtension(Extension):
         return self._host
 
     def add(self, agent: Agent) -> Agent:
-        if agent not in self._added:
+        if agent not in self.added:
             if self._context is not None:
                 self.host.add(agent)
             else:
                 from mesh.agents.records import check_listable
 
-                check_listable(agent.entry(), [each.entry() for each in self._added])
-            self._added.append(agent)
-            agent.added_to[self] = self._added
+                check_listable(agent.entry(), [each.entry() for each in self.added])
+            self.added.append(agent)
+            agent.added_to.add(self)
         return agent
+
+    def refresh(self, agent: Agent) -> None:
+        if (host := self._host) is not None:
+            host.refresh(agent)
 
     def list(
         self, capability: str | None = None, *, type: str | None = None, tag: str | None = None,

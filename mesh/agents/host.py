@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 from typing import Any, Protocol
 
@@ -28,7 +30,7 @@ class TaskRunner(Protocol):
     """Runs the tasks of agents."""
 
     def add(self, runner: Runner) -> None:
-        """Run the tasks of this agent."""
+        """Run the tasks of this agent. Another call adds those that it has got since."""
 
     def drain(self) -> None:
         """Let other nodes continue the tasks that run here."""
@@ -50,6 +52,7 @@ class Host:
         context.serve(DRAIN, self._drain, timeout=DRAIN_S)
         context.serve(LOAD, self._load)
         self._tasks = [spawn(self.directory.follow(), "agents"), spawn(self.directory.prune(), "agents tidy")]
+        self._loop, self._variables = asyncio._get_running_loop(), copy_context()
 
     def add(self, agent: Agent) -> None:
         """Start ``agent`` on this node, and publish it in the directory."""
@@ -63,6 +66,21 @@ class Host:
         self._task_runner().add(runner)
         self._tasks.append(self._spawn(runner.run(), f"agent {agent.name}"))
         self.publish()
+
+    def refresh(self, agent: Agent) -> None:
+        """Serve and publish what was decorated after ``add``. Any thread may call this."""
+
+        def apply() -> None:
+            if self._tasks and agent in self.runners:
+                self._serve(agent)
+                self._task_runner().add(self.runners[agent])
+                self.publish()
+
+        if self._loop is None or asyncio._get_running_loop() is self._loop:
+            apply()
+        else:
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(apply, context=self._variables)
 
     def update(self, agent: Agent, functions: dict[str, Function], problem: str) -> None:
         """Replace the functions and the problem of a running agent. Calls that are running finish."""
@@ -111,4 +129,5 @@ class Host:
         """Stop the agents, and remove them from the directory."""
         for each in self._tasks:
             each.cancel()
+        self._tasks = []
         self.directory.publish([])

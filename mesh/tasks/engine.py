@@ -74,8 +74,7 @@ class Engine(Reasons):
 
     def add(self, runner: Runner) -> None:
         """Run the tasks of an agent here, and submit those that have a schedule."""
-        self.worker.add(runner)
-        for each in runner.agent.tasks:
+        for each in self.worker.add(runner):
             if each.cron is not None:
                 schedule = Schedule(self._node, self.store.records.clock, runner.agent.namespace, each, self)
                 self._schedules.append(self.spawn(schedule.run(), f"schedule of {each.name}"))

@@ -54,19 +54,23 @@ class Worker:
         context.serve(OFFER, self._on_offer)
         context.serve(HELD, self._on_held)
 
-    def add(self, runner: Runner) -> None:
-        """Run the tasks of this agent too."""
-        agent, added = runner.agent, list[Slots]()
+    def add(self, runner: Runner) -> list[TaskFunction]:
+        """Run the tasks of this agent too, and return those that are new here."""
+        agent, added, new = runner.agent, list[Slots](), list[TaskFunction]()
         for each in agent.tasks:
-            self._engine.metrics.functions.of(agent.namespace, each.name)  # so that Prometheus sees its first run
-            added.append(Slots(runner, each.name, each.limit, self._on_slot))
-            self._functions.setdefault((agent.namespace, agent.name, each.name), {})[each.version] = each, added[-1]
+            versions = self._functions.setdefault((agent.namespace, agent.name, each.name), {})
+            if each.version not in versions:
+                self._engine.metrics.functions.of(agent.namespace, each.name)  # so that Prometheus sees its first run
+                versions[each.version] = each, Slots(runner, each.name, each.limit, self._on_slot)
+                new.append(each)
+            added.append(versions[each.version][1])
 
         def offer() -> None:
             for each in added:
                 each.offer()
 
         runner.on_release = offer
+        return new
 
     # -- offers ------------------------------------------------------------------------------------------------------
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 from typing import Any
 
 import pytest
@@ -75,3 +76,25 @@ def test_a_function_that_is_decorated_after_add_has_the_same_limits(
     with pytest.raises(ValueError, match=f"'more' was not added to the agent 'odd'.*{words}"):
         getattr(late, decorator)("more", **options)(lambda: 1)
     assert late.entry() == before
+
+
+def seven() -> int:
+    return 7
+
+
+def test_a_running_node_serves_what_is_decorated_after_add() -> None:
+    with Node(listen="127.0.0.1:0", discovery=False) as node:  # it runs in another thread
+        late = node.add(agent(tasks=1))
+        late.capability("more")(seven)
+        late.task("later")(lambda: 8)
+        assert (node.call("more"), node.call("c0")) == (7, 1)
+        assert (node.submit("later").result(), node.submit("t0").result()) == (8, 1)
+
+
+async def test_an_agent_of_a_node_can_be_pickled() -> None:
+    async with Node(listen="127.0.0.1:0", discovery=False) as node:
+        late = node.add(Agent("late"))
+        copy = pickle.loads(pickle.dumps(late))
+        assert copy.entry() == late.entry() and not copy.added_to
+        late.capability("more")(seven)
+        assert await node.call("more") == 7
