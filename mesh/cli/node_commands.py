@@ -23,7 +23,7 @@ from mesh.cli.options import (
     node_options,
 )
 from mesh.cli.output import Output, complain
-from mesh.cli.voter_commands import groups_of
+from mesh.cli.voter_commands import consensus_of
 from mesh.cli.web_commands import web_options
 
 if TYPE_CHECKING:
@@ -180,19 +180,21 @@ def _brief(rtt_ms: float | None) -> str | None:
 def status(data: Path | None, mesh: str | None, as_json: bool) -> None:
     """Show the name, addresses and state of the running node."""
     with client_of(data, mesh) as client:
-        fields, groups = client.ask("status"), groups_of(client)
+        fields, (groups, etcd) = client.ask("status"), consensus_of(client)
     out = Output(json=as_json)
     if as_json:
-        out.value({**fields, "consensus": groups} if groups else fields)
+        out.value(fields | {key: each for key, each in (("consensus", groups), ("etcd", etcd)) if each})
         return
     from mesh.base.escaping import escape
-    from mesh.core.diagnosis import summary_of
+    from mesh.core.diagnosis import summary_of, summary_of_etcd
 
     for key, value in fields.items():
         if value is not False:
             out.note(f"{key.replace('_', ' '):<15}{escape(_flat(value))}", hang=15)
     for group in groups:
         out.note(f"{'voters':<15}{escape(summary_of(group))}", hang=15)
+    if etcd:
+        out.note(f"{'etcd':<15}{escape(summary_of_etcd(etcd))}", hang=15)
 
 
 def _flat(value: Any) -> str:
@@ -215,8 +217,8 @@ def doctor(data: Path | None, mesh: str | None, as_json: bool) -> int:
         status_fields, listed, explained = client.ask("status"), client.ask("members"), client.ask("explain")
         has_older = any(each["kind"] == "older" for each in explained)
         agents = client.ask("agents") if has_older else []
-        groups = groups_of(client)
-    findings = diagnose(status_fields, listed, explained, agents, groups)
+        groups, etcd = consensus_of(client)
+    findings = diagnose(status_fields, listed, explained, agents, groups, etcd)
     rows = [{"is": each.level, "what": each.text, "remedy": each.remedy} for each in findings]
     full = {"well": all(each.level != "bad" for each in findings), "findings": rows, "explain": explained}
     out = Output(json=as_json)

@@ -20,13 +20,13 @@ voters = click.Group("voters", help="Found and change the voters, which locks, l
 voters.command_class = Command
 
 
-def groups_of(client: Any) -> list[dict[str, Any]]:
-    """The groups of voters that a node knows. One of an older version knows none."""
+def consensus_of(client: Any) -> tuple[list[dict[str, Any]], dict[str, Any] | None]:
+    """The groups of voters that a node knows, and the state of its etcd. One of an older version has neither."""
     from mesh.control.errors import UnknownRequest
 
     with suppress(UnknownRequest):
-        return list(client.ask("voters.status"))
-    return []
+        return client.ask("voters.status"), client.ask("consensus.etcd")
+    return [], None
 
 
 def _change(function: F) -> click.Command:

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import msgspec
 from msgspec import Meta
 
+from mesh.consensus.extension import ConsensusExtension
 from mesh.core.control_request import ControlRequest, ControlStream
 from mesh.core.node import CoreNode
 
@@ -26,6 +27,21 @@ def _backend(node: CoreNode) -> Backend:
     from mesh.consensus.coordination import CoordinationExtension
 
     return CoordinationExtension.of(node).service.backend
+
+
+class EtcdStatus(ControlRequest, frozen=True, tag="consensus.etcd"):
+    """See ``EtcdBackend.status``. The answer is None if the member uses no etcd."""
+
+    timeout: Positive = 2.0
+
+    async def answer(self, node: CoreNode) -> dict[str, Any] | None:
+        if ConsensusExtension.of(node).url is None:
+            return None
+        from mesh.consensus.etcd.backend import EtcdBackend
+
+        backend = _backend(node)
+        assert isinstance(backend, EtcdBackend)
+        return await backend.status(timeout=self.timeout)
 
 
 class ReadKeys(ControlRequest, frozen=True, tag="consensus.read"):
@@ -100,12 +116,13 @@ class ChangeLease(ControlRequest, frozen=True, tag="consensus.lease"):
     lease: Annotated[int, Meta(gt=0)]
     timeout: Positive
     ttl_s: Positive = 1.0
+    key: bytes = b""
 
     async def answer(self, node: CoreNode) -> None:
         match self.action:
             case "grant":
                 await _backend(node).grant(self.lease, self.ttl_s, timeout=self.timeout)
             case "keep_alive":
-                await _backend(node).keep_alive(self.lease, timeout=self.timeout)
+                await _backend(node).keep_alive(self.lease, key=self.key, timeout=self.timeout)
             case "revoke":
                 await _backend(node).revoke(self.lease, timeout=self.timeout)

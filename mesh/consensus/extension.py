@@ -98,7 +98,9 @@ class ConsensusExtension(Extension):
             self.group.on_note(sender, body)
 
     async def _on_request(self, request: Request[bytes]) -> bytes:
-        return b"" if self._context is None else await self.group.on_request(request.body)
+        if self._context is None or (self.url and self.group.replica is None):  # a user of etcd becomes no voter
+            return b""
+        return await self.group.on_request(request.body)
 
     def _of_replica(self, read: Callable[[Replica], float]) -> Callable[[], dict[Labels, float]]:
         return lambda: {(): float(read(self._group.replica))} if self._group and self._group.replica else {}

@@ -62,6 +62,7 @@ def diagnose(
     explained: Sequence[Row],
     agents: Sequence[Row] = (),
     groups: Sequence[Row] = (),
+    etcd: Row | None = None,
 ) -> list[Finding]:
     """Findings, the most telling first. All is well when none is "bad"."""
     others = [each for each in members if each["id"] != status["id"]]
@@ -84,7 +85,7 @@ def diagnose(
     findings += _sources(explained, found_somebody=bool(others), refused=any(key[1] in REFUSALS for key in met))
     findings += _noticed(explained)
     findings += _keepers(explained, agents)
-    findings += _voters(groups)
+    findings += _etcd(etcd, groups) if etcd else _voters(groups)
     return findings
 
 
@@ -281,6 +282,25 @@ def summary_of(group: Row) -> str:
     leader = f"{group['leader']} leads" if group["leader"] else "no leader"
     lags = ", ".join(f"{each['name']} {'?' if each['lag'] is None else each['lag']}" for each in group["voters"])
     return f"{leader} in term {group['term']}; lag: {lags}"
+
+
+def summary_of_etcd(etcd: Row) -> str:
+    """The endpoints of etcd with their problems, and the prefix of the keys, in one line."""
+    endpoints = (each["address"] + (f" ({each['problem']})" if each["problem"] else "") for each in etcd["endpoints"])
+    return f"{', '.join(endpoints)}; keys below {etcd['prefix']}" + ("; reads fail" if etcd["problem"] else "")
+
+
+def _etcd(etcd: Row, groups: Sequence[Row]) -> Iterator[Finding]:
+    text = f"etcd: {summary_of_etcd(etcd)}"
+    if etcd["problem"]:
+        yield Finding("bad", text, etcd["problem"])
+    elif any(each["problem"] for each in etcd["endpoints"]):
+        yield Finding("bad", text, "start or reconnect the endpoints that do not answer, or correct --consensus")
+    else:
+        yield Finding("ok", text)
+    if groups:
+        text = "this node uses etcd, and the mesh also has voters: members that use those do not see its locks"
+        yield Finding("note", text, "give every member the same --consensus")
 
 
 def _voters(groups: Sequence[Row]) -> Iterator[Finding]:

@@ -79,8 +79,8 @@ class RemoteBackend(Backend):
     async def grant(self, lease: int, ttl_s: float, *, timeout: float) -> None:
         await self._connection.ask(ChangeLease("grant", lease, timeout, ttl_s))
 
-    async def keep_alive(self, lease: int, *, timeout: float) -> None:
-        await self._connection.ask(ChangeLease("keep_alive", lease, timeout))
+    async def keep_alive(self, lease: int, *, key: bytes = b"", timeout: float) -> None:
+        await self._connection.ask(ChangeLease("keep_alive", lease, timeout, key=key))
 
     async def revoke(self, lease: int, *, timeout: float) -> None:
         await self._connection.ask(ChangeLease("revoke", lease, timeout))

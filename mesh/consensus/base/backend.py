@@ -200,8 +200,11 @@ class Backend(ABC):
         """
 
     @abstractmethod
-    async def keep_alive(self, lease: int, *, timeout: float) -> None:
-        """Renew it once: it then lasts at least its time to live from the start of this call. Raises ``LeaseLost``."""
+    async def keep_alive(self, lease: int, *, key: bytes = b"", timeout: float) -> None:
+        """Renew it once: it then lasts at least its time to live from the start of this call. Raises ``LeaseLost``.
+
+        ``key`` was put with this lease. Where other programs can delete keys, the lease is lost without it.
+        """
 
     @abstractmethod
     async def revoke(self, lease: int, *, timeout: float) -> None:

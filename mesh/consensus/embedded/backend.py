@@ -45,7 +45,7 @@ class EmbeddedBackend(Backend):
     async def grant(self, lease: int, ttl_s: float, *, timeout: float) -> None:
         await self._lease(Grant(lease, ttl_s), timeout)
 
-    async def keep_alive(self, lease: int, *, timeout: float) -> None:
+    async def keep_alive(self, lease: int, *, key: bytes = b"", timeout: float) -> None:
         await self._lease(Renew(lease), timeout)
 
     async def revoke(self, lease: int, *, timeout: float) -> None:

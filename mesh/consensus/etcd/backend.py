@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
@@ -23,7 +24,7 @@ from mesh.consensus.base.backend import (
     Range,
     Transaction,
 )
-from mesh.consensus.base.errors import ConsensusFull, LeaseLost, no_quorum
+from mesh.consensus.base.errors import ConsensusFull, ConsensusRefused, LeaseLost, NoQuorum, no_quorum
 from mesh.consensus.etcd.cluster import Call, Cluster, Member
 from mesh.consensus.etcd.messages import Cause, Failure, KeyValue, RangeReply, RenewalReply, Reply, TransactionReply
 from mesh.consensus.etcd.url import EtcdUrl
@@ -48,6 +49,20 @@ class EtcdBackend(Backend):
 
     async def close(self) -> None:
         await self._cluster.connections.close()
+
+    async def status(self, *, timeout: float) -> dict[str, Any]:
+        """The endpoints with their problems, and the ``problem`` of a linearizable read. "" means none."""
+
+        async def problem() -> str:
+            try:
+                await self._cluster.run(Call("a read", timeout), self._cluster.term)
+            except (NoQuorum, ConsensusRefused, Failure) as failed:
+                return failed.reason if isinstance(failed, Failure) else str(failed)
+            return ""
+
+        found, text = await asyncio.gather(self._cluster.survey(timeout / 2), problem())
+        endpoints = [{"address": each.address, "problem": failure.reason if failure else ""} for each, failure in found]
+        return {"endpoints": endpoints, "prefix": self._prefix.decode(), "problem": text}
 
     async def read(
         self, keys: Range, *, limit: int = PAGE_ENTRIES_MAX, revision: int = 0, stale: bool = False, timeout: float
@@ -170,19 +185,21 @@ class EtcdBackend(Backend):
             if failed.cause is not done:
                 raise ConsensusFull(f"etcd reports: {failed.reason}", failed.remedy) from None
 
-    async def keep_alive(self, lease: int, *, timeout: float) -> None:
+    async def keep_alive(self, lease: int, *, key: bytes = b"", timeout: float) -> None:
         cluster = self._cluster
 
-        async def attempt(member: Member, token: str) -> int:
+        async def attempt(member: Member, token: str) -> bool:
             # A renewal is not written to the log, and in etcd 3.4 a deposed leader still confirms it, while its
             # successor lets the lease expire. So it counts only if a majority is still in the same term afterwards.
             body = {"ID": str(lease)}
             reply = await cluster.connections.first(member.address, "/v3/lease/keepalive", body, token, RenewalReply)
-            if await cluster.term(member, token) != reply.header.raft_term:
+            wanted = {"key": self._prefix + key, "keys_only": True}
+            read = await cluster.post(member, token, "/v3/kv/range", wanted, RangeReply)
+            if read.header.raft_term != reply.header.raft_term:
                 raise Failure(Cause.UNAVAILABLE, "the leader has changed")
-            return reply.ttl
+            return reply.ttl > 0 and (not key or any(each.lease == lease for each in read.kvs))
 
-        if await cluster.run(Call("renewing a lease", timeout), attempt) <= 0:
+        if not await cluster.run(Call("renewing a lease", timeout), attempt):
             raise LeaseLost
 
     def _entry(self, found: KeyValue) -> Entry:

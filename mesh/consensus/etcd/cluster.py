@@ -191,8 +191,8 @@ class Cluster:
             for each in watchers:
                 each.cancel()
 
-    async def _no_quorum(self, call: Call, survey_s: float) -> NoQuorum:
-        """Ask all members at once, since the call may have had time for only one."""
+    async def survey(self, survey_s: float) -> list[tuple[Member, Failure | None]]:
+        """Each member, and why it does not answer. All are asked at once."""
 
         async def ping(member: Member) -> Failure | None:
             try:
@@ -204,7 +204,10 @@ class Cluster:
                 return failed
             return None
 
-        found = list(zip(self._members, await asyncio.gather(*map(ping, self._members)), strict=True))
+        return list(zip(self._members, await asyncio.gather(*map(ping, self._members)), strict=True))
+
+    async def _no_quorum(self, call: Call, survey_s: float) -> NoQuorum:
+        found = await self.survey(survey_s)  # the call may have had time for only one member
         missing = {member.address: failure for member, failure in found if failure}
         others = {member.address: member.failure for member, failure in found if member.failure and not failure}
         parts = [

@@ -10,7 +10,7 @@ from typing import TypeAlias
 from mesh.consensus.base.backend import Changes, Event, Range
 from mesh.consensus.base.errors import Compacted
 from mesh.consensus.etcd.cluster import FRESH_S, PATIENCE_S, PAUSE_S, Call, Cluster, Member
-from mesh.consensus.etcd.messages import Cause, Failure, WatchReply
+from mesh.consensus.etcd.messages import Cause, Failure, KeyValue, RangeReply, WatchReply
 
 Replies: TypeAlias = AsyncGenerator[WatchReply, None]
 
@@ -32,7 +32,15 @@ async def watch(
 
     async def attempt(member: Member, token: str) -> tuple[Member, str, Replies]:
         await cluster.confirm(member, token)
+        if last_put is not None:
+            await _check_history(cluster, member, token, prefix, after, last_put)
         replies, revision = await create(member, token, after + 1)
+        if revision < after:  # this member lags, or etcd has no such revision
+            try:
+                await _check_history(cluster, member, token, prefix, after)
+            except BaseException:
+                await replies.aclose()
+                raise
         if revision > after > 0:
             # etcd accepts a start at the very revision of a compaction, but has dropped its deletions. So a watch of
             # the past starts one earlier. Others do not, since etcd serves the past only every 0.1 s.
@@ -40,6 +48,7 @@ async def watch(
             replies, _ = await create(member, token, after)
         return member, token, replies
 
+    last_put: KeyValue | None = None
     while True:
         member, token, replies = await cluster.run(Call("a watch", timeout), attempt)
         events: list[Event] = []
@@ -56,6 +65,7 @@ async def watch(
                         for each in reply.events
                         if (kv := each.kv).mod_revision > after
                     )
+                    last_put = next((each.kv for each in reversed(reply.events) if each.type != "DELETE"), last_put)
                     # The header of a reply with events may be ahead of them, and a fragment may end inside a revision.
                     revision = (
                         reply.events[-1].kv.mod_revision - reply.fragment if reply.events else reply.header.revision
@@ -67,6 +77,28 @@ async def watch(
         except Failure as failed:
             cluster.report(member, failed, token)
         await asyncio.sleep(PAUSE_S)
+
+
+async def _check_history(
+    cluster: Cluster, member: Member, token: str, prefix: bytes, after: int, seen: KeyValue | None = None
+) -> None:
+    """Raise ``Compacted`` unless etcd has reached ``after``, and had the put ``seen``. A restored backup may not."""
+    now = (await cluster.post(member, token, "/v3/kv/range", {"key": prefix}, RangeReply)).header.revision
+    is_same = now >= max(after, seen.mod_revision if seen else 0)
+    if is_same and seen is not None:
+        body = {"key": seen.key, "revision": seen.mod_revision}
+        try:
+            is_same = (await cluster.post(member, token, "/v3/kv/range", body, RangeReply)).kvs == [seen]
+        except Failure as failed:
+            if failed.cause is not Cause.COMPACTED:
+                raise
+    if not is_same:
+        error = Compacted(after, now)
+        error.args = (
+            f"version {after} is not in the history of etcd, which is at {now} and may have been restored from a "
+            "backup. List the keys again, and watch after the version of that list",
+        )
+        raise error
 
 
 async def _next(cluster: Cluster, member: Member, token: str, replies: Replies, patience_s: float) -> WatchReply:

@@ -92,7 +92,10 @@ class Directory:
     def obstacle(self) -> tuple[str, str]:
         """Why there is no single ``group``, and the remedy."""
         if not self.groups:
-            return "this mesh has none yet", "Found them once with `gossamer voters found NAME NAME NAME`"
+            return "this mesh has none yet", (
+                "Found them once with `gossamer voters found NAME NAME NAME`. "
+                "If other members use etcd, give this one the same `--consensus` instead"
+            )
         groups = " and ".join(f"{each} ({self.names(self.roster(each).voters)})" for each in self.groups)
         return (
             f"the groups {groups} were founded apart",

@@ -106,7 +106,8 @@ class Voters:
             if self._context.clock() >= until:
                 silent = ", ".join(self._name(node) for node, id in zip(nodes, ids, strict=True) if id is None)
                 raise ConsensusRefused(
-                    f"no voters were founded: {silent} did not agree in time. Check their connections and disks"
+                    f"no voters were founded: {silent} did not agree in time. Check their connections and disks, "
+                    "and that they do not use etcd"
                 )
             await asyncio.sleep(AGAIN_S)
 

@@ -181,7 +181,7 @@ class Claim:
 
     async def _renew(self, timeout_s: float) -> None:
         sent = self._service.clock()
-        await self._service.backend.keep_alive(self.id, timeout=timeout_s)
+        await self._service.backend.keep_alive(self.id, key=self.key if self.token else b"", timeout=timeout_s)
         self._refresh()  # a late answer revives nothing
         self._renewed = max(self._renewed, sent)
 

@@ -62,9 +62,8 @@ def decode_value(key: str, raw: bytes, wanted: Any = Any) -> Any:
     try:
         return _decode(raw, wanted)
     except Exception as error:
-        raise ValueRefused(
-            f"the value of {key!r} cannot be read ({error!s:.300}). Read it without `values=`, or write it again"
-        ) from error
+        remedy = "Write it again with gossamer" if wanted is Any else "Read it without `values=`, or write it again"
+        raise ValueRefused(f"the value of {key!r} cannot be read ({error!s:.300}). {remedy}") from error
 
 
 def _decode(raw: bytes, wanted: Any) -> Any:

@@ -6,15 +6,19 @@ import json
 import os
 import pty
 import signal
+import subprocess
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from mesh import Node
 from mesh.cli.__main__ import run
+from mesh.cli.lock_commands import lock
 from mesh.core.diagnosis import diagnose
-from tests.mesh.cli.nodes import Nodes, read_until
+from tests.mesh.cli.nodes import Nodes, read_until, until
 
 SLEEP = ("sh", "-c", "sleep 3600 & echo began $GOSSAMER_TOKEN; wait")  # its child holds the pipe
 
@@ -80,6 +84,64 @@ def test_the_command_has_the_terminal_and_gets_ctrl_c(mesh: Nodes) -> None:
         assert any(b"got tea" in line for line in terminal)
         terminal.write(b"\x03")
         assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 4
+
+
+@pytest.mark.slow
+def test_the_command_has_its_own_environment_and_exit_code(mesh: Nodes) -> None:
+    words = [sys.executable, "-m", "mesh.cli", "lock", "d", "sh", "-c", "echo ${LC_CTYPE-none}; exit 7"]
+    done = subprocess.run(
+        words, env={key: each for key, each in mesh.home.items() if not key.startswith(("LC_", "LANG"))},
+        preexec_fn=lambda: signal.signal(signal.SIGCHLD, signal.SIG_IGN), capture_output=True, check=False,
+    )  # fmt: skip
+    assert done.returncode == 7 and (done.stdout == b"none\n" or sys.platform != "linux")
+
+
+@pytest.mark.parametrize("before", ["a", "a --", "-w 3 a", "a --ttl=4 -E 2", "--mesh m a -w 3 --"])
+def test_options_after_the_start_of_the_command_are_its_own(before: str) -> None:
+    words = ("cp", "-n", "--json", "-x", "--help", "--", "old")
+    found = lock.make_context("lock", [*before.split(), *words]).params
+    assert (found["name"], found["words"], found["no_wait"], found["as_json"]) == ("a", words, False, False)
+
+
+@pytest.mark.parametrize("words", ["a --", "a -n", "a -w 1", "--ttl 5 a", "a -E 3", "a -n --"])
+def test_a_missing_command_is_an_error(words: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["lock", *words.split()]) == 2 and "COMMAND is missing" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_each_change_of_the_voters(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    def node(name: str, **options: Any) -> Any:
+        return Node(name, data=tmp_path / name, listen="127.0.0.1:0", discovery=False, **options)
+
+    def voters(*words: str, at: Any = None) -> list[str]:
+        assert run(["voters", *words, "--join", (at or ann).addresses[0], "--json"]) == 0
+        return [each["name"] for each in json.loads(capsys.readouterr().out)]
+
+    with node("bob") as bob:
+        assert voters("found", "bob", at=bob) == ["bob"]
+    with node("ann") as ann:
+        assert voters("found", "ann") == ["ann"]
+        with node("bob", bootstrap=ann.addresses):
+            until(lambda: len(ann.voters.status()) == 2 and len(ann.members()) == 2)
+            assert voters("choose", "ann") == ["ann"]
+            assert voters("add", "bob") == ["ann", "bob"]
+            assert voters("remove", "bob") == ["ann"]
+            assert voters("replace", "ann", "bob") == ["bob"]
+        assert voters("found", "--force", "ann") == ["ann"]
+
+
+@pytest.mark.parametrize(
+    ("down", "problem", "level", "words"),
+    [
+        ("", "", "ok", "a:1, b:1; keys below /p/"),
+        ("no answer", "", "bad", "b:1 (no answer)"),
+        ("", "denied", "bad", "denied"),
+    ],
+)
+def test_doctor_names_the_endpoints_of_etcd(down: str, problem: str, level: str, words: str) -> None:
+    endpoints = [{"address": "a:1", "problem": ""}, {"address": "b:1", "problem": down}]
+    last = diagnose({"id": "a"}, [], [], etcd={"endpoints": endpoints, "prefix": "/p/", "problem": problem})[-1]
+    assert last.level == level and words in f"{last.text} {last.remedy}"
 
 
 def group(id: str = "1", leader: str | None = "a", has_quorum: bool = True, **last: Any) -> dict[str, Any]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import signal
 import ssl
 import traceback
@@ -16,10 +17,13 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer as Server
 
 from gossamer.bench.etcd_cluster import EtcdCluster, missing
+from mesh import Node
+from mesh.cli.__main__ import run
 from mesh.consensus.base.backend import Delete, Event, Get, Put, Range, Transaction
-from mesh.consensus.base.errors import Compacted, ConsensusRefused, NoQuorum, OutcomeUnknown
+from mesh.consensus.base.errors import Compacted, ConsensusRefused, LeaseLost, NoQuorum, OutcomeUnknown
 from mesh.consensus.etcd.backend import EtcdBackend
 from mesh.consensus.etcd.url import PASSWORD_VARIABLE, EtcdUrl
+from mesh.control.server import ControlServer
 from sim.checkers.linearizability import NEVER, Answer, Operation, linearizable
 from tests.mesh.gateway.certificates import Authority
 
@@ -95,6 +99,52 @@ async def test_a_write_that_may_have_an_effect_is_not_sent_again(scripted, error
     assert errors == ["not reached"]
 
 
+async def test_a_node_with_a_url_shows_its_endpoints_and_becomes_no_voter(scripted, tmp_path: Path, capsys) -> None:
+    local = {"listen": "127.0.0.1:0", "discovery": False}
+    async with Node("ann", data=tmp_path / "ann", consensus=scripted[0], **local) as ann:
+        server = ControlServer(ann, tmp_path, leave=lambda: None, errors=(), version="0")
+        await server.start()
+        assert await asyncio.to_thread(run, ["status", "--data", str(tmp_path)]) == 0
+        await server.stop()
+        assert f"{scripted[0].removeprefix('etcd://')}; keys below /gossamer/default/\n" in capsys.readouterr().out
+        async with Node("bob", bootstrap=ann.addresses, **local) as bob:
+            while len(bob.members()) < 2:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+            with pytest.raises(ConsensusRefused, match="do not use etcd"):
+                await bob.voters.found("ann", timeout=0.3)
+
+
+@real
+async def test_a_deleted_key_and_a_restored_backup_are_noticed(tmp_path: Path) -> None:
+    (live := tmp_path / "live").mkdir()
+    with EtcdCluster(live, 1) as etcd:
+        async with opened(f"etcd://{etcd.addresses[0]}") as backend:
+            await backend.grant(5, 60.0, timeout=LONG_S)
+            await backend.transact(Transaction(then=(Put(b"k", b"", 5),)), timeout=LONG_S)
+            await backend.keep_alive(5, key=b"k", timeout=LONG_S)
+            now = (await backend.transact(Transaction(then=(Delete(b"k"),)), timeout=LONG_S)).revision
+            with pytest.raises(LeaseLost):
+                await backend.keep_alive(5, key=b"k", timeout=LONG_S)
+            with pytest.raises(Compacted, match="backup"):
+                await anext(backend.watch(ALL, now + 1, timeout=LONG_S))
+
+            etcd.kill(0)
+            assert (await backend.status(timeout=2.0))["endpoints"][0]["problem"]
+            shutil.copytree(live, tmp_path / "backup")
+            etcd.start(0)
+            changes = backend.watch(ALL, now, timeout=LONG_S)
+            await put(backend, b"lost")
+            await anext(changes)
+            etcd.kill(0)
+            shutil.rmtree(live)
+            (tmp_path / "backup").rename(live)
+            etcd.start(0)
+            await backend.read(ALL, timeout=LONG_S)
+            await put(backend, b"new"), await put(backend, b"next")
+            with pytest.raises(Compacted, match="backup"):
+                await anext(changes)
+
+
 @real
 async def test_members_fail_and_a_watch_has_no_gap(tmp_path: Path) -> None:
     with EtcdCluster(tmp_path, 3) as etcd:
@@ -123,7 +173,7 @@ async def test_members_fail_and_a_watch_has_no_gap(tmp_path: Path) -> None:
             await changes.aclose()
 
             await backend.grant(5, 60.0, timeout=LONG_S)
-            waiting = asyncio.ensure_future(anext(backend.watch(Range(b"y", b"z"), 1000, timeout=3.0)))
+            waiting = asyncio.ensure_future(anext(backend.watch(Range(b"y", b"z"), seen[-1].revision, timeout=3.0)))
             etcd.kill(follower := 3 - await etcd.leader())
             with pytest.raises(NoQuorum):  # etcd 3.4 confirms this, until the leader notices that it is alone
                 await backend.keep_alive(5, timeout=3.0)
