@@ -29,7 +29,7 @@ def _subcommand(name: str) -> Callable[[F], click.Command]:
     def decorate(function: F) -> click.Command:
         store = click.option("--store", default="main", show_default=True, help="The name in node.kv(NAME).")
         timeout = click.option(
-            "--timeout", type=Seconds(), default=5.0, show_default=True, help="How long to wait for a majority."
+            "--timeout", type=Seconds(0.001), default=5.0, show_default=True, help="How long to wait for a majority."
         )
         return kv.command(name)(store(timeout(node_options(function))))
 

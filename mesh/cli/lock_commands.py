@@ -58,7 +58,7 @@ def _holding(kind: str, ttl_s: float, first: str) -> click.Command:
         help="The exit code for these two failures.",
     )  # fmt: skip
     @click.option(
-        "--ttl", type=Seconds(), default=ttl_s, show_default=True,
+        "--ttl", type=Seconds(0.1), default=ttl_s, show_default=True,
         help="How long the others wait for a holder that has crashed or is cut off.",
     )  # fmt: skip
     @node_options

@@ -190,7 +190,8 @@ def status(data: Path | None, mesh: str | None, as_json: bool) -> None:
 
     for key, value in fields.items():
         if value is not False:
-            out.note(f"{key.replace('_', ' '):<15}{escape(_flat(value))}", hang=15)
+            shown = [f"{name}={round(each, 2)}" for name, each in value.items()] if key == "metrics" else value
+            out.note(f"{key.replace('_', ' '):<14} {escape(_flat(shown))}", hang=15)
     for group in groups:
         out.note(f"{'voters':<15}{escape(summary_of(group))}", hang=15)
     if etcd:

@@ -42,12 +42,12 @@ class PathName(click.Path):
 
 
 class Seconds(click.FloatRange):
-    """A time from 0 to one day."""
+    """A time from ``least`` to one day."""
 
     name = "seconds"
 
-    def __init__(self) -> None:
-        super().__init__(min=0, max=86_400)
+    def __init__(self, least: float = 0) -> None:
+        super().__init__(min=least, max=86_400)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         seconds = super().convert(value, param, ctx)

@@ -73,7 +73,7 @@ def diagnose(
         names = ", ".join(each["name"] for each in alive[:8]) + (" …" if len(alive) > 8 else "")
         findings.append(Finding("ok", f"{counted(len(alive), 'other member is', 'other members are')} alive: {names}"))
     else:
-        findings.append(Finding("bad", "no other member is alive", _first_remedy(status)))
+        findings.append(Finding("bad", "no other member is alive", "" if away else _first_remedy(status)))
     findings += [
         Finding(
             "bad" if not alive else "note", f"{each['name']} is {each['state']}", "this node tries to reach it again"
