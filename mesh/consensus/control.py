@@ -118,11 +118,12 @@ class ChangeLease(ControlRequest, frozen=True, tag="consensus.lease"):
     ttl_s: Positive = 1.0
     key: bytes = b""
 
-    async def answer(self, node: CoreNode) -> None:
+    async def answer(self, node: CoreNode) -> bool:
         match self.action:
             case "grant":
                 await _backend(node).grant(self.lease, self.ttl_s, timeout=self.timeout)
             case "keep_alive":
                 await _backend(node).keep_alive(self.lease, key=self.key, timeout=self.timeout)
             case "revoke":
-                await _backend(node).revoke(self.lease, timeout=self.timeout)
+                return await _backend(node).revoke(self.lease, timeout=self.timeout)
+        return True

@@ -82,5 +82,5 @@ class RemoteBackend(Backend):
     async def keep_alive(self, lease: int, *, key: bytes = b"", timeout: float) -> None:
         await self._connection.ask(ChangeLease("keep_alive", lease, timeout, key=key))
 
-    async def revoke(self, lease: int, *, timeout: float) -> None:
-        await self._connection.ask(ChangeLease("revoke", lease, timeout))
+    async def revoke(self, lease: int, *, timeout: float) -> bool:
+        return bool(await self._connection.ask(ChangeLease("revoke", lease, timeout)))

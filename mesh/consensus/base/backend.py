@@ -207,8 +207,8 @@ class Backend(ABC):
         """
 
     @abstractmethod
-    async def revoke(self, lease: int, *, timeout: float) -> None:
-        """End it and delete its keys, in one revision. A lease that does not exist is no error."""
+    async def revoke(self, lease: int, *, timeout: float) -> bool:
+        """End it and delete its keys, in one revision. False: it had ended before."""
 
     async def close(self) -> None:  # noqa: B027
         """Release connections. Leases stay until they expire."""

@@ -60,8 +60,8 @@ class EmbeddedBackend(Backend):
     async def keep_alive(self, lease: int, *, key: bytes = b"", timeout: float) -> None:
         await self._lease(Renew(lease), timeout)
 
-    async def revoke(self, lease: int, *, timeout: float) -> None:
-        await self._lease(Revoke(lease), timeout)
+    async def revoke(self, lease: int, *, timeout: float) -> bool:
+        return await self._lease(Revoke(lease), timeout)
 
-    async def _lease(self, command: Grant | Renew | Revoke, timeout: float) -> None:
-        decode_result(await self._group.propose(encode(command), what="a lease", timeout=timeout), bool)
+    async def _lease(self, command: Grant | Renew | Revoke, timeout: float) -> bool:
+        return decode_result(await self._group.propose(encode(command), what="a lease", timeout=timeout), bool)

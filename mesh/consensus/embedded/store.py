@@ -115,6 +115,8 @@ class Store:
             case Checkpoint():
                 if lease is not None and command.renewals == lease.renewals:
                     lease.left_s = min(lease.left_s, command.left_s)
+            case Revoke() if lease is None:
+                return encode_result(False)
             case Revoke() | Expire():
                 if lease is not None and (isinstance(command, Revoke) or command.renewals == lease.renewals):
                     self.revision += bool(lease.keys)

@@ -162,13 +162,13 @@ class EtcdBackend(Backend):
         body = {"ID": str(lease), "TTL": math.ceil(ttl_s)}
         await self._change_lease(Call("a new lease", timeout), "/v3/lease/grant", body, Cause.LEASE_EXISTS)
 
-    async def revoke(self, lease: int, *, timeout: float) -> None:
-        await self._change_lease(
+    async def revoke(self, lease: int, *, timeout: float) -> bool:
+        return await self._change_lease(
             Call("ending a lease", timeout), "/v3/lease/revoke", {"ID": str(lease)}, Cause.NO_LEASE
         )
 
-    async def _change_lease(self, call: Call, path: str, body: dict[str, Any], done: Cause) -> None:
-        """``done``: the error that shows that an earlier attempt has succeeded."""
+    async def _change_lease(self, call: Call, path: str, body: dict[str, Any], done: Cause) -> bool:
+        """``done``: the error that shows that it is done already. False: it was, and not by an earlier attempt."""
 
         async def attempt(member: Member, token: str) -> None:
             await self._cluster.confirm(member, token)
@@ -184,6 +184,8 @@ class EtcdBackend(Backend):
         except Failure as failed:
             if failed.cause is not done:
                 raise ConsensusFull(f"etcd reports: {failed.reason}", failed.remedy) from None
+            return call.may_take_effect
+        return True
 
     async def keep_alive(self, lease: int, *, key: bytes = b"", timeout: float) -> None:
         cluster = self._cluster

@@ -331,7 +331,7 @@ class Voters:
         missing, name = [each for each in survey.roster.voters if survey.problem(each)], self._directory.name
         why = ", ".join(f"{name(each)} {survey.problem(each)}" for each in missing)
         if new is not None and survey.leader and survey.has_majority(survey.roster.voters):
-            why = f"{self._name(new)} has not copied the log yet"
+            why = f"they answer, but {self._name(new)} has not copied the log yet. It may be down, or unable to write"
         remedy = "Repeat it to finish; `gossamer voters list` shows the state"
         return no_quorum(
             what, map(name, missing), nodes=map(node_of, missing), why=why, remedy=remedy, may_take_effect=has_begun

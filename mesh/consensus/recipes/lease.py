@@ -165,12 +165,15 @@ class Claim:
     def lose(self, cause: str) -> None:
         """Mark it as lost. The voters are not asked to end it, so the holder has the rest of its time to stop."""
         if not self._ended.is_set():
-            self._cause = cause
             self.end()
-            self.lost.set()
-            self.on_lost()
-            if self._service.is_open:
-                self._service.emit(LeaseExpired(self.name, self.token, cause))
+            self._report_loss(cause)
+
+    def _report_loss(self, cause: str) -> None:
+        self._cause = cause
+        self.lost.set()
+        self.on_lost()
+        if self._service.is_open:
+            self._service.emit(LeaseExpired(self.name, self.token, cause))
 
     def end(self) -> None:
         """Stop renewing it."""
@@ -239,14 +242,18 @@ class Claim:
     async def _revoke(self, done: asyncio.Event) -> None:
         """A lease whose grant was not confirmed has no key, and blocks no caller. So it gets one attempt."""
         expired = self._service.clock() + (self._ttl_s if self._is_granted else 0.0)
+        certain_until = self._service.clock() + self._time_left()
         try:
             while True:
                 try:
-                    await self._service.backend.revoke(self.id, timeout=TIMEOUT_S)
+                    had_ended = not await self._service.backend.revoke(self.id, timeout=TIMEOUT_S)
+                    if had_ended and self.token and not self._cause and self._service.clock() < certain_until:
+                        self._report_loss(ENDED)  # neither its time nor an earlier attempt has ended it
                     break
                 except MeshError as error:
                     if isinstance(error, Closed) or not self._service.is_open:
                         return
+                    certain_until = 0.0
                 if self._service.clock() >= expired:
                     break
                 await asyncio.sleep(RELEASE_AGAIN_S)

@@ -56,7 +56,7 @@ class Lock:
     ) -> None:
         self.name: str = name
         self._service, self._prefix = service, prefix_of(kind, name)
-        self._ttl_s = seconds("ttl", ttl)
+        self._ttl_s = float(seconds("ttl", ttl))
         self._timeout_s = math.inf if timeout is None else seconds("timeout", timeout)
         if not TTL_MIN_S <= self._ttl_s <= TTL_MAX_S:
             raise ValueError(f"ttl is between {TTL_MIN_S} seconds and 30 days, not {ttl!r}")

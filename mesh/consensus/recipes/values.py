@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from mesh.agents.values.converter import converter_of
+from mesh.agents.values.fields import fields_of
 from mesh.agents.values.plain import SCALARS, plain
 from mesh.base.errors import ValueRefused
 from mesh.consensus.base.backend import refused
@@ -45,16 +46,28 @@ def encode_value(value: Any, wanted: Any = Any) -> bytes:
         if wanted is Any and type(value) in SCALARS:
             return raw
         back = _decode(raw, wanted)
-        # NaN, and objects of a class without ``__eq__``, are not equal to their copies.
-        is_copy = wanted is not Any and type(back) is type(value) and _pack(plain(back)) == raw
-        if is_copy or back == value or repr(back) == repr(value):
+        if _is_copy(back, value):
             return raw
     except Exception as error:  # serializers and validators of the program raise anything
         raise refused(f"the value cannot be stored ({type(error).__name__}: {error!s:.300})") from error
     raise refused(
         f"{value!r:.100} would come back as {back!r:.100}: use None, bool, int, float, str, bytes, list and dict, "
-        "or name its type with `kv(name, values=…)`"
+        "or name its type and those of its fields with `kv(name, values=…)`"
     )
+
+
+def _is_copy(back: Any, value: Any) -> bool:
+    """NaN, and objects of a class without ``__eq__``, are not equal to their copies. So parts are compared too."""
+    if back == value or repr(back) == repr(value):
+        return True
+    if type(back) is not type(value) or type(value) in SCALARS:
+        return False
+    if isinstance(value, list | tuple):
+        return len(back) == len(value) and all(map(_is_copy, back, value))
+    if isinstance(value, dict):
+        return back.keys() == value.keys() and all(_is_copy(back[key], each) for key, each in value.items())
+    fields = fields_of(value)
+    return _is_copy(fields_of(back), fields) if fields else bool(plain(back) == plain(value))
 
 
 def decode_value(key: str, raw: bytes, wanted: Any = Any) -> Any:

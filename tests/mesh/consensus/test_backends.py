@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing
+from datetime import date
 from pathlib import Path
 
 import pytest
@@ -28,6 +29,7 @@ from mesh.consensus.base.backend import (
 )
 from mesh.consensus.base.errors import LeaseLost, LockTimeout, VersionMismatch
 from mesh.consensus.coordination import CoordinationExtension
+from mesh.consensus.recipes.values import encode_value
 from tests.mesh.tasks.support import SECRET
 
 ALL, LONG_S = Range(b"a", b"z"), 60.0
@@ -192,6 +194,19 @@ async def test_a_lock_has_one_holder_and_rising_tokens(user: Node | Client) -> N
     await asyncio.gather(*(increment() for _ in range(5)))
     assert await kv.get("n") == 5
     assert tokens == sorted(set(tokens))
+
+
+async def test_a_holder_learns_of_its_eviction_from_its_release(user: Node | Client) -> None:
+    async with user.lock("kept") as kept, user.lock("broken") as broken:
+        assert await user.lock("broken").evict(broken.token)
+    assert broken.lost.is_set() and not kept.lost.is_set()
+
+
+@pytest.mark.parametrize("changed", [(1,), {1}, date(2026, 1, 1)])
+def test_a_named_type_lets_no_field_come_back_changed(changed: object) -> None:
+    assert encode_value({"a": [float("nan")]}, dict)
+    with pytest.raises(ValueRefused, match="would come back"):
+        encode_value({"a": changed}, dict)
 
 
 async def test_the_next_leader_follows_one_that_leaves(user: Node | Client) -> None:
