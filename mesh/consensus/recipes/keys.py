@@ -97,7 +97,8 @@ class KeyValues:
         """Set ``key``, and return its new version.
 
         - ``if_version``: only if the key has this version, else raise ``VersionMismatch``. 0: only if it is new.
-        - ``if_held``: only if the voters consider this lease the holder of its lock, else raise ``LeaseLost``.
+        - ``if_held``: only if this lease still holds its lock, else raise ``LeaseLost``. A lease of another mesh or
+          etcd cluster raises ``ConsensusRefused``.
         """
         put = Put(self._key(key), encode_value(value, self._values))
         return (await self._write((put,), {} if if_version is None else {key: if_version}, if_held)).revision
@@ -187,7 +188,7 @@ class KeyValues:
                 await service.backend.read(Range.of_key(compare[-1].key), timeout=self._timeout_s) if versions else None
             )
             if held is None or not held.entries:
-                raise refusal_of(lease)
+                raise await refusal_of(lease, service, self._timeout_s)
         for key, expected in versions.items():
             found = outcome.found[0] if otherwise else await self._read(key)
             if (actual := 0 if found is None else found.modified) != expected:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
@@ -10,7 +11,7 @@ from datetime import timedelta
 from mesh.base.durations import to_seconds
 from mesh.base.errors import Closed, MeshError
 from mesh.consensus.base.backend import TIMEOUT_S, Compare
-from mesh.consensus.base.errors import LeaseLost
+from mesh.consensus.base.errors import ConsensusRefused, LeaseLost
 from mesh.consensus.base.events import LeaseExpired, LeaseNotReleased
 from mesh.consensus.recipes.service import Service, wait_for_all
 
@@ -47,6 +48,7 @@ class Lease:
 
     def __init__(self, claim: Claim, service: Callable[[], Service]) -> None:
         self._claim, self._service, self._loop = claim, service, asyncio.get_running_loop()
+        self._process = os.getpid()
         self.name: str = claim.name
 
     @property
@@ -73,8 +75,10 @@ class Lease:
         """Let the next caller have the lock. Repeating this is harmless.
 
         It never raises. If no majority confirms it within 5 s, it continues in the background until the lease has
-        expired. After a loss it does not wait.
+        expired. After a loss it does not wait. In a forked process it does nothing: the lease is the parent's.
         """
+        if self._process != os.getpid():
+            return
         if not self._loop.is_closed():
             await self._claim.release()
         else:  # its tasks and its connection have ended with the loop
@@ -88,15 +92,36 @@ class Lease:
 
 
 def condition_of(lease: Lease) -> Compare:
-    """What holds in a transaction as long as the voters consider ``lease`` the holder. Raises ``TypeError``."""
+    """What holds in a transaction as long as the voters consider ``lease`` the holder. Raises ``TypeError``, and
+    ``LeaseLost`` if it has ended: the voters keep the key of a lost lease for the rest of its time to live."""
     if not isinstance(lease, Lease):
         raise TypeError(f"if_held is the lease that `async with node.lock(…)` gives, not {lease!r:.80}")
+    if lease._process == os.getpid() and not lease.remaining:  # a forked process does not see the renewals
+        raise _not_written(lease)
     return Compare(lease._claim.key, "created", lease.token)
 
 
-def refusal_of(lease: Lease) -> LeaseLost:
-    """The error for a write whose ``condition_of`` did not hold. The lease counts as lost from now on."""
-    lease._claim.lose(ENDED)
+async def refusal_of(lease: Lease, writer: Service, timeout_s: float) -> MeshError:
+    """The error for a write whose ``condition_of`` did not hold. Only its own voters can show that a lease is lost,
+    and those of another ``writer`` may be different ones."""
+    claim = lease._claim
+    if writer is claim._service:
+        claim.lose(ENDED)
+        return _not_written(lease)
+    if lease._process == os.getpid() and not lease._loop.is_closed():
+        answer = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(claim.is_confirmed(timeout_s), lease._loop))
+        await asyncio.wait([answer], timeout=timeout_s)
+        if not lease.remaining:
+            return _not_written(lease)
+        if answer.done() and not answer.cancelled() and answer.result():
+            return ConsensusRefused(
+                f"the lease on {lease.name!r} is of another mesh or etcd cluster than these keys. Nothing was written, "
+                "and it is still held. Take the lock where the keys are"
+            )
+    return LeaseLost(lease.name, "it has ended, or is of another mesh or etcd cluster, and nothing was written")
+
+
+def _not_written(lease: Lease) -> LeaseLost:
     return LeaseLost(lease.name, f"{lease._claim.why_ended}, and nothing was written")
 
 
@@ -161,6 +186,17 @@ class Claim:
         self.token = token
         self._service.evictions.add(self._wake, token)
         self._service.spawn(self._expire(), "expiry of a lease")
+
+    async def is_confirmed(self, timeout_s: float) -> bool:
+        """Renew it now, and return whether that has succeeded."""
+        try:
+            self.check()
+            await self._renew(timeout_s)
+        except MeshError as error:
+            if isinstance(error, LeaseLost):
+                self.lose(ENDED)
+            return False
+        return True
 
     def lose(self, cause: str) -> None:
         """Mark it as lost. The voters are not asked to end it, so the holder has the rest of its time to stop."""
