@@ -72,10 +72,15 @@ class Directory:
     def problem(self, voter: bytes, report: Report | None) -> str:
         """Why ``voter`` takes no part, given the report of its node. Empty if it does."""
         if report is not None:
-            return report.problem if report.voter == voter else LOST
+            return report.problem if report.voter == voter or report.successor else LOST
         name = self.name(voter)
         present = [each.id for each in self._context.peers.values() if each.is_present and each.name == name]
         return "runs with a new data directory" if present and node_of(voter) not in present else "does not answer"
+
+    def is_recovery_of(self, group: str, charter: Charter) -> bool:
+        """Whether ``charter``, which need not be published, continues ``group`` under another id."""
+        known = [key for key, each in self.charters.items() if each.group == group]
+        return charter.group != group and not charter.founders and bool(known) and {*known} <= {*charter.replaces}
 
     def next_charter(self, group: str = "", founders: tuple[bytes, ...] = ()) -> Charter:
         """A charter that replaces all known ones. Without ``group`` it names a new one, after its founders: members

@@ -23,6 +23,7 @@ from mesh.core.extension import Context
 
 PART_BYTES = 1 << 20
 DAMAGED, RESTORED, LOST = "has a damaged log", "was restored from a backup", "has lost its data"
+DISK_FAILS = "cannot write to its disk"
 
 
 class Head(Struct, array_like=True):

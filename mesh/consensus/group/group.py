@@ -12,13 +12,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from msgspec import DecodeError, msgpack
+from msgspec import DecodeError, msgpack, structs
 
 from mesh.base.errors import Closed, MeshError
 from mesh.consensus.base.names import NOTES, REQUESTS
 from mesh.consensus.group import wire
 from mesh.consensus.group.directory import Directory
-from mesh.consensus.group.disk import LOST, Disk, Head
+from mesh.consensus.group.disk import DISK_FAILS, LOST, Disk, Head
 from mesh.consensus.group.events import VoterFailed, VotersChanged, VotersConflict
 from mesh.consensus.group.forwarder import Forwarder
 from mesh.consensus.group.machine import StateMachine
@@ -187,8 +187,9 @@ class Group:
         return self.replica if self.replica is not None and self.replica.group == group else None
 
     def _report(self, group: str) -> Report:
-        replica = self._replica_of(group)
-        return Report(group) if replica is None else replica.report()
+        if (replica := self.replica) is not None and self.directory.is_recovery_of(group, replica.head.charter):
+            return Report(group, problem=replica.problem or "has begun a recovery", successor=replica.group)
+        return replica.report() if replica is not None and replica.group == group else Report(group)
 
     async def _ask(self, node: NodeId, request: wire.Request, kind: type[T], timeout: float) -> T | None:
         """The answer of a member, or None if there is none in time."""
@@ -225,8 +226,14 @@ class Group:
                 return await self._disk.offer() if is_free else None
             case wire.Change() if replica is not None:
                 replica.change(request)
-            case wire.TakeOver() if replica is not None and request.group == self.directory.group:
-                return await self._take_over(replica, request.charter)
+            case wire.TakeOver():
+                if self._disk.table.fault:
+                    return structs.replace(self._report(request.group), problem=DISK_FAILS)
+                if replica is not None and request.group == self.directory.group:
+                    self._take_over(replica, request.charter)
+                elif (own := self.replica) is not None and own.is_open:  # its disk may have refused the charter
+                    self.directory.try_publish(own.head.charter, self._first_roster(own.raft.log.snapshot))
+                return self._report(request.group)
         return None
 
     # -- the replica
@@ -254,24 +261,22 @@ class Group:
         names = {each: self.directory.name(each) for each in config.servers}
         return Roster(snapshot.index, config.voters, config.learners, names)
 
-    def _create(self, voter: bytes, charter: Charter, snapshot: Snapshot) -> asyncio.Event:
-        """Replace the log of this node with a new one. It takes part, and sets the event, when it is on disk."""
+    def _create(self, voter: bytes, charter: Charter, snapshot: Snapshot) -> None:
+        """Replace the log of this node with a new one. It takes part when it is on disk."""
         if self.replica is not None:
             self.replica.close()
-        head, saved = Head(voter, charter), asyncio.Event()
+        head = Head(voter, charter)
 
         def start() -> None:
             if self.replica is replica and not self._is_closed:
                 self.directory.try_publish(charter, self._first_roster(snapshot))
                 self._on_directory()
                 replica.start()
-            saved.set()
 
         self._disk.create(head, snapshot, start)
         replica = self._open(head, Stored(snapshot=snapshot))
-        return saved
 
-    async def _take_over(self, replica: Replica, charter: Charter) -> bool:
+    def _take_over(self, replica: Replica, charter: Charter) -> None:
         """Continue alone, as a new group. The whole log counts, since its end may be committed without our knowing."""
         log, state = replica.raft.log, ReplicatedState(self._new_machine())
         state.restore(log.snapshot.data)
@@ -281,8 +286,7 @@ class Group:
         state.advance(charter.generation)
         voter = self._disk.new_id()
         snapshot = Snapshot(1, 1, Config((voter,)), state.snapshot(with_sessions=False))
-        await self._create(voter, charter, snapshot).wait()
-        return True
+        self._create(voter, charter, snapshot)
 
     async def _watch(self) -> None:
         changes = self.directory.space.watch()

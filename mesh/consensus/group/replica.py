@@ -11,7 +11,7 @@ from typing import cast
 from msgspec import msgpack
 
 from mesh.consensus.group.directory import Directory
-from mesh.consensus.group.disk import LOST, RESTORED, Disk, Head
+from mesh.consensus.group.disk import DISK_FAILS, LOST, RESTORED, Disk, Head
 from mesh.consensus.group.events import VoterFailed, VotersLeaderChanged
 from mesh.consensus.group.sessions import ReplicatedState
 from mesh.consensus.group.wire import (
@@ -41,7 +41,6 @@ SETTINGS = Settings(commit_delay_ns=2_000_000)  # saves two messages for each si
 LOG_BYTES_MIN = 2 << 20  # a log is compacted when it has this size, and at least that of its snapshot
 CAUGHT_UP_ENTRIES = 64  # a learner that lags by no more may vote
 PAUSED_S = 0.25  # between two looks whether a paused voter may continue
-DISK_FAILS = "cannot write to its disk"
 _encode = msgpack.Encoder().encode
 
 
@@ -94,6 +93,11 @@ class Replica:
                 timer.cancel()
         self._resign()
         self._wake_peeks(everyone=True)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether it has started, and is not closed."""
+        return self._is_open
 
     @property
     def problem(self) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import builtins
 from collections.abc import Callable
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Literal, Protocol, TypeVar
 
@@ -13,6 +14,7 @@ from mesh.base.errors import AmbiguousName, UnknownMember
 from mesh.consensus.base.errors import ConsensusRefused, NoQuorum, no_quorum
 from mesh.consensus.group import wire
 from mesh.consensus.group.directory import Directory
+from mesh.consensus.group.disk import DISK_FAILS
 from mesh.consensus.group.status import Voter, VoterGroup
 from mesh.consensus.group.wire import Report, Roster, node_of
 from mesh.core.extension import Context
@@ -47,6 +49,22 @@ class Survey:
     def has_majority(self, voters: tuple[bytes, ...]) -> bool:
         return 2 * sum(not self.problem(each) for each in voters) > len(voters)
 
+    @property
+    def is_lost(self) -> bool:
+        """Whether no majority is left. A voter with a full disk still has its log."""
+        voters = self.roster.voters
+        return 2 * sum(self.problem(each) in ("", DISK_FAILS) for each in voters) <= len(voters)
+
+
+@dataclass(slots=True)
+class Recovery:
+    """An unfinished recovery. ``first`` continues ``group`` as ``successor``. The nodes ``left`` do not vote yet."""
+
+    group: str
+    successor: str
+    first: NodeId
+    left: list[NodeId]
+
 
 class Voters:
     """The few members that decide on locks, leaders and linearizable keys.
@@ -57,6 +75,7 @@ class Voters:
 
     def __init__(self, context: Context, directory: Directory, ask: Ask, on_written: Callable[[], None]) -> None:
         self._context, self._directory, self._ask, self._on_written = context, directory, ask, on_written
+        self._recovery: Recovery | None = None
 
     async def found(self, *names: str | NodeId, force: bool = False, timeout: float | timedelta = CHANGE_S) -> None:
         """Make these members the voters, and wait for their first leader. All must be online, and have a disk.
@@ -68,7 +87,7 @@ class Voters:
             raise ValueError(f"name 1 to {VOTERS_MAX} members as voters, usually 3 or 5; got {len(names)}")
         await self._context.wait_for_mesh()
         if force and directory.groups:
-            await self._check_is_lost()
+            self._check_is_lost(await self._survey(self._group()))
         if force or not directory.groups:
             await self._found(names, force, until)
         voters = directory.roster(self._group()).voters
@@ -144,24 +163,23 @@ class Voters:
         ``force``: also if a majority answers. That is needed if it has a voter from a backup, which has forgotten
         versions and tokens.
         """
-        until, directory = self._deadline(timeout), self._directory
-        survey = await (self._survey(self._group()) if force else self._check_is_lost())
-        left = {node: each for node, each in survey.reports.items() if each.last > (0, 0)}
-        if not left:
-            raise ConsensusRefused(
-                "no voter with a log answers. Start one, also from a backup; or begin again without the keys, "
-                "with `gossamer voters found --force NAME NAME NAME`"
-            )
-        best = max(left, key=lambda node: left[node].last)
-        charter = directory.next_charter(self._context.rng("voters").randbytes(4).hex())
-        await self._ask(best, wire.TakeOver(survey.group, charter), bool, max(ASK_S, until - self._context.clock()))
-        while directory.group == survey.group:
-            if self._context.clock() >= until:
-                why = f"{self._name(best)} has not taken over"
-                raise no_quorum("the recovery", why=why, remedy="Repeat it", may_take_effect=True)
-            await asyncio.sleep(AGAIN_S)
-        for node in [best, *(each for each in survey.reports if each != best)]:
-            await self._change("the recovery", until, new=node)
+        until, survey = self._deadline(timeout), await self._survey(self._group())
+        recovery = self._recovery
+        if recovery is None or recovery.successor != survey.group or force or survey.is_lost:
+            if not force:
+                self._check_is_lost(survey)
+            recovery = await self._take_over(survey, force, until)
+        for node in [*recovery.left]:
+            try:
+                await self._change("the recovery", until, new=node)
+            except NoQuorum as error:
+                why = (
+                    f"{self._name(recovery.first)} has taken over, but {self._name(node)} does not vote yet. "
+                    "It may be down, or unable to write"
+                )
+                raise self._interrupted(recovery, why) from error
+            recovery.left = [each for each in recovery.left if each != node]
+        self._recovery = None
 
     async def list(self, *, timeout: float | timedelta = ASK_S) -> builtins.list[Voter]:
         """The voters and learners by name. It needs no majority. Raises ``NoQuorum`` unless there is one group."""
@@ -266,14 +284,66 @@ class Voters:
                 raise self._unfinished("replacing a voter", survey, None, has_begun=False)
             await asyncio.sleep(AGAIN_S)
 
-    async def _check_is_lost(self) -> Survey:
-        survey = await self._survey(self._group())
-        if survey.has_majority(survey.roster.voters):
-            raise ConsensusRefused(
-                "a majority of the voters answers, so nothing needs a recovery. Use `gossamer voters replace OLD NEW`; "
-                "or `gossamer voters recover --force` if it is a majority only with voters from a backup"
+    def _check_is_lost(self, survey: Survey) -> None:
+        if survey.is_lost:
+            return
+        remedy = (
+            "Use `gossamer voters add` or `replace`; "
+            "or `gossamer voters recover --force` if it is a majority only with voters from a backup"
+        )
+        if not survey.has_majority(voters := survey.roster.voters):
+            full = ", ".join(
+                f"{self._directory.name(it)} {DISK_FAILS}" for it in voters if survey.problem(it) == DISK_FAILS
             )
-        return survey
+            remedy = f"But {full}. Free space there; or stop a voter whose disk is broken for good, and repeat this"
+        raise ConsensusRefused(f"a majority of the voters answers, so nothing needs a recovery. {remedy}")
+
+    # -- recovering
+
+    def _newest(self, survey: Survey, force: bool) -> NodeId:
+        """The voter that continues: one that has begun to, else the one with the newest log."""
+        left = {node: each for node, each in survey.reports.items() if each.successor or each.last > (0, 0)}
+        earlier = self._recovery
+        if earlier and earlier.group == survey.group and earlier.first not in survey.reports and not force:
+            raise ConsensusRefused(
+                f"{self._name(earlier.first)} may have taken over already, and does not answer. "
+                "Start it, and repeat this; add `--force` if it is lost for good"
+            )
+        if not left:
+            raise ConsensusRefused(
+                "no voter with a log answers. Start one, also from a backup; or begin again without the keys, "
+                "with `gossamer voters found --force NAME NAME NAME`"
+            )
+        return max(left, key=lambda node: (left[node].successor, left[node].last, left[node].problem != DISK_FAILS))
+
+    async def _take_over(self, survey: Survey, force: bool, until: float) -> Recovery:
+        """Have one voter continue alone, and wait until this member knows the new group."""
+        first, directory = self._newest(survey, force), self._directory
+        charter = directory.next_charter(self._context.rng("voters").randbytes(4).hex())
+        successor = survey.reports[first].successor or charter.group
+        others = sorted(survey.reports.keys() - {first}, key=lambda it: (survey.reports[it].problem == DISK_FAILS, it))
+        recovery = self._recovery = Recovery(survey.group, successor, first, [first, *others])
+        while directory.group == survey.group:
+            report = await self._ask(first, wire.TakeOver(survey.group, charter), Report, ASK_S)
+            is_full = report is not None and report.problem == DISK_FAILS
+            if report is not None and report.successor:
+                recovery.successor = report.successor
+            elif is_full:
+                self._recovery = None
+                raise ConsensusRefused(
+                    f"{self._name(first)} {DISK_FAILS}, and has the newest log. Free space there, and repeat this"
+                )
+            if self._context.clock() >= until and directory.group == survey.group:
+                why = f"{DISK_FAILS}, and takes over when it can" if is_full else "has not taken over"
+                raise self._interrupted(recovery, f"{self._name(first)} {why}")
+            await asyncio.sleep(AGAIN_S)
+        return recovery
+
+    def _interrupted(self, recovery: Recovery, why: str) -> NoQuorum:
+        remedy = "Repeat it on this member, without `--force`"
+        if adds := [f"`gossamer voters add {self._name(each)}`" for each in recovery.left if each != recovery.first]:
+            remedy += f". After the takeover, {' and '.join(adds)} also finishes it"
+        return no_quorum("the recovery", why=why, remedy=remedy, may_take_effect=True)
 
     # -- changing
 

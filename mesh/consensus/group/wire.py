@@ -73,7 +73,8 @@ class Probe(Record, frozen=True, tag=2):
 class Report(Record, frozen=True, tag=3):
     """The state of a member in ``group``. ``voter`` is None if it has no log. ``last``: term and index of its log.
 
-    Only the leader sends ``roster``, its newest, and ``is_settled``: whether that is committed.
+    Only the leader sends ``roster``, its newest, and ``is_settled``: whether that is committed. ``successor``: the
+    group in which a recovery continues the log of this member. It may not be on disk or in the directory yet.
     """
 
     group: str
@@ -85,6 +86,7 @@ class Report(Record, frozen=True, tag=3):
     last: tuple[Number, Number] = (0, 0)
     roster: Roster | None = None
     is_settled: bool = False
+    successor: str = ""
 
 
 class Batch(Record, frozen=True, tag=4):
@@ -153,7 +155,7 @@ class Change(Record, frozen=True, tag=22):
 
 
 class TakeOver(Record, frozen=True, tag=23):
-    """Asks a voter of ``group`` to continue alone under ``charter``. Answer: whether it has done so."""
+    """Asks a voter of ``group`` to continue alone under ``charter``, unless it has begun to. Answer: a ``Report``."""
 
     group: str
     charter: Charter

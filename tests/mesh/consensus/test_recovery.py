@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
+from functools import partial
 
 import pytest
 
-from gossamer import Compacted, LeaseLost, NoQuorum
+from gossamer import Compacted, ConsensusRefused, LeaseLost, Node, NoQuorum
 from gossamer.sim import World
 from tests.mesh.consensus.test_recipes import Mesh
 
@@ -38,6 +40,8 @@ def test_a_restored_majority_ends_watches_and_a_forced_recovery_ends_leases(mesh
     watching.result()
     mesh.do(mesh.d, mesh.d.node.voters.recover(force=True))
     mesh.world.run_until(old.lost.is_set, within=2.0)
+    with pytest.raises(LeaseLost, match="nothing was written"):
+        mesh.do(mesh.d, kv.put("a", 2, if_held=old))
     assert mesh.queue_up(mesh.d).result().token > old.token
     assert [each.problem for each in mesh.do(mesh.d, mesh.d.node.voters.list())] == [""] * 3
 
@@ -54,6 +58,57 @@ def test_a_recovery_that_has_missed_an_earlier_one_gives_greater_versions(mesh: 
         versions.append(mesh.do(each, each.node.kv("k").put("a", 1)))
         each.kill()
     assert versions[0] < versions[1] < 2**63
+
+
+def test_a_lease_ends_only_by_its_own_voters_and_process(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
+    (apart,) = mesh.world.spawn(names=["e"], program=partial(Node, secret="the secret of another mesh"))
+    mesh.do(apart, apart.node.voters.found("e"))
+    lease = mesh.queue_up(mesh.d, ttl=600.0).result()
+    with pytest.raises(ConsensusRefused, match="another mesh"):
+        mesh.do(apart, apart.node.kv("k").put("a", 1, if_held=lease))
+    with monkeypatch.context() as forked:
+        forked.setattr(os, "getpid", lambda: -1)
+        mesh.do(mesh.d, lease.release())
+    assert mesh.do(mesh.b, mesh.b.node.kv("k").put("a", 1, if_held=lease))
+    monkeypatch.setattr(lease._claim._wake, "set", lambda: None)  # only the write can notice the eviction
+    mesh.do(mesh.a, mesh.a.node.lock("x").evict(lease.token))
+    with pytest.raises(LeaseLost, match="eviction"):
+        mesh.do(mesh.b, mesh.b.node.kv("k").put("a", 2, if_held=lease))
+    assert lease.lost.is_set()
+
+
+def test_voters_with_full_disks_are_not_lost(mesh: Mesh) -> None:
+    for each in mesh.a, mesh.b:
+        each.failing_disk()
+    with pytest.raises(NoQuorum):
+        mesh.do(mesh.d, mesh.d.node.kv("k", timeout=3).put("a", 1))
+    with pytest.raises(ConsensusRefused, match=r"majority of the voters answers.* cannot write to its disk"):
+        mesh.do(mesh.d, mesh.d.node.voters.recover())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("full", ["newest", "older"])
+def test_a_recovery_that_meets_a_full_disk_is_finished_with_the_newest_log(mesh: Mesh, full: str) -> None:
+    newest, older = mesh.c, mesh.d
+    mesh.do(older, older.node.voters.add("d"))
+    older.kill()
+    mesh.do(newest, newest.node.kv("k").put("a", 1))
+    mesh.a.kill()
+    mesh.b.kill()
+    older.restart()
+    mesh.world.run_for(2.0)
+    voters = older.node.voters
+    with (newest if full == "newest" else older).failing_disk():
+        # Another member does not remember the first attempt.
+        for caller in older, newest if full == "newest" else older:
+            with pytest.raises(NoQuorum, match=r"may still take effect.*`gossamer voters add d`"):
+                mesh.do(caller, caller.node.voters.recover(timeout=1.0))
+        assert {each.name: each.problem for each in mesh.do(older, voters.list())}["c"] == (
+            "cannot write to its disk" if full == "newest" else ""
+        )
+    mesh.do(older, voters.recover())
+    assert {each.name: each.problem for each in mesh.do(older, voters.list())} == {"c": "", "d": ""}
+    assert mesh.do(older, older.node.kv("k").get("a")) == 1
 
 
 def test_an_evicted_client_learns_of_it_before_its_next_renewal(mesh: Mesh) -> None:
