@@ -23,6 +23,8 @@ from mesh.base.errors import Closed
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
 from mesh.keepers.errors import KeepersUnreachable
+from mesh.records.log import is_majority
+from mesh.records.wire import Config
 from mesh.tasks import values
 from mesh.tasks.attempt import Attempt
 from mesh.tasks.child_records import Child
@@ -102,7 +104,7 @@ class Children:
         submission, pause = replace(submission, id=id, parent=self._status.id), AGAIN_S
         while True:
             if self._may_create(submission, started):
-                is_first, keepers = started is None, self._members.place(id)
+                is_first, keepers = started is None, self._place(id, () if started is None else started.keepers)
                 at_ms = self._context.now_ms() if started is None else started.at_ms
                 started = ChildStarted(
                     name, id, submission.name, detached, at_ms, keepers, self._status.retries,
@@ -121,6 +123,11 @@ class Children:
             await attempt.safe_point(operation)
             pause = min(2 * pause, AGAIN_MAX_S)
 
+    def _place(self, id: str, earlier: tuple[bytes, ...]) -> tuple[bytes, ...]:
+        """The keepers of the earlier try, while most of them can take it. One that has crashed may hold a copy from
+        that try, and drops it only if the others have the new one."""
+        return earlier if is_majority(Config(earlier), self._members.usable) else self._members.place(id)
+
     def _may_create(self, submission: Submission, earlier: ChildStarted | None) -> bool:
         """Not while too many tasks are pending, nor while an earlier try may have succeeded behind a cut."""
         if self._own.journal.lacks_majority() or (earlier is not None and self.engine.are_cut_off(earlier.keepers)):
@@ -134,18 +141,18 @@ class Children:
     async def _store(self, submission: Submission, keepers: tuple[bytes, ...], is_first: bool) -> TaskHandle | None:
         """Create it on ``keepers``, where the next owner looks for it. None: that has to be tried again."""
         id, loop = submission.id or "", asyncio.get_running_loop()
-        if self._members.place(id) != keepers:
+        if self._place(id, keepers) != keepers:
             return None
 
         def on_members() -> None:
-            if self._members.place(id) != keepers and not limit.expired():
+            if self._place(id, keepers) != keepers and not limit.expired():
                 limit.reschedule(loop.time())
 
         with suppress(KeepersUnreachable, TimeoutError):
             async with asyncio.timeout(None) as limit:
                 end = self._context.on_members(on_members)
                 try:
-                    return await self.engine.create(submission, is_first=is_first, is_admitted=True)
+                    return await self.engine.create(submission, is_first=is_first, is_admitted=True, keepers=keepers)
                 finally:
                     end()
         return None

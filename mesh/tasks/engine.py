@@ -112,12 +112,14 @@ class Engine(Reasons):
         self.pending.check(submission.namespace, id)
 
     async def create(
-        self, submission: Submission, returns: Any = None, *, is_first: bool = False, is_admitted: bool = False
-    ) -> TaskHandle:
+        self, submission: Submission, returns: Any = None, *, is_first: bool = False, is_admitted: bool = False,
+        keepers: tuple[bytes, ...] = (),
+    ) -> TaskHandle:  # fmt: skip
         """Store a task on a majority of its keepers. With a key or a given id, this may be repeated on any node.
 
         ``is_first``: the given id was never sent before, so no member that is down can have it. ``is_admitted``:
-        ``admit`` was called for it. Raises ``KeyTaken``, ``TasksFull``, ``UnfitValue`` and ``KeepersUnreachable``.
+        ``admit`` was called for it. ``keepers``: instead of the usual ones. Raises ``KeyTaken``, ``TasksFull``,
+        ``UnfitValue`` and ``KeepersUnreachable``.
         """
         name, namespace, key = submission.name, submission.namespace, submission.key
         id = (submission.id or self.new_id()) if key is None else id_of(namespace, name, key)
@@ -154,6 +156,7 @@ class Engine(Reasons):
             place=None if plan is None else plan.place,
             is_scheduled=submission.at_ms is not None or (is_first and key is None),
             registry=self._registry_for(submission),
+            keepers=keepers,
         )
         if is_new or isinstance(source, Format2Source):  # that format does not report whether a record is new
             self.metrics.submitted.add()

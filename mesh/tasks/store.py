@@ -191,6 +191,7 @@ class TaskStore:
         is_scheduled: bool,
         place: Place | None = None,
         registry: KeyRegistry | None = None,
+        keepers: tuple[bytes, ...] = (),
     ) -> tuple[Source, int, bool]:
         """The journal of a new task, how many members have it, and True. ``is_unique``: if there is a task with this
         id, that one's, and False. Raises ``UnfitValue``, and ``KeepersUnreachable``: also if that task would be only on
@@ -206,6 +207,7 @@ class TaskStore:
                 with_old=True,
                 place=None if registry else place,
                 registry=registry,
+                keepers=() if registry else keepers,
             )
         if is_unique and (found := await self.records.find(id, everywhere=True)).header is not None:
             return self._source(found.header), await self.records.copies_of(found.header), False
@@ -222,12 +224,12 @@ class TaskStore:
         with_old: bool,
         place: Place | None = None,
         registry: KeyRegistry | None = None,
+        keepers: tuple[bytes, ...] = (),
     ) -> tuple[Source, int, bool]:
         records, bodies, status = self.records, Bodies(), Status(id)
         for write in writes:
             status.apply(add_lines(bodies, write, 0, CREATED))
         head, deadline, pause = encode(status.head()), self._context.clock() + CREATE_S, AGAIN_S
-        keepers: tuple[bytes, ...] = ()
         while True:
             found = await records.find(id, everywhere=True) if is_unique else None
             if found is not None and found.header is not None:

@@ -12,7 +12,8 @@ import pytest
 
 from gossamer import Agent, Fatal, Node, TaskCanceled, TaskContext, TaskFailed, UnknownTask
 from gossamer.sim import World, survives
-from tests.mesh.tasks.support import owner_of, result_of, start, submit
+from tests import inside
+from tests.mesh.tasks.support import owner_of, result_of, start, step_until, submit
 from tests.mesh.tasks.test_threads import NEVER_S, node_with
 
 
@@ -275,3 +276,40 @@ def test_survives_follows_children_of_other_agents_and_answers_them() -> None:
 
     found = survives(parent, answers={"number?": 3}, agents=[other], faults=["kill"])
     assert found.result == 3 and found.kills >= 4  # at its start, and after the step, the submission and the wait
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_a_child_whose_creation_is_repeated_while_members_come_runs_once(seed: int) -> None:
+    """Only the first keeper has the child when it crashes. Its copy must not become a second task."""
+    paid, workers = [], [f"n{number}" for number in range(1, 4)]
+
+    def define(agent: Agent) -> None:
+        @agent.task("child")
+        async def child(ctx: TaskContext) -> None:
+            await ctx.once("pay", paid.append, ctx.id)
+
+        @agent.task("parent")
+        async def parent(ctx: TaskContext) -> None:
+            await ctx.sleep(1.0)
+            await (await ctx.submit(child, name="child"))
+
+    def holders() -> list:
+        return [each for each in near if any(not key.startswith(task.id) for key in inside.open_keys(each.node))]
+
+    with World(seed) as world:
+        nodes = start(world, 9, define, workers)
+        with world.partition(near := nodes[:3], nodes[3:]):
+            world.run_for(10.0)
+            task = submit(world, near[0], "parent")
+            world.run_for(0.9)
+            step_until(world, holders)
+            (first,) = holders()
+            link = world.partition([first], [each for each in nodes if each is not first])
+        world.run_for(3.0)
+        first.kill()
+        link.remove()
+        world.run_for(30.0)
+        first.restart()
+        world.run_for(60.0)
+        result_of(world, nodes[-1], task)
+        assert len(paid) == 1
