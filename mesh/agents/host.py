@@ -19,6 +19,7 @@ from mesh.agents.metrics import AgentMetrics
 from mesh.agents.records import check_listable
 from mesh.agents.runner import Runner
 from mesh.agents.wire import DRAIN, LOAD, handler_name
+from mesh.base.errors import MeshError
 from mesh.core.extension import Context
 from mesh.messaging.content.received import Request
 
@@ -130,4 +131,5 @@ class Host:
         for each in self._tasks:
             each.cancel()
         self._tasks = []
-        self.directory.publish([])
+        with suppress(MeshError):  # the disk fails; the others ignore the agents of a member that has left
+            self.directory.publish([])
