@@ -214,3 +214,8 @@ def extensions(cls: Any) -> tuple[type, ...]:
 def open_keys(node: Any) -> list[str]:
     """The keys of the open records of which ``node`` has a copy."""
     return [*RecordsExtension.of(node).records.keeper.store.open]
+
+
+def renewal_wake(lease: Any) -> Any:
+    """The event that lets a lease renew at once."""
+    return lease._claim._wake

@@ -10,6 +10,7 @@ import pytest
 
 from gossamer import Compacted, ConsensusRefused, LeaseLost, Node, NoQuorum
 from gossamer.sim import World
+from tests import inside
 from tests.mesh.consensus.test_recipes import Mesh
 
 
@@ -70,7 +71,7 @@ def test_a_lease_ends_only_by_its_own_voters_and_process(mesh: Mesh, monkeypatch
         forked.setattr(os, "getpid", lambda: -1)
         mesh.do(mesh.d, lease.release())
     assert mesh.do(mesh.b, mesh.b.node.kv("k").put("a", 1, if_held=lease))
-    monkeypatch.setattr(lease._claim._wake, "set", lambda: None)  # only the write can notice the eviction
+    monkeypatch.setattr(inside.renewal_wake(lease), "set", lambda: None)  # only the write can notice the eviction
     mesh.do(mesh.a, mesh.a.node.lock("x").evict(lease.token))
     with pytest.raises(LeaseLost, match="eviction"):
         mesh.do(mesh.b, mesh.b.node.kv("k").put("a", 2, if_held=lease))
