@@ -65,7 +65,7 @@ DOORS = (
     "transport/system/__init__.py", "transport/threads.py", "transport/host_names.py", "sim/*",
     "transport/switch_interval.py", "mesh/agents/threads.py",
     "mesh/core/reserved_loop.py",  # for threads of the program, which the simulator does not have
-    "mesh/client.py", "mesh/remote/background.py", "mesh/core/blocking.py",  # the same
+    "mesh/client.py", "mesh/remote/background.py",  # the same
     "mesh/cli/stopping.py",  # the time between two signals, also while the loop is blocked
     "mesh/cli/logs.py", "mesh/cli/json_logs.py",  # which thread of the program prints, or has crashed
     "mesh/cli/output_thread.py",  # how long a real reader is waited for

@@ -14,7 +14,6 @@ import dataclasses
 import inspect
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from concurrent.futures import CancelledError
 from contextlib import ExitStack, suppress
 from enum import Enum
 from functools import cache, cached_property, partial, wraps
@@ -130,8 +129,8 @@ class Blocking:
             return self._wrap(run_reserved(self._thread, partial(_call_without_waiting, call)))
         try:
             return self._wrap(self._thread.run(partial(_call_and_wait, call)))
-        except CancelledError:
-            if not self._thread.is_closing:
+        except Exception as error:
+            if not self._thread.is_from_close(error):
                 raise
             raise Closed("this call", "the node stopped") from None
 

@@ -74,7 +74,8 @@ class Peer:
 class Extension:
     """A feature of a node. One object lives as long as the node, and is opened for each of its runs.
 
-    If ``drain``, ``hand_over`` or ``close`` raises or runs far beyond its time, the node logs that and goes on.
+    If ``drain``, ``hand_over`` or ``close`` raises, the node logs that and goes on. It cancels the first two if they
+    run far beyond their time.
 
     Nodes import all their extensions when they start, so an extension imports its heavy parts when they are first used.
 

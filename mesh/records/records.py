@@ -194,7 +194,7 @@ class Records:
         lines. Unless it ``is_repeat``, this raises ``NotWritten`` if those keepers cannot take it. Then the caller that
         chose the place may ``withdraw`` it, and choose another.
 
-        ``keepers``: create it on these, whoever is present.
+        ``keepers``: create it on these, also if some are absent.
         """
         await self._context.wait_for_mesh()
         deadline, pause = self._context.clock() + CREATE_S, AGAIN_S

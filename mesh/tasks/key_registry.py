@@ -1,7 +1,7 @@
 """Registers the keys of exclusive tasks with consensus, so that one key never gives two tasks.
 
 Two creators of one id cannot both win a majority of the same keepers. So a registration only names the keepers on which
-the id is created. Nobody holds it: if its submitter dies, the next one creates the task on the same keepers.
+the id is created. It has no owner: if its submitter dies, the next one creates the task on the same keepers.
 """
 
 from __future__ import annotations

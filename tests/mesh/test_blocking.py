@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import copy
 import os
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -144,6 +146,20 @@ def test_a_call_that_a_plain_handler_drops_is_logged_and_one_that_it_returns_is_
         node.on("drops")(lambda _: [node.request("a", "echo", 7), 0][1])
         assert node.request("a", "returns") == 7 and "not carried out" not in caplog.text
         assert node.request("a", "drops") == 0 and "request() was not carried out" in caplog.text
+
+
+def test_a_call_that_still_waits_when_the_block_ends_raises_closed() -> None:
+    waiting = threading.Event()
+
+    async def wait_for_ever(_: Node) -> None:
+        waiting.set()
+        await asyncio.Event().wait()
+
+    with ThreadPoolExecutor(1) as pool:
+        with Node(listen="127.0.0.1:0", discovery=False) as node:
+            call = pool.submit(node.run, wait_for_ever)
+            assert waiting.wait(60)
+        assert isinstance(call.exception(60), Closed)
 
 
 def test_a_block_may_end_after_the_node() -> None:

@@ -18,6 +18,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Container, Coroutine, Sequence
+from concurrent.futures import CancelledError
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -77,7 +78,7 @@ class LoopThread:
     """An event loop in a thread of its own, for callers that have none. ``farewell`` is called when the program ends
     while it still runs: early enough, other than ``atexit``, for threads to do their work."""
 
-    is_closing = False
+    _is_closing = False
 
     def __init__(self) -> None:
         self.farewell: Callable[[], None] | None = None
@@ -126,9 +127,13 @@ class LoopThread:
         finally:
             under_way.cancel()
 
+    def is_from_close(self, error: Exception) -> bool:
+        """Whether ``run`` has raised ``error`` because ``close`` cancelled its work."""
+        return self._is_closing and isinstance(error, CancelledError)
+
     def close(self) -> None:
         """End whatever still runs there, then the thread. Who waits for it gets ``CancelledError``."""
-        self.is_closing = True
+        self._is_closing = True
 
         async def end() -> None:
             rest = asyncio.all_tasks() - {asyncio.current_task()}
