@@ -199,7 +199,7 @@ def test_tasks_blobs_and_state_survive_each_change_of_count(tmp_path) -> None:
             assert nodes.run("blob", "get", blob, "-o", str(tmp_path / "copy")).returncode == 0
             for id in ids:
                 nodes.show_when(id, lambda task: task["questions"])
-                nodes.json("task", "answer", id, "yes")
+                nodes.json("task", "answer", id, "true")
             assert [each["name"] for each in nodes.json("members") if each["state"] == "alive"] == ["shop"]
 
 
