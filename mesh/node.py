@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 
 from crdt import Map
 from gossamer.moved import warn_renamed
+from mesh.adapters.base.extension import AdaptersExtension
 from mesh.agents.extension import CALL_S, AgentsExtension
 from mesh.agents.quota_service import QuotaExtension
 from mesh.base.durations import to_seconds
@@ -78,6 +79,7 @@ class Node(CoreNode, Work):
     """
 
     _EXTENSIONS = (
+        AdaptersExtension,
         TracingExtension,
         WebExtension,
         QuotaExtension,

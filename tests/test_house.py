@@ -76,6 +76,7 @@ DOORS = (
     "mesh/gateway/http/refusal_log.py",  # the rate of a real server's log
     "mesh/gateway/mcp/transports.py",  # a thread reads the error output of a real process
     "mesh/tracing/pipeline.py",  # threads send the last spans to a real collector
+    "mesh/adapters/base/worker.py",  # a thread for the client library of a real server
     "mesh/tasks/values.py", "mesh/tasks/failures.py",  # import the class UUID, and generate none
 )  # fmt: skip
 WORLD_MODULES = frozenset({"time", "uuid", "secrets", "threading", "concurrent", "multiprocessing"})
@@ -334,6 +335,7 @@ def test_every_package_says_what_it_is_for() -> None:
 
 
 PLAIN_ENGLISH = (
+    "mesh/adapters/*",
     "mesh/web/*",
     "mesh/remote/*",
     "mesh/agents/*",

@@ -6,8 +6,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeAlias, TypeVar
@@ -130,8 +130,10 @@ class Context:
     """
 
     def __init__(
-        self, node: CoreNode, runtime: Runtime, config: NodeConfig, *, discovers: bool, joins: bool, remembers: bool
-    ) -> None:
+        self, node: CoreNode, runtime: Runtime, config: NodeConfig, exits: AsyncExitStack, *,
+        discovers: bool, joins: bool, remembers: bool,
+    ) -> None:  # fmt: skip
+        self._exits = exits
         self._runtime, self._env = runtime, runtime.env
         self.node, self.config, self.metrics = node, config, Metrics()
         declare_metrics(self.metrics, runtime)
@@ -158,6 +160,10 @@ class Context:
     def call_later(self, delay_s: float, callback: Callable[[], None]) -> Timer:
         """Call ``callback`` once, without a task. The extension cancels the timer when it closes."""
         return self._env.call_at(self._env.mono() + int(delay_s * SECOND), callback)
+
+    def on_exit(self, release: Callable[[], Awaitable[None]]) -> None:
+        """Await ``release`` after all extensions have closed, such as to end a connection. It must limit its time."""
+        self._exits.push_async_callback(release)
 
     def rng(self, stream: str) -> Random:
         """The random numbers of that name."""

@@ -202,11 +202,13 @@ class CoreNode(SharedState, Messenger, Membership):
                 async with asyncio.timeout(self._config.startup_peer_wait_s):
                     await runtime.compared.wait()
         opened.callback(env.spawn(self._watch_addresses(env, listener, runtime), "addresses").cancel)
+        exits = await opened.enter_async_context(contextlib.AsyncExitStack())
         opened.callback(self._end, runtime)
         self._runtime = runtime
         self._context = Context(
-            self, runtime, self._config, discovers=self._discover, joins=bool(self._bootstrap), remembers=bool(known)
-        )
+            self, runtime, self._config, exits,
+            discovers=self._discover, joins=bool(self._bootstrap), remembers=bool(known),
+        )  # fmt: skip
         self._context.metrics.queue(
             "events",
             "items",

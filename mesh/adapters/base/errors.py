@@ -1,0 +1,26 @@
+"""The errors of adapters. None of them contains a password."""
+
+from __future__ import annotations
+
+from gossamer.root import MeshError
+
+__all__ = ["AdapterError", "InvalidUrl", "MissingExtra"]
+
+
+class AdapterError(MeshError):
+    """A broker, registry or archive cannot be used at the moment. A write that raised it may have taken effect.
+
+    ``reason`` is the cause, and ``remedy`` what to do about it, if that is known.
+    """
+
+    def __init__(self, reason: str, remedy: str = "") -> None:
+        super().__init__(f"{reason}. {remedy}" if remedy else reason)
+        self.reason, self.remedy = reason, remedy
+
+
+class InvalidUrl(AdapterError, ValueError):
+    """The URL of a server is malformed, or has a scheme or an option that no driver knows."""
+
+
+class MissingExtra(AdapterError, ImportError):
+    """The client library of a driver is not installed. ``remedy`` has the ``pip install`` command."""
