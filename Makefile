@@ -7,6 +7,7 @@ VENV   := .venv
 BIN    := $(VENV)/bin
 STAMP  := $(VENV)/.installed
 READY  := $(VENV)/.ready
+SERVICES := .venv-services
 PYTHON ?= $(shell for p in python3.14 python3.13 python3.12 python3.11 python3 python; do \
             $$p -c 'import sys, venv, ensurepip; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null \
             && { echo $$p; break; }; done)
@@ -16,12 +17,13 @@ SUPPORTED := >=3.11,<3.15
 # Where this is set (many containers do) each process compiles everything anew: 0.3 s of a processor for every node.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test soak fuzz lint docs bench format clean
+.PHONY: help demo test test-services soak fuzz lint docs bench format clean
 .SILENT:
 
 help:
 	echo "make demo    three real nodes on this machine: discover, share, cut, heal, kill, recover"
 	echo "make test    all tests but the slowest, TESTS='-m slow' (those that need network namespaces are skipped where there are none)"
+	echo "make test-services   the tests with outside servers, for those that are installed (.ci/install-services $(SERVICES))"
 	echo "make soak    the product held to its figures: overload, cuts, 100 kills; minutes, and root for namespaces"
 	echo "make fuzz    hostile bytes at every door, guided by coverage, for FUZZ_SECONDS=600 (Linux on x86-64: atheris)"
 	echo "make lint    ruff and mypy"
@@ -34,8 +36,14 @@ demo: $(READY)
 test: $(STAMP)
 	$(BIN)/python -m pytest --numprocesses auto --dist loadfile $(TESTS)
 
-soak: $(STAMP)
-	GOSSAMER_PATIENCE=1 GOSSAMER_KILLS=100 GOSSAMER_TASKS=10000 $(BIN)/python -m pytest -m 'soak or not soak' \
+test-services soak: export PATH := $(PATH):$(abspath $(SERVICES))/bin
+
+test-services: $(VENV)/.adapters
+	$(BIN)/python -m pytest -m 'services and not soak' -rfEs tests/deploy tests/mesh/adapters tests/mesh/consensus $(TESTS)
+
+soak: $(VENV)/.adapters
+	GOSSAMER_PATIENCE=1 GOSSAMER_KILLS=100 GOSSAMER_TASKS=10000 $(BIN)/python -m pytest -m 'services or not services' \
+	  tests/deploy tests/mesh/adapters \
 	  tests/lan tests/mesh/messaging tests/mesh/tasks tests/mesh/gateway tests/mesh/web tests/crdt tests/fuzz \
 	  tests/mesh/protocol/test_laws.py tests/sim/test_scenarios.py
 
@@ -85,6 +93,11 @@ $(STAMP): $(READY)
 	    || echo "make: the extra '$$extra' has no wheels for this Python; the tests that need it are skipped" >&2; \
 	done
 	touch $(STAMP)
+
+$(VENV)/.adapters: $(STAMP)
+	echo "make: installing the clients of the adapters, once" >&2
+	$(INSTALL) --editable '.[adapters]'
+	touch $(VENV)/.adapters
 
 $(VENV)/.docs: $(READY)
 	echo "make: installing what the site needs, once" >&2

@@ -68,9 +68,12 @@ def pytest_xdist_auto_num_workers() -> int:
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark what meets no real loop, socket or disk: values, cores, and nodes in a world."""
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Mark what meets no real loop, socket or disk: values, cores, and nodes in a world. Skip the tests with outside
+    servers unless ``-m`` names them."""
     for each in items:
+        if each.get_closest_marker("services") and "services" not in config.option.markexpr:
+            each.add_marker(pytest.mark.skip("it needs an outside server: `make test-services` runs it"))
         takes_a_world = "world" in getattr(each, "fixturenames", ())
         if takes_a_world or (each.nodeid.startswith(PURE) and not each.nodeid.startswith(AS_PYTHON)):
             each.add_marker("pure")

@@ -16,11 +16,20 @@ from typing import Any, Self
 import aiohttp
 
 START_S = 60.0
+ENVIRONMENT = {"ETCD_UNSUPPORTED_ARCH": "arm64"}  # 3.4 asks for it there
 
 
 def missing() -> str:
     """Why it cannot run here; empty if it can."""
     return "" if shutil.which("etcd") else "etcd is not on PATH: install Debian's etcd-server"
+
+
+def member_command(folder: Path, number: int, url: str, peers: Sequence[str]) -> list[str]:
+    """What starts a member that serves clients at ``url``. ``peers``: the URLs at which all members meet."""
+    command = ["etcd", f"--name=m{number}", f"--data-dir={folder}/m{number}"]
+    command += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
+    command += [f"--listen-peer-urls={peers[number]}", f"--initial-advertise-peer-urls={peers[number]}"]
+    return [*command, "--initial-cluster=" + ",".join(f"m{at}={each}" for at, each in enumerate(peers))]
 
 
 class EtcdCluster:
@@ -48,12 +57,8 @@ class EtcdCluster:
 
     def start(self, number: int) -> None:
         """Start a member, with the data that it had."""
-        url, peer = self._urls[number], self._peers[number]
-        command = ["etcd", f"--name=m{number}", f"--data-dir={self._folder}/m{number}", *self._flags]
-        command += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
-        command += [f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"]
-        command += ["--initial-cluster=" + ",".join(f"m{at}={each}" for at, each in enumerate(self._peers))]
-        env = {"PATH": os.environ.get("PATH", ""), "ETCD_UNSUPPORTED_ARCH": "arm64"}  # 3.4 asks for it there
+        command = [*member_command(self._folder, number, self._urls[number], self._peers), *self._flags]
+        env = {"PATH": os.environ.get("PATH", ""), **ENVIRONMENT}
         with (self._folder / f"m{number}.log").open("ab") as log:
             self.processes[number] = subprocess.Popen(
                 command, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log

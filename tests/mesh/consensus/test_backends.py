@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from gossamer import Client, Node
-from gossamer.bench.etcd_cluster import EtcdCluster, missing
 from mesh.base.errors import ValueRefused
 from mesh.consensus.base.backend import (
     OPERATIONS_MAX,
@@ -31,19 +30,20 @@ from mesh.consensus.base.errors import LeaseLost, LockTimeout, VersionMismatch
 from mesh.consensus.coordination import CoordinationExtension
 from mesh.consensus.recipes.values import encode_value
 from tests.mesh.tasks.support import SECRET
+from tests.services import Etcd
 
 ALL, LONG_S = Range(b"a", b"z"), 60.0
 
 
 @pytest.fixture(scope="module")
-def etcd_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    if missing():
-        pytest.skip(missing())
-    with EtcdCluster(tmp_path_factory.mktemp("etcd"), 1) as etcd:
-        yield f"etcd://{etcd.addresses[0]}"
+def etcd_url() -> Iterator[str]:
+    with Etcd() as etcd:
+        yield f"etcd://{etcd.address}"
 
 
-@pytest.fixture(params=[pytest.param("voters", marks=pytest.mark.slow), pytest.param("etcd", marks=pytest.mark.soak)])
+@pytest.fixture(
+    params=[pytest.param("voters", marks=pytest.mark.slow), pytest.param("etcd", marks=pytest.mark.services)]
+)
 async def node(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Node]:
     """A member that reaches the store over a socket."""
     common = {"mesh": tmp_path.name, "secret": SECRET, "listen": "127.0.0.1:0", "discovery": False}

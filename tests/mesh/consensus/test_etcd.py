@@ -31,7 +31,7 @@ ALL, LONG_S = Range(b"a", b"z"), 60.0
 
 
 def real(test):
-    return pytest.mark.soak(pytest.mark.skipif(bool(missing()), reason=missing())(test))
+    return pytest.mark.services(pytest.mark.skipif(bool(missing()), reason=missing())(test))
 
 
 @asynccontextmanager
