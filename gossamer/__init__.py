@@ -10,10 +10,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 __all__ = [
+    "AdapterDown",
+    "AdapterError",
+    "AdapterUp",
     "Agent",
     "AgentRecord",
     "AlreadyAnswered",
     "AmbiguousName",
+    "Announcement",
     "AnotherLoop",
     "AnotherThread",
     "AnswerLost",
@@ -55,6 +59,7 @@ __all__ = [
     "DataOfAnotherMesh",
     "DeadLetter",
     "DialerConfig",
+    "Discovery",
     "DropReason",
     "Dropped",
     "Env",
@@ -66,8 +71,10 @@ __all__ = [
     "FrameSourcesConfig",
     "Group",
     "HandlerFailed",
+    "Hint",
     "Holder",
     "HyParViewConfig",
+    "InvalidUrl",
     "InvalidValue",
     "KeepersUnreachable",
     "KeyChange",
@@ -100,6 +107,7 @@ __all__ = [
     "MemberSuspect",
     "MemberUp",
     "MembersMissing",
+    "MemoryRegistry",
     "MeshBackend",
     "MeshError",
     "MeshUnreachable",
@@ -107,6 +115,7 @@ __all__ = [
     "MessageContext",
     "MessageDeadLettered",
     "MessagingConfig",
+    "MissingExtra",
     "Misuse",
     "Multi",
     "NameInUse",
@@ -149,6 +158,8 @@ __all__ = [
     "QuotaRevoked",
     "RecordFenced",
     "Register",
+    "Registry",
+    "RegistryEntry",
     "Remote",
     "Reply",
     "Request",
@@ -206,6 +217,7 @@ __all__ = [
     "UnknownMember",
     "UnknownRecord",
     "UnknownTask",
+    "Url",
     "ValueRefused",
     "VersionMismatch",
     "Voter",
@@ -218,6 +230,7 @@ __all__ = [
     "Watch",
     "WritesLost",
     "WritesRefused",
+    "register_registry",
     "register_type",
 ]
 
@@ -232,6 +245,11 @@ if TYPE_CHECKING:
         TransactionOpen,
         TypeClash,
     )
+    from mesh.adapters.base.errors import AdapterError, InvalidUrl, MissingExtra
+    from mesh.adapters.base.events import AdapterDown, AdapterUp
+    from mesh.adapters.base.url import Url
+    from mesh.adapters.registries.memory import MemoryRegistry
+    from mesh.adapters.registries.registry import Registry, RegistryEntry, register_registry
     from mesh.agent_types import Agent
     from mesh.agents.call import Call
     from mesh.agents.caller import Answers
@@ -396,7 +414,7 @@ if TYPE_CHECKING:
     from mesh.tasks.status import Status as TaskStatus
     from mesh.tasks.step_options import StepOptions
     from mesh.tasks.timeline import TimelineEntry
-    from mesh.transport.base import Env
+    from mesh.transport.base import Announcement, Discovery, Env, Hint
     from mesh.transport.config import DialerConfig
     from mesh.transport.errors import Misuse
     from mesh.transport.identity import NodeId, Origin
@@ -487,6 +505,19 @@ else:
         "Transaction": "mesh.state.space.Transaction",
         "Turn": "mesh.gateway.backends.base.Turn",
         "Watch": "mesh.state.replica.watch.Watch",
+        "AdapterDown": "mesh.adapters.base.events.AdapterDown",
+        "AdapterUp": "mesh.adapters.base.events.AdapterUp",
+        "AdapterError": "mesh.adapters.base.errors.AdapterError",
+        "InvalidUrl": "mesh.adapters.base.errors.InvalidUrl",
+        "MissingExtra": "mesh.adapters.base.errors.MissingExtra",
+        "Url": "mesh.adapters.base.url.Url",
+        "Registry": "mesh.adapters.registries.registry.Registry",
+        "RegistryEntry": "mesh.adapters.registries.registry.RegistryEntry",
+        "register_registry": "mesh.adapters.registries.registry.register_registry",
+        "MemoryRegistry": "mesh.adapters.registries.memory.MemoryRegistry",
+        "Discovery": "mesh.transport.base.Discovery",
+        "Hint": "mesh.transport.base.Hint",
+        "Announcement": "mesh.transport.base.Announcement",
         "register_type": "mesh.agents.values.registration.register_type",
     }
     _NAMES = globals().pop("__all__")  # ``import *`` asks ``__getattr__``, which adds the old names of events
@@ -496,7 +527,7 @@ else:
 
         if name == "__version__":
             return import_module("importlib.metadata").version("gossamer")
-        if name[:1].isupper() or name in ("__all__", "register_type"):
+        if name[:1].isupper() or name == "__all__" or name in _HOMES:
             import mesh
 
             if not hasattr(mesh, "_HOMES"):

@@ -30,6 +30,7 @@ from mesh.transport.system import host_name
 from mesh.work import Work
 
 if TYPE_CHECKING:
+    from mesh.adapters.registries.registry import Registry
     from mesh.blocking_types import BlockingClient
     from mesh.consensus.recipes.service import Service
     from mesh.keepers.blobs import Blobs
@@ -44,8 +45,8 @@ class Client(Work):
     Creating it does no I/O beyond reading ``secret_file``. It connects at its first use in each process and event loop,
     so one object at the top of a module serves all workers of a web server, also if they are forked.
 
-    - ``join``: addresses of members, as a list or one string. The default is a node that ``gossamer up`` or ``run`` has
-      started on this machine, which needs no secret.
+    - ``join``: addresses of members or registries, as a list or one string. A client only reads a registry. The default
+      is a node that ``gossamer up`` or ``run`` has started on this machine, which needs no secret.
     - ``mesh``: the name of the mesh. With ``join`` the default is "default".
     - ``secret``, ``secret_file``: the secret of the mesh, or a file with it.
     - ``data``: the name or data directory of the node on this machine, if several meshes run here.
@@ -57,7 +58,8 @@ class Client(Work):
     """
 
     def __init__(
-        self, join: str | Iterable[str] | None = None, *, mesh: str | None = None, secret: str | bytes | None = None,
+        self, join: str | Registry | Iterable[str | Registry] | None = None, *, mesh: str | None = None,
+        secret: str | bytes | None = None,
         secret_file: str | PathLike[str] | None = None, data: str | PathLike[str] | None = None,
         name: str | None = None, timeout: float | timedelta = TIMEOUT_S, env: Env | None = None,
     ) -> None:  # fmt: skip

@@ -30,7 +30,8 @@ from mesh.metrics.extension import MetricsExtension
 from mesh.records.extension import RecordsExtension
 from mesh.tasks.extension import TasksExtension
 from mesh.tracing.extension import TracingExtension
-from mesh.transport.base import Env
+from mesh.transport.address import read_advertised, read_join
+from mesh.transport.base import Discovery, Env
 from mesh.web.extension import WebExtension
 from mesh.work import Work
 
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from pathlib import Path
     from ssl import SSLContext
 
+    from mesh.adapters.registries.registry import Registry
     from mesh.agent_types import Agent
     from mesh.agents.agent import Agent as AnyAgent
     from mesh.agents.namespace import Namespace
@@ -65,8 +67,12 @@ class Node(CoreNode, Work):
     - ``open``: admit every node. With neither ``secret`` nor ``open``, only nodes on this machine are admitted.
     - ``listen``: "HOST:PORT". By default the node listens on all interfaces if it has a secret or is open, else on
       loopback, at a fixed port or the next free one.
-    - ``bootstrap``: addresses of other nodes, as a list, one string, or the lines of a file.
-    - ``discovery``: whether to search the LAN for other nodes.
+    - ``advertise``: "HOST:PORT" or "HOST", at which other members reach this node, as behind a NAT or a port mapping.
+      The default is the addresses at which it listens.
+    - ``bootstrap``: addresses of other nodes, as a list, one string, or the lines of a file. It also takes registries,
+      in which the node announces itself and finds the others: a ``Registry``, or a URL with ``dns://``, ``etcd://``,
+      ``consul://`` or ``zookeeper://``.
+    - ``discovery``: whether to search the LAN for other nodes, or a ``Discovery`` to use instead. A list may have both.
     - ``data``: a directory for the key and the state. None keeps both in memory.
     - ``config``: limits and intervals.
     - ``env``: the clock, network and disk to use. The simulator passes its own.
@@ -100,27 +106,35 @@ class Node(CoreNode, Work):
         secret: str | bytes | None = None,
         open: bool = False,
         listen: str | None = None,
-        bootstrap: str | Iterable[str] = (),
-        discovery: bool = True,
+        bootstrap: str | Registry | Iterable[str | Registry] = (),
+        discovery: bool | Discovery | Iterable[bool | Discovery] = True,
         data: str | PathLike[str] | None = None,
         config: NodeConfig | None = None,
         env: Env | None = None,
         secret_file: str | PathLike[str] | None = None,
+        advertise: str | Iterable[str] | None = None,
         consensus: str | None = None,
     ) -> None:
+        addresses, registries = read_join(bootstrap)
         super().__init__(
             name,
             mesh=mesh,
             secret=secret,
             open=open,
             listen=listen,
-            bootstrap=bootstrap,
+            bootstrap=addresses,
             discovery=discovery,
             data=data,
             config=config,
             env=env,
             secret_file=secret_file,
         )
+        self._advertised = read_advertised(advertise or ())
+        if registries:
+            from mesh.adapters.registries.extension import RegistriesExtension
+            from mesh.adapters.registries.source import Source
+
+            RegistriesExtension.of(self).sources, self._joins = Source.all_of(registries), True
         if consensus is not None:
             if not isinstance(consensus, str):
                 raise TypeError(f"consensus must be str, not {type(consensus).__name__}")
@@ -142,6 +156,12 @@ class Node(CoreNode, Work):
         from mesh.core.blocking import end
 
         end(self._blocking)
+
+    def explain(self) -> builtins.list[dict[str, Any]]:
+        """Why other nodes are reached, or are not: each way of discovery, each address with the result of the last
+        attempt, faults of the disk and of members, and the state of each broker, registry and archive."""
+        adapters = self._use(AdaptersExtension, "node.explain()").describe()
+        return [*super().explain(), *({**each, "kind": "adapter", "adapter": each["kind"]} for each in adapters)]
 
     def metrics(self) -> str:
         """The current metrics of this node in the text format of Prometheus, as ``/metrics`` serves them."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import re
 from collections.abc import Iterable
 from typing import Any
 
@@ -10,6 +11,9 @@ DEFAULT_PORT = 17470  # unassigned by IANA; the next free one is taken when a se
 ALL_INTERFACES = "*"  # the host of "every interface, IPv4 and IPv6 on one port"
 _SCHEMES = ("ws", "wss", "http", "https", "tcp")  # what a link looks like to other programs
 _AROUND = " \t\r\n\"'`\ufeff"  # quotes, and the mark that some editors begin a file with
+# A URL of any other scheme. It has commas between its hosts, so it ends at a space, or at a comma before a scheme.
+_SCHEME = r"[a-z][a-z0-9+.-]*://"
+OTHER_URL = re.compile(rf"(?<![\w+.-])(?!(?:{'|'.join(_SCHEMES)})://){_SCHEME}(?:(?!,{_SCHEME})\S)*", re.IGNORECASE)
 _HOST_CHARS_MAX = 255  # a DNS name's limit; also keeps an address inside ``mesh.base.messages.Contact``
 
 
@@ -67,6 +71,37 @@ def read_addresses(given: str | Iterable[str]) -> tuple[str, ...]:
         for line in each.splitlines():
             words = line.partition("#")[0].replace(",", " ").split()
             found.update({read_address(word): None for word in words if word.strip(_AROUND)})
+    return tuple(found)
+
+
+def read_join(given: object) -> tuple[tuple[str, ...], tuple[object, ...]]:
+    """The addresses in ``given``, as ``read_addresses`` finds them, and its registries: URLs and objects."""
+    texts, registries = [], list[object]()
+    for each in given if isinstance(given, Iterable) and not isinstance(given, str) else (given,):
+        if not isinstance(each, str):
+            registries.append(each)
+            continue
+        for line in each.splitlines():
+            head, mark, _ = line.partition("#")
+            if mark and re.search(rf"{OTHER_URL.pattern}$", head, re.IGNORECASE):  # such as in a password
+                head = re.split(r"\s#", line)[0]
+            registries += (url.rstrip(f"{_AROUND},") for url in OTHER_URL.findall(head))
+            texts.append(OTHER_URL.sub(" ", head))
+    return read_addresses(texts), tuple(registries)
+
+
+def read_advertised(given: str | Iterable[str]) -> tuple[tuple[str, int], ...]:
+    """Host and port of each ``HOST[:PORT]`` at which others reach a node. The port is 0 where it is left out. Raises
+    what ``split_address`` raises."""
+    found = []
+    for text in given.replace(",", " ").split() if isinstance(given, str) else given:
+        if isinstance(text, str) and _is_ipv6(text):
+            text = f"[{text}]"
+        has_port = not isinstance(text, str) or text.isdigit() or ":" in text.rpartition("]")[2]
+        host, port = split_address(read_address(text if has_port else f"{text}:0"))
+        if host in (ALL_INTERFACES, "0.0.0.0", "::") or not (host.isascii() and host.isprintable()):
+            raise ValueError(f"others cannot connect to {text!r}: advertise an address or a name of this machine")
+        found.append((host, port))
     return tuple(found)
 
 

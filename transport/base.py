@@ -150,16 +150,19 @@ class Transport(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Hint:
-    """Somebody may be there. Only a hint until the handshake."""
+    """A node may be at these addresses. The handshake decides whether it is a member."""
 
-    source: str  # "scout", "mdns", "bootstrap", "known"
-    addresses: tuple[str, ...]
-    node: NodeId | None = None  # whom we would expect; None: whoever answers
+    source: str  # the name of the discovery, as ``node.explain()`` shows it
+    addresses: tuple[str, ...]  # HOST:PORT
+    node: NodeId | None = None  # the expected node; None: any node that answers
 
 
 @dataclass(frozen=True, slots=True)
 class Announcement:
-    """What a node says about itself to the LAN."""
+    """What a ``Discovery`` may publish about its node: its id ``node``, and the ``port`` at which it listens.
+
+    Internal: ``sign``, ``verify``, ``size``.
+    """
 
     mesh_tag: bytes
     node: NodeId
@@ -171,19 +174,25 @@ class Announcement:
 
 
 class Discovery(Protocol):
-    """One source of hints. It may fail or hang; that never hurts another source, and ``explain`` says so."""
+    """A source of hints, for ``Node(discovery=…)``. Its methods run on the node's event loop, and return promptly.
+
+    It handles its own failures, and shows them in ``explain``. An error of ``start`` ends the start of the node. For a
+    list that only has to be polled, a ``Registry`` is less work.
+    """
 
     name: str
 
-    async def start(self, announcement: Announcement, on_hint: Callable[[Hint], None]) -> None: ...
+    async def start(self, announcement: Announcement, on_hint: Callable[[Hint], None]) -> None:
+        """The node listens. Until ``stop``, call ``on_hint`` on its loop for each node that is found."""
 
     def rescan(self) -> None:
-        """Ask again at once: the network changed, or nobody is in sight."""
+        """Search again at once, because the network has changed."""
 
     def explain(self) -> Mapping[str, Any]:
         """What it did, and the last thing that went wrong: plain values, for ``gossamer doctor``."""
 
-    async def stop(self) -> None: ...
+    async def stop(self) -> None:
+        """The node has stopped."""
 
 
 Put = tuple[str, bytes, bytes]  # table, key, value

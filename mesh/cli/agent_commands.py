@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -30,7 +31,7 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
     same file on several machines to have several providers: calls are spread over them, and continue when one fails.
 
     For a crew, --data is the folder that has the data directories of all its nodes. They listen at the port of
-    --listen and the following ones.
+    --listen and the following ones, and the same holds for a port in --advertise.
     """
     import asyncio
 
@@ -51,7 +52,8 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
         from mesh.cli.crew import run as run_crew
 
         grace_s, data, listen = options.pop("grace"), options.pop("data"), options.pop("listen")
-        asyncio.run(run_crew(file, _as_typed(options), grace_s, options["mesh"], data and data.absolute(), listen))
+        advertise, folder = options.pop("advertise"), data and data.absolute()
+        asyncio.run(run_crew(file, _as_typed(options), grace_s, options["mesh"], folder, listen, advertise))
         return 0
     from mesh.cli.program import agents_in
 
@@ -61,7 +63,12 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
 
 
 def _as_typed(options: dict[str, Any]) -> list[str]:
-    """The options of ``up`` that were given, as words for another process. Those from the environment stay there."""
+    """The options of ``up`` that were given, as words for another process. Those from the environment stay there,
+    and the passwords of URLs move there."""
+    from mesh.adapters.base.errors import InvalidUrl
+    from mesh.adapters.base.url import without_passwords
+    from mesh.control.errors import Misused
+
     typed, context = [], click.get_current_context()
     for each in up.params:
         name = each.name or ""
@@ -69,7 +76,10 @@ def _as_typed(options: dict[str, Any]) -> list[str]:
         if isinstance(each, click.Option) and is_given and name in options:
             values = options[name] if isinstance(options[name], tuple) else [options[name]]
             typed += [each.opts[0] if each.is_flag else f"{each.opts[0]}={one}" for one in values]
-    return typed
+    try:
+        return [without_passwords(each, os.environ) for each in typed]
+    except InvalidUrl as wrong:
+        raise Misused(wrong.reason, wrong.remedy) from None
 
 
 @command()

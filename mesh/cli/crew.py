@@ -25,7 +25,7 @@ from mesh.cli.values import show_lines
 from mesh.cli.web_commands import PREFIX as WEB
 from mesh.control.data_directories import folder_name, state_folder
 from mesh.control.errors import Misused
-from mesh.transport.address import join_address, split_address
+from mesh.transport.address import join_address, read_advertised, split_address
 
 __all__ = ["Crew", "Member", "Role", "read_crew", "run"]
 
@@ -121,28 +121,37 @@ class Member:
             print(f"{self._mark}  {text}", flush=True)
 
 
-def listen_options(listen: str | None, nodes: NodeSettings) -> dict[str, list[str]]:
-    """The ``--listen`` of each node: consecutive ports, or any free one for port 0 and for a node that only hands over
-    its data. Raises ``Misused``."""
-    if listen is None:
-        return {node: [] for node in (*nodes.staying, *nodes.leaving)}
-    try:
-        host, first = split_address(listen)
-    except ValueError as wrong:
-        raise Misused(f"--listen: {wrong}", "see gossamer run --help") from None
+def listen_options(listen: str | None, nodes: NodeSettings, advertise: str | None = None) -> dict[str, list[str]]:
+    """The ``--listen`` and ``--advertise`` of each node. Raises ``Misused``."""
+    found: dict[str, list[str]] = {node: [] for node in (*nodes.staying, *nodes.leaving)}
+    for option, given in (("--listen", listen), ("--advertise", advertise)):
+        if given is None:
+            continue
+        try:
+            places = [split_address(given)] if option == "--listen" else read_advertised(given)
+        except ValueError as wrong:
+            raise Misused(f"{option}: {wrong}", "see gossamer run --help") from None
+        addresses = [_consecutive(option, host, first, nodes) for host, first in places]
+        for node, words in found.items():
+            words.append(f"{option}={','.join(each[node] for each in addresses)}")
+    return found
+
+
+def _consecutive(option: str, host: str, first: int, nodes: NodeSettings) -> dict[str, str]:
+    """The address of each node. The port is 0 if ``first`` is, and for a node that only hands over its data."""
     ports = {node: first and first + at for at, node in enumerate(nodes.staying)} | dict.fromkeys(nodes.leaving, 0)
     if max(ports.values()) > 65535:
-        text = f"--listen: {len(nodes.staying)} processes need the ports {first} to {max(ports.values())}"
+        text = f"{option}: {len(nodes.staying)} processes need the ports {first} to {max(ports.values())}"
         raise Misused(text, "give a lower port: the highest is 65535")
-    return {node: [f"--listen={join_address(host, port)}"] for node, port in ports.items()}
+    return {node: join_address(host, port) for node, port in ports.items()}
 
 
 def members_of(
     crew: Crew, path: Path, options: list[str], grace_s: float, data: Path | None, nodes: NodeSettings,
-    leaving: Mapping[str, str], listen: str | None = None,
+    leaving: Mapping[str, str], listen: str | None = None, advertise: str | None = None,
 ) -> Iterator[Member]:  # fmt: skip
     """Each process of the crew, ready to be started. ``leaving``: the agent of each former node. Raises ``Misused``."""
-    listening = listen_options(listen, nodes)
+    listening = listen_options(listen, nodes, advertise)
     for at, (name, role) in enumerate(crew.agents.items()):
         environment = {
             **os.environ, GRACE_VARIABLE: str(grace_s), **role.env, NODE_VARIABLE: nodes.encode(),
@@ -169,8 +178,9 @@ def members_of(
 
 
 async def run(
-    path: Path, options: list[str], grace_s: float, mesh: str, data: Path | None, listen: str | None = None
-) -> None:
+    path: Path, options: list[str], grace_s: float, mesh: str, data: Path | None, listen: str | None = None,
+    advertise: str | None = None,
+) -> None:  # fmt: skip
     """Run the crew until all have ended, or Ctrl-C or SIGTERM. ``data`` has the data directories of its nodes."""
     crew = read_crew(path)
     folder = data or state_folder() / folder_name(mesh)
@@ -179,7 +189,7 @@ async def run(
         folder, {n: each for n, each in names.items() if DATA_VARIABLE not in crew.agents[n].env}
     )
     nodes = NodeSettings(str(folder), [node for each in names.values() for node in each], [*leaving])
-    members = list(members_of(crew, path, options, grace_s, data, nodes, leaving, listen))
+    members = list(members_of(crew, path, options, grace_s, data, nodes, leaving, listen, advertise))
     with crew_data.linked(data, nodes.staying[0]) if data else nullcontext():
         await _supervise(members, nodes.staying)
 

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from mesh import Node
+from mesh.adapters.base.events import AdapterDown, AdapterUp
 from mesh.base.escaping import escape
 from mesh.cli.output import EventLines
 from mesh.control.node_requests import Process, diagnosis
@@ -119,6 +120,10 @@ class EventPrinter:
         match fact:
             case LinkOpened() | LinkLost():
                 return None
+            case AdapterUp():
+                return escape(f"{fact.kind} {fact.url} is up")
+            case AdapterDown():
+                return escape(f"{fact.kind} {fact.url} is down: {fact.reason}" + (fact.remedy and f" — {fact.remedy}"))
             case PartitionSuspected():
                 return f"possible network partition: lost {self._brief(fact.gone)}; reachable {self._brief(fact.here)}"
             case PartitionHealed():

@@ -41,7 +41,14 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 )  # fmt: skip
 @click.option("--open", "is_open", is_flag=True, help="No secret: anyone who can reach the node can join.")
 @click.option("--listen", metavar="HOST:PORT", default=None, help="Address to listen on. Port 0: any free port.")
-@click.option("--join", metavar="HOST:PORT", multiple=True, help="Address of another member. May be repeated.")
+@click.option(
+    "--advertise", metavar="HOST[:PORT]", default=None, envvar="GOSSAMER_ADVERTISE",
+    help="Address at which others reach this node, if it differs from the one it listens on.",
+)  # fmt: skip
+@click.option(
+    "--join", metavar="HOST:PORT|URL", multiple=True, envvar="GOSSAMER_JOIN",
+    help="Address of another member, or a registry: dns://, etcd://, consul://, zookeeper://. May be repeated.",
+)  # fmt: skip
 @click.option("--no-discovery", is_flag=True, help="Do not search the LAN; use only --join and known peers.")
 @click.option("--data", type=PathName(file_okay=False), default=None, envvar="GOSSAMER_DATA", help="Data directory.")
 @click.option(
@@ -64,6 +71,7 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 def up(
     name: str | None, mesh: str, secret_file: Path | None, is_open: bool, listen: str | None, join: tuple[str, ...],
     no_discovery: bool, data: Path | None, grace: float, log_level: str | None, as_json: bool, chaos: bool,
+    advertise: str | None = None,
     agents: tuple[Agent, ...] = (), log_format: str = "text", consensus: str | None = None, **gateways: Any,
 ) -> None:  # fmt: skip
     """Run a node here until Ctrl-C, SIGTERM or `gossamer leave`.
@@ -87,7 +95,7 @@ def up(
 
     show_logs(log_level, log_format)
     options = UpOptions(
-        name=name, mesh=mesh, secret_file=secret_file, open=is_open, listen=listen, join=join,
+        name=name, mesh=mesh, secret_file=secret_file, open=is_open, listen=listen, advertise=advertise, join=join,
         discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, agents=agents,
         grace_s=grace, web=WebOptions.take(gateways), gateways=Gateways(**gateways), crew=NodeSettings.take(),
         consensus=consensus,
@@ -186,12 +194,15 @@ def status(data: Path | None, mesh: str | None, as_json: bool) -> None:
         out.value(fields | {key: each for key, each in (("consensus", groups), ("etcd", etcd)) if each})
         return
     from mesh.base.escaping import escape
-    from mesh.core.diagnosis import summary_of, summary_of_etcd
+    from mesh.core.diagnosis import summary_of, summary_of_adapter, summary_of_etcd
 
+    adapters = fields.pop("adapters", ())
     for key, value in fields.items():
         if value is not False:
             shown = [f"{name}={round(each, 2)}" for name, each in value.items()] if key == "metrics" else value
             out.note(f"{key.replace('_', ' '):<14} {escape(_flat(shown))}", hang=15)
+    for adapter in adapters:
+        out.note(f"{escape(adapter['kind']):<15}{escape(summary_of_adapter(adapter))}", hang=15)
     for group in groups:
         out.note(f"{'voters':<15}{escape(summary_of(group))}", hang=15)
     if etcd:

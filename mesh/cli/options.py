@@ -107,8 +107,8 @@ def join_options() -> list[click.Option]:
 
     return [
         click.Option(
-            ["--join"], metavar="HOST:PORT", multiple=True, expose_value=False, callback=keep,
-            help="Use this member, and no node of this machine. May be repeated.",
+            ["--join"], metavar="HOST:PORT|URL", multiple=True, expose_value=False, callback=keep,
+            help="Use this member or one of this registry, and no node of this machine. May be repeated.",
         ),
         click.Option(
             ["--secret-file"], type=PathName(dir_okay=False), envvar="GOSSAMER_SECRET_FILE", expose_value=False,
@@ -118,9 +118,11 @@ def join_options() -> list[click.Option]:
 
 
 def join_arguments() -> list[str]:
-    """These options as they were given."""
+    """These options as they were given, without passwords."""
+    from mesh.adapters.base.url import without_passwords
+
     meta = click.get_current_context().meta
-    words = [word for each in meta.get("gossamer.join", ()) for word in ("--join", each)]
+    words = [word for each in meta.get("gossamer.join", ()) for word in ("--join", without_passwords(each, {}))]
     return [*words, "--secret-file", str(file)] if words and (file := meta["gossamer.secret_file"]) else words
 
 

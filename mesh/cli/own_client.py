@@ -28,7 +28,7 @@ def own_client(data: Path | None, mesh: str | None) -> Iterator[Client]:
             raise click.UsageError("--join and --data cannot be combined")
         else:
             client = Client(join, mesh=mesh, secret_file=ctx.meta["gossamer.secret_file"])
-    except (ValueError, OSError) as wrong:
+    except (ValueError, OSError, ImportError) as wrong:
         raise Misused(getattr(wrong, "strerror", None) or str(wrong)) from None
     try:
         yield client

@@ -19,6 +19,7 @@ from typing import Any
 
 from crdt.core.errors import CrdtError
 from mesh import Agent, Message, Node
+from mesh.adapters.base.errors import AdapterError
 from mesh.base.errors import DataOfAnotherMesh, MeshError, UnknownDataFormat
 from mesh.base.escaping import escape
 from mesh.cli.crew_data import is_running
@@ -78,6 +79,7 @@ class UpOptions:
     data: Path | None
     json: bool
     chaos: bool
+    advertise: str | None = None
     grace_s: float = DEFAULT.grace_s
     agents: tuple[Agent, ...] = ()
     gateways: Gateways = field(default_factory=Gateways)
@@ -147,7 +149,7 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
             data.mkdir(parents=True, exist_ok=True, mode=0o700)
             node = Node(
                 name, mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
-                bootstrap=options.join, discovery=options.discovery, data=str(data),
+                advertise=options.advertise, bootstrap=options.join, discovery=options.discovery, data=str(data),
                 config=NodeConfig(tune_interpreter=True), consensus=options.consensus,
             )  # fmt: skip
             for agent in options.agents:
@@ -171,6 +173,8 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
                 f"data directory {data}: {failed}",
                 "another version of gossamer wrote it: use that version, or an empty --data; members send the state",
             ) from failed
+        except AdapterError as failed:
+            raise Misused(failed.reason, failed.remedy) from None
         except ValueError as failed:
             raise Misused(str(failed), "see gossamer up --help") from failed
         except OSError as failed:

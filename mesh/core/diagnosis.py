@@ -1,8 +1,8 @@
 """Finds out why other nodes are not reached, for ``gossamer doctor`` and errors. Pure, so that each cause has its test.
 
 ``diagnose`` takes what the control socket answers to ``status``, ``members``, ``explain``, ``agents`` and
-``voters.status``. The rows of ``explain`` are those of ``node.explain()`` (kind "source", "candidate", "disk", "older"
-or "full"), and what the process noticed since it started (kind "refused", "clock", "misbehaved").
+``voters.status``. The rows of ``explain`` are those of ``node.explain()`` (kind "source", "candidate", "disk", "older",
+"full" or "adapter"), and what the process noticed since it started (kind "refused", "clock", "misbehaved").
 """
 
 from __future__ import annotations
@@ -83,6 +83,7 @@ def diagnose(
     met = _met(explained, {each["id"]: each["state"] for each in others}, status.get("addresses", ()))
     findings += _dials(met, explained, found_somebody=bool(alive))
     findings += _sources(explained, found_somebody=bool(others), refused=any(key[1] in REFUSALS for key in met))
+    findings += _adapters(status.get("adapters", ()))
     findings += _noticed(explained)
     findings += _keepers(explained, agents)
     findings += _etcd(etcd, groups) if etcd else _voters(groups)
@@ -191,7 +192,8 @@ def _sources(explained: Sequence[Row], *, found_somebody: bool, refused: bool) -
     sources = {row["source"]: row for row in explained if row["kind"] == "source"}
     bootstrap = sources.get("bootstrap", {})
     if "scout" not in sources and "mdns" not in sources:
-        if not bootstrap.get("bootstrap") and not bootstrap.get("known") and not found_somebody:
+        has_other_way = len(sources) > 1 or any(row.get("adapter") == "registry" for row in explained)
+        if not (bootstrap.get("bootstrap") or bootstrap.get("known") or has_other_way or found_somebody):
             yield Finding("bad", "no node can be found: discovery is off and no address was given", JOIN)
         return
     if scout := sources.get("scout"):
@@ -235,6 +237,18 @@ def _scout(row: Row, *, found_somebody: bool, refused: bool) -> Iterator[Finding
         yield Finding(
             "bad", text + own, f"no other node is running, or the network drops multicast: {JOIN}",
         )  # fmt: skip
+
+
+def summary_of_adapter(adapter: Row) -> str:
+    """The URL and the state of a broker, registry or archive, in one line."""
+    notes = "; ".join(each for each in (adapter["problem"], adapter["detail"]) if each)
+    return f"{adapter['url']} is {adapter['state']}" + (f": {notes}" if notes else "")
+
+
+def _adapters(adapters: Sequence[Row]) -> Iterator[Finding]:
+    for each in adapters:
+        level = {"up": "ok", "down": "bad"}.get(each["state"], "note")
+        yield Finding(level, f"{each['kind']} {summary_of_adapter(each)}", each["remedy"])
 
 
 def _noticed(explained: Sequence[Row]) -> Iterator[Finding]:

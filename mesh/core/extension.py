@@ -29,7 +29,7 @@ from mesh.protocol.members import MemberState
 from mesh.protocol.record import PROTOCOL_VERSION, Status
 from mesh.state.space import Space
 from mesh.state.store import Store
-from mesh.transport.base import MILLISECOND, SECOND, Link, Timer
+from mesh.transport.base import MILLISECOND, SECOND, Hint, Link, Timer
 from mesh.transport.identity import Mesh, NodeId
 from mesh.transport.offload import offloaded
 
@@ -125,8 +125,8 @@ class Context:
     """Clocks, tasks, random numbers, storage, requests, events, metrics and members of one run of a node, real or
     simulated. ``node`` is for what an extension does in the program's name, such as the call of an agent.
 
-    ``discovers``: the node searches the LAN. ``joins``: it was given addresses of other nodes. ``remembers``: it has
-    such addresses on its disk.
+    ``discovers``: the node searches the LAN. ``joins``: it was given addresses of other nodes, or a way to find them.
+    ``remembers``: it has such addresses on its disk.
     """
 
     def __init__(
@@ -306,6 +306,10 @@ class Context:
         """Call ``callback`` when ``peers`` or ``is_retired`` may have changed. It runs inside a step of the node, so it
         should only set a flag. Returns a function that ends this."""
         return self._runtime.on_members.add(callback)
+
+    def hint(self, hint: Hint) -> None:
+        """Dial addresses at which a node of this mesh may be. Those that never answer are given up."""
+        self._runtime.hint(hint)
 
     def announce(self, status: Status) -> None:
         """Show ``status`` to all members, in ``Peer.status``. A node that is stopping stays so."""

@@ -31,8 +31,15 @@ from mesh.messaging.content.received import Message, at_work, handling
 from mesh.messaging.content.spans import Spans, outside_spans
 from mesh.state.disk.memory import open_storage
 from mesh.state.replica.secret_change import META, belong, name_of
-from mesh.transport.address import ALL_INTERFACES, is_loopback, read_address, read_addresses
-from mesh.transport.base import SECOND, Announcement, Env, Listener, Put, Storage, Thread
+from mesh.transport.address import (
+    ALL_INTERFACES,
+    is_loopback,
+    join_address,
+    read_address,
+    read_addresses,
+    split_address,
+)
+from mesh.transport.base import SECOND, Announcement, Discovery, Env, Listener, Put, Storage, Thread
 from mesh.transport.discovery.bootstrap import Bootstrap
 from mesh.transport.identity import Identity, Mesh, NodeId, verify
 from mesh.transport.mesh_keys import admission
@@ -66,7 +73,7 @@ class CoreNode(SharedState, Messenger, Membership):
         open: bool = False,
         listen: str | None = None,
         bootstrap: str | Iterable[str] = (),
-        discovery: bool = True,
+        discovery: bool | Discovery | Iterable[bool | Discovery] = True,
         data: str | PathLike[str] | None = None,
         config: NodeConfig | None = None,
         env: Env | None = None,
@@ -99,7 +106,11 @@ class CoreNode(SharedState, Messenger, Membership):
         self._mesh_name, self._secret, self._open = mesh, secret, open
         self._listen_at = listen
         self._bootstrap = read_addresses(bootstrap)
-        self._discover = discovery
+        ways = [*discovery] if isinstance(discovery, Iterable) else [discovery]
+        self._own_discoveries = [_checked(each) for each in ways if not isinstance(each, int | None)]
+        self._discover = any(each for each in ways if isinstance(each, int))
+        self._joins = bool(self._bootstrap or self._own_discoveries)  # also with a registry
+        self._advertised: tuple[tuple[str, int], ...] = ()
         self._data = None if data is None else str(Path(data).expanduser())
         self._config = config or DEFAULT
         Messenger.__init__(self)
@@ -192,7 +203,7 @@ class CoreNode(SharedState, Messenger, Membership):
         opened.push_async_callback(listener.close)
         if not listener.addresses:
             raise OSError(errno.ENETDOWN, "no network interface of this machine is up, not even loopback (lo)")
-        runtime.start(listener.addresses)
+        runtime.start(self._for_members(listener.addresses))
         known = [(NodeId(key), value.decode().split("\n")) for key, value in storage.scan(KNOWN, b"")]
         await self._find(opened, env, mesh, identity, runtime, known)
         opened.push_async_callback(runtime.close)  # says goodbye, before the slow farewells of discovery
@@ -207,7 +218,7 @@ class CoreNode(SharedState, Messenger, Membership):
         self._runtime = runtime
         self._context = Context(
             self, runtime, self._config, exits,
-            discovers=self._discover, joins=bool(self._bootstrap), remembers=bool(known),
+            discovers=self._discover, joins=self._joins, remembers=bool(known),
         )  # fmt: skip
         self._context.metrics.queue(
             "events",
@@ -322,7 +333,7 @@ class CoreNode(SharedState, Messenger, Membership):
         self, opened: contextlib.AsyncExitStack, env: Env, mesh: Mesh, identity: Identity, runtime: Runtime,
         known: list[tuple[NodeId, list[str]]],
     ) -> None:  # fmt: skip
-        self._sources = [Bootstrap(self._bootstrap, known)]
+        self._sources = [Bootstrap(self._bootstrap, known), *self._own_discoveries]
         if self._discover:
             self._sources += env.discoveries()
         announcement = Announcement(
@@ -338,6 +349,11 @@ class CoreNode(SharedState, Messenger, Membership):
             await source.start(announcement, runtime.hint)
             opened.push_async_callback(source.stop)
 
+    def _for_members(self, listening: tuple[str, ...]) -> tuple[str, ...]:
+        """The addresses that other members receive: those to advertise, else those at which this node listens."""
+        own_port = split_address(listening[0])[1] if listening else 0
+        return tuple(join_address(host, port or own_port) for host, port in self._advertised) or listening
+
     async def _watch_addresses(self, env: Env, listener: Listener, runtime: Runtime) -> None:
         """Tell the others when this host's addresses change, and look around again: another Wi-Fi, sleep, resume. And
         store the known members, which it needs after a power cut."""
@@ -349,7 +365,7 @@ class CoreNode(SharedState, Messenger, Membership):
             ahead = env.now() - env.mono()  # monotonic time stands still while the machine sleeps
             if addresses != seen or ahead - was_ahead > SLEPT_NS:
                 seen = addresses
-                runtime.start(addresses)
+                runtime.start(self._for_members(addresses))
                 for source in self._sources:
                     source.rescan()
             if version != runtime.stack.members_version:
@@ -416,10 +432,20 @@ class CoreNode(SharedState, Messenger, Membership):
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The addresses at which this node can be reached, as ``bootstrap`` of another node accepts them."""
+        """The addresses at which this node listens, as ``bootstrap`` of another node accepts them. With ``advertise``,
+        ``members()`` has those that it gives to others."""
         if self._listener is None:
             raise Closed("node.addresses")
         return self._listener.addresses
+
+
+def _checked(discovery: Any) -> Discovery:
+    if missing := [each for each in ("name", "start", "rescan", "explain", "stop") if not hasattr(discovery, each)]:
+        raise TypeError(
+            f"discovery must be True, False or a Discovery, and {type(discovery).__name__} has no {missing[0]!r}. "
+            "Give addresses and registries as bootstrap=[…]"
+        )
+    return cast(Discovery, discovery)
 
 
 def system_env(*, tune_interpreter: bool = False) -> Env:

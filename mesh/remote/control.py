@@ -28,7 +28,7 @@ class RemoteControl(Client):
     def __init__(self, join: Sequence[str], mesh: str, secret_file: Path | None) -> None:
         try:
             self._locate = locate_by_address(join, mesh, given_secret(None, secret_file))
-        except (ValueError, OSError) as wrong:
+        except (ValueError, OSError, ImportError) as wrong:
             raise Misused(getattr(wrong, "strerror", None) or str(wrong)) from None
         self._thread = Background(self._start)
         self.data = None

@@ -7,10 +7,11 @@ from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, Self, TypeAlias
 
 import msgspec
 
+from mesh.adapters.base.errors import AdapterError
 from mesh.agents.client_requests import Changes, WatchMesh, from_plain
 from mesh.agents.records import AgentRecord
 from mesh.base.errors import Closed, MeshError
@@ -19,7 +20,7 @@ from mesh.core.membership import Member
 from mesh.core.node import system_env
 from mesh.remote.dialing import Failure, dial_any
 from mesh.remote.errors import MeshUnreachable
-from mesh.transport.address import read_addresses
+from mesh.transport.address import read_join
 from mesh.transport.base import Env, Link
 from mesh.transport.identity import Mesh, NodeId
 from mesh.transport.mesh_keys import admission, spelled
@@ -28,6 +29,9 @@ from mesh.transport.process_forks import keep
 from mesh.transport.system import SystemEnv
 from mesh.transport.tasks import start_later
 
+if TYPE_CHECKING:
+    from mesh.adapters.registries.source import Source
+
 TIMEOUT_S = 10.0  # how long a request waits for a member, by default
 SILENT_S = 5.0  # a member that sends nothing for this long has failed
 AGAIN_S, AGAIN_MAX_S = 0.05, 1.0  # between rounds over all addresses, doubled
@@ -35,20 +39,27 @@ LOOK_S, LOOK_MAX_S = 2.0, 60.0  # between looks for a better member while its ow
 MEMBERS_TRIED_MAX = 8  # in one round, beside the addresses that were given
 FAILURES_SHOWN = 4
 
-Locate: TypeAlias = Callable[[], tuple[Mesh, tuple[str, ...]]]
-"""Returns the keys of the mesh and addresses of members. It may block, and raises ``MeshUnreachable``."""
+Locate: TypeAlias = "Callable[[], tuple[Mesh, tuple[str | Source, ...]]]"
+"""Returns the keys of the mesh, and addresses of members or registries. It may block, and raises
+``MeshUnreachable``."""
 
 _LIVING: set[Failover] = set()  # asyncio holds their tasks only weakly
 
 
-def locate_by_address(join: str | Iterable[str], mesh: str, secret: str | bytes | None) -> Locate:
-    """Raises ``ValueError`` and ``TypeError`` for an argument that cannot be used."""
-    if not (addresses := read_addresses(join)):
+def locate_by_address(join: object, mesh: str, secret: str | bytes | None) -> Locate:
+    """Raises ``ValueError`` and ``TypeError`` for an argument that cannot be used, and ``MissingExtra``."""
+    addresses, registries = read_join(join)
+    given: tuple[str | Source, ...] = addresses
+    if registries:
+        from mesh.adapters.registries.source import Source
+
+        given += tuple(Source.all_of(registries))
+    if not given:
         raise ValueError('join names no member: give "HOST:PORT", or leave it out for the node on this machine')
     admission(mesh, secret=None, open=True)  # checks the name
     if secret is not None and not spelled(secret):
         raise ValueError("the secret is empty: make one with 'gossamer secret > FILE'")
-    return lambda: (admission(mesh, secret=secret, open=secret is None), addresses)
+    return lambda: (admission(mesh, secret=secret, open=secret is None), given)
 
 
 @dataclass(slots=True)
@@ -71,7 +82,7 @@ class Failover:
         self.members: dict[str, Member] = {}
         self.agents: dict[str, AgentRecord] = {}
         self.is_open, self.users = True, 0
-        self._given: tuple[str, ...] = ()
+        self._given: tuple[str | Source, ...] = ()
         self._session: Session | None = None  # the one for new requests, once it has listed the members
         self._sessions: dict[Session, None] = {}  # also those whose member is stopping, and finishes requests
         self._last: NodeId | None = None
@@ -149,7 +160,7 @@ class Failover:
                     await self.env.close()
 
     async def _connect(self) -> Session | None:
-        """Try each known address once."""
+        """Try each known address once, and then those that the registries list."""
         try:
             self._memory.mesh, self._given = await offloaded(self.env, self._locate)
         except MeshUnreachable as failed:
@@ -157,12 +168,30 @@ class Failover:
                 self._trouble, self._is_hopeless = failed.why, False
                 return None
         name, addresses, failures = self._memory.mesh.name, self._addresses(), dict[str, Failure]()
-        self._trouble = self._trouble if self._rounds else f"no answer from {', '.join(addresses[:FAILURES_SHOWN])}"
+        registries = [each for each in self._given if not isinstance(each, str)]
+        asked = [*addresses[:FAILURES_SHOWN], *(str(each.url) for each in registries)]
+        self._trouble = self._trouble if self._rounds else f"no answer from {', '.join(asked)}"
         session = await self._dial(addresses, failures)
+        for each in registries:
+            session = session or await self._dial(await self._look_up(each, name, failures), failures)
         self._is_hopeless = all(each.is_final for each in failures.values())
         shown = [f"{address}: {each.text}" for address, each in islice(failures.items(), FAILURES_SHOWN)]
         self._trouble = f"no member of the mesh {name!r} was reached ({'; '.join(shown)})"
         return session
+
+    async def _look_up(self, registry: Source, mesh: str, failures: dict[str, Failure]) -> list[str]:
+        """The addresses of some nodes in ``registry`` that have not failed in this round."""
+        try:
+            registry.check_world(is_simulated=not isinstance(self.env, SystemEnv))
+            hints = await registry.look_up(mesh)
+        except (AdapterError, ValueError) as failed:
+            failures[str(registry.url)] = Failure(str(failed))
+            return []
+        new = [each for each in hints if not failures.keys() >= set(each.addresses)]
+        some = self.env.rng("client").sample(new, min(len(new), MEMBERS_TRIED_MAX))
+        if len(some) < len(new):  # nodes of another mesh may share a name in DNS, so their refusal is not final
+            failures[str(registry.url)] = Failure(f"{len(new) - len(some)} more of its nodes were not tried yet")
+        return [address for each in some for address in each.addresses]
 
     async def _dial(self, addresses: list[str], failures: dict[str, Failure]) -> Session | None:
         found: list[Session] = []
@@ -183,7 +212,8 @@ class Failover:
         rng.shuffle(others)
         others.sort(key=lambda each: each.state != "alive")
         known = [address for each in others[:MEMBERS_TRIED_MAX] for address in each.addresses]
-        found = [*self._given, *known] if last is None else [*known, *self._given, *last.addresses]
+        given = [each for each in self._given if isinstance(each, str)]
+        found = [*given, *known] if last is None else [*known, *given, *last.addresses]
         better, self._better = self._better, []
         return sorted(dict.fromkeys([*better, *found]), key=lambda each: self._used.get(each, 0))
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from importlib import import_module
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from mesh.adapters.base.errors import InvalidUrl, MissingExtra
 from mesh.adapters.base.url import Url
@@ -40,16 +40,18 @@ class Drivers(Generic[T]):
         if (driver := self._drivers.get(url.scheme)) is None:
             known = ", ".join(f"{each}://" for each in sorted(self._drivers))
             raise InvalidUrl(f"no {self.kind} has the scheme {url.scheme}://", f"Use one of {known}")
-        return (_load(driver, url.scheme) if isinstance(driver, str) else driver)(url)  # type: ignore[no-any-return]
+        make: Callable[[Url], T] = load(driver, f"{url.scheme}://") if isinstance(driver, str) else driver
+        return make(url)
 
 
-def _load(home: str, scheme: str) -> Callable[[Url], T]:
+def load(home: str, what: str) -> Any:
+    """Import ``"MODULE:NAME[EXTRA]"``, which the user knows as ``what``. Raises ``MissingExtra``."""
     place, _, extra = home.removesuffix("]").partition("[")
     module, _, name = place.partition(":")
     try:
-        return getattr(import_module(module), name)  # type: ignore[no-any-return]
+        return getattr(import_module(module), name)
     except ImportError as missing:
         if not extra:
             raise
-        reason = f"{scheme}:// needs a client library that cannot be imported ({missing})"
+        reason = f"{what} needs a client library that cannot be imported ({missing})"
         raise MissingExtra(reason, f"Install it: pip install 'gossamer[{extra}]'") from None

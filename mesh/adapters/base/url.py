@@ -5,14 +5,15 @@ from __future__ import annotations
 import math
 import os
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, MutableMapping
 from dataclasses import dataclass, field
+from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import quote, unquote
 
 from mesh.adapters.base.errors import AdapterError, InvalidUrl
-from mesh.transport.address import join_address
+from mesh.transport.address import OTHER_URL, join_address
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -72,7 +73,7 @@ class Url:
         typed = parts["scheme"].lower()
         scheme = _WITH_TLS.get(typed, typed)
         scheme = _ALIASES.get(scheme, scheme)
-        if ":" in parts["hosts"] and "@" in text[parts.end("hosts") :].partition("=")[0]:
+        if ":" in parts["hosts"] and "@" in (parts["path"] or "") + (parts["query"] or "").partition("=")[0]:
             raise _invalid(scheme, "has an @ after its host", "In a password or a path, write %2F, %3F, %40 for / ? @")
         options = _options(scheme, parts["query"] or "")
         files = {name: _file(scheme, name, options.pop(name)) for name in FILE_OPTIONS if name in options}
@@ -106,7 +107,8 @@ class Url:
             f"{name}={HIDDEN if _SECRET_OPTION.search(name) else quote(value, safe='/:,*')}"
             for name, value in self.options.items()
         )
-        return f"{scheme}://{user}{','.join(hosts)}{self.path and '/'}{quote(self.path, safe='/:,*')}{query and '?'}{query}"
+        path = f"/{quote(self.path, safe='/:,*')}" if self.path else ""
+        return f"{scheme}://{user}{','.join(hosts)}{path}{query and '?'}{query}"
 
     def __repr__(self) -> str:
         return f"<Url {self}>"
@@ -165,6 +167,11 @@ class Url:
         """Whether the password was in the text of the URL."""
         return bool(self._password)
 
+    @property
+    def names_password(self) -> bool:
+        """Whether the URL has a password, or names a file or a variable with one."""
+        return bool(self._password or self.password_file or self.password_env)
+
     def password(self) -> str | None:
         """The password from ``password_file``, else from the URL, else from ``password_variable``.
 
@@ -176,6 +183,13 @@ class Url:
             raise AdapterError(f"the variable {self.password_env} has no password", "Set it, or check password_env=")
         self._seen.add(found)
         return found or None
+
+    def required_password(self) -> str:
+        """As ``password``, and it also raises ``AdapterError`` if there is none."""
+        if (found := self.password()) is None:
+            remedy = f"Set {self.password_variable}, or add password_file=FILE to the URL"
+            raise AdapterError(f"the user {self.user!r} of {self.scheme} has no password", remedy)
+        return found
 
     def tls(self) -> SSLContext | None:
         """The settings for a connection that checks the server's certificate and name. None without ``has_tls``.
@@ -199,17 +213,21 @@ def is_url(text: str) -> bool:
     return re.match(r"\s*[A-Za-z][A-Za-z0-9+.-]*://", text) is not None
 
 
-def without_password(text: str, variable: str) -> tuple[str, str]:
-    """A URL that takes its password from ``variable``, and that password. It is for the command line of a process.
+def without_passwords(text: str, environment: MutableMapping[str, str]) -> str:
+    """``text`` for a command line. The password of each URL in it moves to a new variable of ``environment``, which the
+    URL then names. Raises ``InvalidUrl``."""
 
-    A URL without a password stays as it is. Raises ``InvalidUrl``.
-    """
-    if not (password := Url.parse(text)._password):
-        return text, ""
-    start, _, query = text.strip().partition("?")
-    start = re.sub(r"(://[^/:]*):[^/]*@", r"\1@", start, count=1)
-    kept = (each for each in query.split("&") if each and each.partition("=")[0] not in ("password", "password_env"))
-    return f"{start}?{'&'.join((*kept, f'password_env={variable}'))}", password
+    def move(found: re.Match[str]) -> str:
+        if not (password := Url.parse(found[0])._password):
+            return found[0]
+        variable = next(name for at in count(1) if (name := f"GOSSAMER_URL_PASSWORD_{at}") not in environment)
+        environment[variable] = password
+        start, _, query = found[0].partition("?")
+        kept = (each for each in query.split("&") if each.partition("=")[0] not in ("", "password", "password_env"))
+        start = re.sub(r"(://[^/:]*):[^/]*@", r"\1@", start, count=1)
+        return f"{start}?{'&'.join((*kept, f'password_env={variable}'))}"
+
+    return OTHER_URL.sub(move, text)
 
 
 def _spellings(passwords: Iterable[str]) -> Iterable[str]:

@@ -31,11 +31,16 @@ class Worker:
     async def close(self, last: Callable[[], object] = lambda: None) -> None:
         """Run ``last`` after all other calls, and end the thread. Both happen even if the caller is cancelled."""
         if not self._is_closed:
-            done = asyncio.wrap_future(self._submit(last))
+            done = asyncio.wrap_future(self.abandon(last))
             done.add_done_callback(lambda each: each.cancelled() or each.exception())  # the caller may have left
-            self._is_closed = True
-            self._calls.put(None)
             await asyncio.shield(done)
+
+    def abandon(self, last: Callable[[], object]) -> Future[object]:
+        """As ``close``, without waiting. It is for a connection that could not be opened."""
+        done = self._submit(last)
+        self._is_closed = True
+        self._calls.put(None)
+        return done
 
     def _submit(self, call: Callable[[], T]) -> Future[T]:
         if self._is_closed:
@@ -50,5 +55,5 @@ class Worker:
             if future.set_running_or_notify_cancel():
                 try:
                     future.set_result(call())
-                except BaseException as error:
+                except BaseException as error:  # noqa: BLE001 - the caller receives it
                     future.set_exception(error)

@@ -13,7 +13,7 @@ from mesh.consensus.base.errors import ConsensusRefused, NoQuorum, no_quorum
 from mesh.consensus.etcd.connection import Connections
 from mesh.consensus.etcd.credentials import password
 from mesh.consensus.etcd.messages import Cause, Failure, Reply, TokenReply
-from mesh.consensus.etcd.url import PASSWORD_VARIABLE, EtcdUrl
+from mesh.consensus.etcd.url import EtcdUrl
 
 T = TypeVar("T")
 R = TypeVar("R", bound=Reply)
@@ -46,6 +46,8 @@ class Call:
     timeout: float
     may_take_effect: bool = False
     is_writing: bool = False  # it has sent a write that must not be sent again
+    why: str = ""  # after ``NoQuorum``: its cause, and its remedy
+    remedy: str = ""
     deadline: asyncio.Timeout = field(init=False)
     patience: asyncio.Timeout = field(init=False)  # of the present attempt
 
@@ -61,7 +63,7 @@ class Cluster:
         self._term = 0
         self._slots = asyncio.Semaphore(REQUESTS_MAX)
         self._login = asyncio.Lock()
-        self._token: str | None = None if url.user else ""  # None: log in first
+        self._token: str | None = None if url.server.user else ""  # None: log in first
 
     async def run(self, call: Call, attempt: Callable[[Member, str], Awaitable[T]]) -> T:
         """Repeat ``attempt`` with a member and a token until it succeeds, unless ``call.is_writing``.
@@ -113,9 +115,10 @@ class Cluster:
             member.confirmed_at = -math.inf
             if member is self._members[self._current]:
                 self._current = (self._current + 1) % len(self._members)
-        elif not self._url.user:
+        elif not self._url.server.user:
+            variable = self._url.server.password_variable
             raise ConsensusRefused(
-                f"etcd requires a user. Write etcd://USER@HOST, and set {PASSWORD_VARIABLE} or add password_file=FILE"
+                f"etcd requires a user. Write etcd://USER@HOST, and set {variable} or add password_file=FILE"
             ) from None
         elif token == self._token:
             self._token = None
@@ -128,7 +131,7 @@ class Cluster:
                         await self.connections.post(
                             member.address,
                             "/v3/auth/authenticate",
-                            {"name": self._url.user, "password": password(self._url)},
+                            {"name": self._url.server.user, "password": password(self._url.server)},
                             "",
                             TokenReply,
                         )
@@ -216,13 +219,9 @@ class Cluster:
             if group
         ]
         remedies = (each.remedy for each in (*missing.values(), *others.values()) if each.remedy)
-        return no_quorum(
-            call.what,
-            missing,
-            why="; ".join(parts) or "etcd did not answer in time",
-            remedy=next(remedies, "`etcdctl endpoint status --cluster` shows the members"),
-            may_take_effect=call.may_take_effect,
-        )
+        call.why = "; ".join(parts) or "etcd did not answer in time"
+        call.remedy = next(remedies, "`etcdctl endpoint status --cluster` shows the members")
+        return no_quorum(call.what, missing, why=call.why, remedy=call.remedy, may_take_effect=call.may_take_effect)
 
 
 class _Abandoned(Exception):

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import socket
 import ssl
-from collections.abc import AsyncGenerator, Iterator
-from contextlib import aclosing, contextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import aclosing, asynccontextmanager, contextmanager
 from typing import Any, TypeVar
 
 import aiohttp
@@ -33,7 +33,7 @@ class Connections:
     """The connections to one cluster. Requests raise ``Failure``, ``ConsensusRefused`` and ``Closed``."""
 
     def __init__(self, url: EtcdUrl) -> None:
-        self._certificates = Certificates(url) if url.has_tls else None
+        self._certificates = Certificates(url.server) if url.server.has_tls else None
         self._session: aiohttp.ClientSession | None = None
         self._is_closed = False
         self._cluster: tuple[str, str] | None = None  # its id, and the address that reported it
@@ -46,33 +46,29 @@ class Connections:
 
     async def post(self, address: str, path: str, body: Any, token: str, kind: type[R]) -> R:
         """The answer to a request."""
-        with self._translated(address):
-            async with self._request(address, path, body, token) as response:
-                await _raise_for_status(response)
-                raw = bytearray()
-                async for chunk in response.content.iter_any():
-                    raw += chunk
-                    _check_size(raw)
-                return self._checked(address, msgspec.json.decode(raw, type=kind, strict=False))
+        async with self._answer(address, path, body, token) as chunks:
+            raw = bytearray()
+            async for chunk in chunks:
+                raw += chunk
+                _check_size(raw)
+            return self._checked(address, msgspec.json.decode(raw, type=kind, strict=False))
 
     async def stream(self, address: str, path: str, body: Any, token: str, kind: type[R]) -> AsyncGenerator[R, None]:
         """The answers to a request that has several. It ends only with an error, and reads as fast as its caller."""
         line_type: Any = Line[kind]  # type: ignore[valid-type]
-        with self._translated(address):
-            async with self._request(address, path, body, token) as response:
-                await _raise_for_status(response)
-                pending = bytearray()
-                async for chunk in response.content.iter_any():
-                    pending += chunk
-                    _check_size(pending)
-                    if b"\n" in chunk:
-                        *lines, pending = pending.split(b"\n")
-                        for raw in lines:
-                            line = msgspec.json.decode(raw, type=line_type, strict=False)
-                            if line.result is None:
-                                raise Failure.of_text(line.error_text)
-                            yield self._checked(address, line.result)
-            raise Failure(Cause.UNKNOWN, "connection closed")
+        async with self._answer(address, path, body, token) as chunks:
+            pending = bytearray()
+            async for chunk in chunks:
+                pending += chunk
+                _check_size(pending)
+                if b"\n" in chunk:
+                    *lines, pending = pending.split(b"\n")
+                    for raw in lines:
+                        line = msgspec.json.decode(raw, type=line_type, strict=False)
+                        if line.result is None:
+                            raise Failure.of_text(line.error_text)
+                        yield self._checked(address, line.result)
+        raise Failure(Cause.UNKNOWN, "connection closed")
 
     async def first(self, address: str, path: str, body: Any, token: str, kind: type[R]) -> R:
         """The first answer of ``stream``."""
@@ -84,6 +80,14 @@ class Connections:
         with self._translated(address):
             async with self._request(address, "/version", None, ""):
                 pass
+
+    @asynccontextmanager
+    async def _answer(self, address: str, path: str, body: Any, token: str) -> AsyncIterator[AsyncIterator[bytes]]:
+        """The body of a successful answer, as it arrives."""
+        with self._translated(address):
+            async with self._request(address, path, body, token) as response:
+                await _raise_for_status(response)
+                yield response.content.iter_any()
 
     def _request(self, address: str, path: str, body: Any, token: str) -> Any:
         # aiohttp repeats a request on a connection that was closed, but never a POST.

@@ -63,6 +63,10 @@ class TokenReply(Reply):
     token: str
 
 
+class GrantReply(Reply):
+    lease: int = field(name="ID")
+
+
 class RenewalReply(Reply):
     """``ttl`` is 0 if the lease does not exist."""
 

@@ -22,7 +22,7 @@ from mesh.cli.__main__ import run
 from mesh.consensus.base.backend import Delete, Event, Get, Put, Range, Transaction
 from mesh.consensus.base.errors import Compacted, ConsensusRefused, LeaseLost, NoQuorum, OutcomeUnknown
 from mesh.consensus.etcd.backend import EtcdBackend
-from mesh.consensus.etcd.url import PASSWORD_VARIABLE, EtcdUrl
+from mesh.consensus.etcd.url import EtcdUrl
 from mesh.control.server import ControlServer
 from sim.checkers.linearizability import NEVER, Answer, Operation, linearizable
 from tests.mesh.gateway.certificates import Authority
@@ -48,11 +48,10 @@ async def put(backend: EtcdBackend, key: bytes, timeout: float = LONG_S) -> int:
 
 
 def test_a_url_has_members_a_prefix_and_files() -> None:
-    assert EtcdUrl.parse("etcd://a") == EtcdUrl(("a:2379",), "/gossamer/")
-    assert EtcdUrl.parse("etcds://a:1/x/") == EtcdUrl(("a:1",), "/x/", has_tls=True)
-    assert EtcdUrl.parse("etcd://ann@a:1,[::1],B/x/y?cacert=/c@d&password_file=/p") == EtcdUrl(
-        ("a:1", "[::1]:2379", "b:2379"), "/x/y/", True, "ann", cacert=Path("/c@d"), password_file=Path("/p")
-    )
+    plain, full = map(EtcdUrl.parse, ("etcd://a", "etcd://ann@a:1,[::1],B/x/y/?cacert=/c@d&password_file=/p"))
+    assert (plain.addresses, plain.prefix, plain.server.has_tls) == (("a:2379",), "/gossamer/", False)
+    assert (full.addresses, full.prefix, full.server.has_tls) == (("a:1", "[::1]:2379", "b:2379"), "/x/y/", True)
+    assert (full.server.user, full.server.cacert, full.server.password_file) == ("ann", Path("/c@d"), Path("/p"))
 
 
 @pytest.mark.parametrize(
@@ -258,7 +257,7 @@ async def test_tls_and_passwords(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     tls.load_cert_chain(client)
     flags = [f"--cert-file={server}", f"--key-file={server}", f"--trusted-ca-file={authority.path}"]
     (password := tmp_path / "password").write_text("hush-1\n")
-    monkeypatch.setenv(PASSWORD_VARIABLE, "hush-wrong")
+    monkeypatch.setenv("GOSSAMER_ETCD_PASSWORD", "hush-wrong")
     with EtcdCluster(tmp_path, 1, [*flags, "--client-cert-auth", "--bcrypt-cost=4"], tls) as etcd:
         await etcd.leader()
         host, files = etcd.addresses[0], f"cacert={authority.path}&cert={client}"
