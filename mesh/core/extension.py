@@ -109,6 +109,11 @@ class Extension:
     def start(self) -> None:
         """All extensions are open, and the node is about to answer others: continue what an earlier run has stored."""
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether a stop can skip ``drain`` and ``hand_over``. It then changes nothing in a simulated run."""
+        return False
+
     async def drain(self, grace_s: float) -> None:
         """The node will stop: take no new work, and let running work finish within ``grace_s``."""
 

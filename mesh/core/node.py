@@ -284,12 +284,12 @@ class CoreNode(SharedState, Messenger, Membership):
         slowest may need all of it."""
         assert self._context is not None
         for each in reversed([*self._extensions.values()]):
-            await _contained(each, each.drain, grace_s, within_s=grace_s + HAND_OVER_S)
+            if not each.is_idle:
+                await _contained(each, each.drain, grace_s, within_s=grace_s + HAND_OVER_S)
         deadline = self._context.clock() + HAND_OVER_S
         limit_s = HAND_OVER_S + OVERDUE_S
-        await asyncio.gather(
-            *(_contained(each, each.hand_over, deadline, within_s=limit_s) for each in self._extensions.values())
-        )
+        busy = [each for each in self._extensions.values() if not each.is_idle]
+        await asyncio.gather(*(_contained(each, each.hand_over, deadline, within_s=limit_s) for each in busy))
 
     def _extension(self, kind: type[E]) -> E:
         """See ``Extension.of``."""

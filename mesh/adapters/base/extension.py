@@ -40,6 +40,10 @@ class AdaptersExtension(Extension):
         )
         context.on_exit(self._close_all)
 
+    @property
+    def is_idle(self) -> bool:
+        return True
+
     def supervise(self, kind: str, url: Url, create: Callable[[Url], AbstractAsyncContextManager[T]]) -> Supervisor[T]:
         """A connection for this run of the node. Events, metrics, ``status`` and ``doctor`` show it until it is closed.
 
