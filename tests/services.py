@@ -278,31 +278,35 @@ class Kafka:
             self._call("conf_set", settings, b"log_level", b"3", error, ctypes.c_size_t(len(error)))
             self._owner = self._call("new", 0, settings, error, ctypes.c_size_t(len(error)))
             self._cluster = self._call("mock_cluster_new", self._owner, 1)
-            self._call("mock_group_initial_rebalance_delay_ms", self._cluster, 0)
-            self.address = ctypes.string_at(self._call("mock_cluster_bootstraps", self._cluster)).decode()
+            self.mock("group_initial_rebalance_delay_ms", 0)
+            self.address = ctypes.string_at(self.mock("cluster_bootstraps")).decode()
         return self
 
     def __exit__(self, *_: object) -> None:
         if self.is_mock:
-            self._call("mock_cluster_destroy", self._cluster)
+            self.mock("cluster_destroy")
             self._call("destroy", self._owner)
 
     def create_topic(self, name: str, partitions: int = 4) -> None:
         if self.is_mock:
-            self._call("mock_topic_create", self._cluster, name.encode(), partitions, 1)
+            self.mock("topic_create", name.encode(), partitions, 1)
         else:
             from confluent_kafka.admin import AdminClient, NewTopic
 
             admin = AdminClient({"bootstrap.servers": self.address})
             admin.create_topics([NewTopic(name, partitions)])[name].result(START_S)
 
-    def kill(self) -> None:
+    def mock(self, name: str, *arguments: object) -> ctypes.c_void_p:
+        """Call ``rd_kafka_mock_NAME`` for the cluster. Skips the test on a real broker."""
         if not self.is_mock:
-            pytest.skip(f"the broker of {KAFKA_VARIABLE} is not ours to stop")
-        self._call("mock_broker_set_down", self._cluster, 1)
+            pytest.skip(f"it needs the mock cluster, and {KAFKA_VARIABLE} is set")
+        return self._call(f"mock_{name}", self._cluster, *arguments)
+
+    def kill(self) -> None:
+        self.mock("broker_set_down", 1)
 
     def start(self) -> None:
-        self._call("mock_broker_set_up", self._cluster, 1)
+        self.mock("broker_set_up", 1)
 
     def restart(self) -> None:
         self.kill()
