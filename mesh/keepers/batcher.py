@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeAlias, TypeVar
 
 import msgspec
 
@@ -35,33 +35,34 @@ class Coded(Protocol):
 Q = TypeVar("Q")
 A = TypeVar("A", bound=Coded)
 
+Asked: TypeAlias = tuple[
+    Any, bytes, Callable[[Any], object] | None
+]  # a question, its encoding, and who gets the answer
+
 
 @dataclass(slots=True)
 class Queue:
-    """The questions to one member, each with its encoding and its future.
+    """The questions to one member. ``since`` is the loop time at which the request in flight was sent."""
 
-    ``since`` is the loop time at which the request in flight was sent.
-    """
-
-    waiting: deque[tuple[Any, bytes, asyncio.Future[Any]]] = field(default_factory=deque)
-    in_flight: list[tuple[Any, bytes, asyncio.Future[Any]]] = field(default_factory=list)
+    waiting: deque[Asked] = field(default_factory=deque)
+    in_flight: list[Asked] = field(default_factory=list)
     since: float = 0.0
     size: int = 0  # of the waiting questions, in bytes
 
-    def add(self, each: tuple[Any, bytes, asyncio.Future[Any]]) -> None:
+    def add(self, each: Asked) -> None:
         self.waiting.append(each)
         self.size += len(each[1])
 
-    def take(self) -> tuple[Any, bytes, asyncio.Future[Any]]:
+    def take(self) -> Asked:
         each = self.waiting.popleft()
         self.size -= len(each[1])
         return each
 
     def fail(self, why: MeshError) -> None:
         """Return the error ``why`` to all callers that still wait."""
-        for _, _, answer in [*self.in_flight, *self.waiting]:
-            if not answer.done():
-                answer.set_result(why)
+        for _, _, on_answer in [*self.in_flight, *self.waiting]:
+            if on_answer is not None:
+                on_answer(why)
 
 
 class Batcher(Generic[Q, A]):
@@ -83,21 +84,27 @@ class Batcher(Generic[Q, A]):
         self._answered = 0.0  # when the latest answered request was sent
 
     def ask(self, member: NodeId, question: Q, raw: bytes = b"") -> asyncio.Future[A | MeshError]:
-        """Return a future for the answer of ``member``, or for the error; it never raises.
+        """Like ``send``, but return a future for the answer or the error; it never raises."""
+        answer: asyncio.Future[A | MeshError] = asyncio.get_running_loop().create_future()
+        self.send(member, question, raw, lambda outcome: answer.done() or answer.set_result(outcome))
+        return answer
+
+    def send(
+        self, member: NodeId, question: Q, raw: bytes = b"", on_answer: Callable[[A | MeshError], object] | None = None
+    ) -> None:
+        """Queue a question. ``on_answer`` is called with the answer of ``member`` or the error, perhaps at once.
 
         ``raw`` is the encoded question, if the caller already has it.
         """
-        answer: asyncio.Future[A | MeshError] = asyncio.get_running_loop().create_future()
         queue = self._queues.get(member)
         if queue is None:
-            queue = self._queues[member] = Queue(since=answer.get_loop().time())
+            queue = self._queues[member] = Queue(since=asyncio.get_running_loop().time())
             self._context.spawn(self._work(member, queue), "questions to a keeper")
         raw = raw or _encode(question)
-        if queue.size + len(raw) > WAITING_BYTES_MAX:
-            answer.set_result(Busy(member, self._name))
-        else:
-            queue.add((question, raw, answer))
-        return answer
+        if queue.size + len(raw) <= WAITING_BYTES_MAX:
+            queue.add((question, raw, on_answer))
+        elif on_answer is not None:
+            on_answer(Busy(member, self._name))
 
     async def ask_unqueued(self, member: NodeId, question: Q) -> A | MeshError:
         """Like ``ask``, but bypass the queue. Use it only for a question that changes nothing."""
@@ -129,15 +136,15 @@ class Batcher(Generic[Q, A]):
                 if not isinstance(outcomes[0], MeshError):
                     self._answered = max(self._answered, queue.since)
                 later = [len(batch) > 1 and not isinstance(it, MeshError) and it.code == LATER for it in outcomes]
-                is_stalled = all(later)
+                is_stalled, queue.in_flight = all(later), []
                 for each, outcome, is_later in zip(batch, outcomes, later, strict=True):
                     if is_later:
                         queue.add(each)
-                    elif not each[2].done():
-                        each[2].set_result(outcome)
+                    elif each[2] is not None:
+                        each[2](outcome)
         finally:
             del self._queues[member]
-            if waiting or not all(answer.done() for _, _, answer in queue.in_flight):
+            if waiting or queue.in_flight:
                 queue.fail(Closed("what was asked of keepers"))
 
     async def _outcomes(self, member: NodeId, questions: Sequence[Q], raws: Sequence[bytes]) -> Sequence[A | MeshError]:

@@ -29,12 +29,14 @@ class Client:
         self._batcher, self.members = batcher, members
         self.is_closed = False
 
-    def send(self, member: bytes, question: Question, raw: bytes = b"") -> asyncio.Future[Answer | MeshError] | None:
-        """Ask one member without waiting; None if it is absent."""
+    def send(self, member: bytes, question: Question, raw: bytes = b"") -> None:
+        """Ask one member if it is present, and ignore its answer."""
+        if (node := self._present(member)) is not None:
+            self._batcher.send(node, question, raw)
+
+    def _present(self, member: bytes) -> NodeId | None:
         peer = self.members.peer(member)
-        if self.is_closed or peer is None or not peer.is_present:
-            return None
-        return self._batcher.ask(peer.id, question, raw)
+        return None if self.is_closed or peer is None or not peer.is_present else peer.id
 
     async def ask(self, member: bytes, question: Question) -> Answer | None:
         """The answer of one member. Raises ``Closed``."""
@@ -54,11 +56,11 @@ class Client:
         which nothing was sent counts as ``REFUSED``. Raises ``Closed``.
         """
         raw, poll = encode(question), _Poll(enough, self._is_late if patient else None)
-        for member in members:
-            if (answer := self.send(member, question, raw)) is not None:
-                poll.open.append(member)
-                answer.add_done_callback(partial(poll.on_answer, member))
-        if poll.open:
+        asked = [(member, node) for member in members if (node := self._present(member)) is not None]
+        poll.open = [member for member, _ in asked]
+        for member, node in asked:
+            self._batcher.send(node, question, raw, partial(poll.on_answer, member))
+        if asked:
             await poll.done
         if self.is_closed:
             raise Closed("asking the keepers of a task", "the node stopped")
@@ -102,11 +104,10 @@ class _Poll:
         self.open: list[bytes] = []
         self.answers: Answers = {}
 
-    def on_answer(self, member: bytes, answer: asyncio.Future[Answer | MeshError]) -> None:
+    def on_answer(self, member: bytes, outcome: Answer | MeshError) -> None:
         if self.done.done():
             return
         self.open.remove(member)
-        outcome = answer.result()
         if isinstance(outcome, Answer):
             self.answers[member] = outcome
         elif isinstance(outcome, NotReached | UnknownMember):

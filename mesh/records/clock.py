@@ -46,6 +46,15 @@ class SharedClock:
         """Whether another member's clock took part in the last ``now_ms``, or no other member is known."""
         return bool(self._offsets) or not self._context.voters()
 
+    @property
+    def is_fresh(self) -> bool:
+        """Whether ``now_ms`` returns at once, without asking other members."""
+        return not self._asking.locked() and not self._is_stale()
+
+    def _is_stale(self) -> bool:
+        context = self._context
+        return self._asked_at is None or context.clock() - self._asked_at > FRESH_S or self._asked is not context.peers
+
     async def now_ms(self, not_before: int | None = None) -> int:
         """The time. It takes a round trip, at most every ``FRESH_S``. Raises ``Closed``.
 
@@ -54,9 +63,10 @@ class SharedClock:
         one nearer to this node's. A node that is alone corrects its clock by the error that it last had.
         """
         context = self._context
-        async with self._asking:
-            if self._asked_at is None or context.clock() - self._asked_at > FRESH_S or self._asked is not context.peers:
-                await self._ask()
+        if not self.is_fresh:
+            async with self._asking:
+                if self._is_stale():
+                    await self._ask()
         own, mono, agreed = context.now_ms(), round(context.clock() * 1000), self._agreed
         times = sorted([own, *(mono + each for each in self._offsets)])
         low, high = times[(len(times) - 1) // 2], times[len(times) // 2]

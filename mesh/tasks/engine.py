@@ -215,6 +215,8 @@ class Engine(Reasons):
 
     async def _rough_now_ms(self) -> int:
         """For a time that only lists and the order of the queue use: this node's own, if the others are slow."""
+        if self.store.records.clock.is_fresh:
+            return await self.now_ms()
         try:
             async with asyncio.timeout(CLOCK_S):
                 return await self.now_ms()

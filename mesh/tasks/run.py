@@ -26,7 +26,17 @@ from mesh.tasks.children import Children
 from mesh.tasks.context import TaskContext
 from mesh.tasks.decisions import canceled
 from mesh.tasks.end_log import log_end
-from mesh.tasks.entries import NOTHING, AnyEntry, AttemptFailed, Ended, Filled, Released, Started, StateChanged
+from mesh.tasks.entries import (
+    NOTHING,
+    AnyEntry,
+    AttemptFailed,
+    Ended,
+    Filled,
+    Released,
+    Started,
+    StateChanged,
+    large_of,
+)
 from mesh.tasks.errors import Fatal, UnfitValue
 from mesh.tasks.format_2 import NEWER_FORM
 from mesh.tasks.ownership import Ownership
@@ -144,7 +154,7 @@ class Run:
             return
         journal.is_exclusive = function.exclusive
         try:
-            given = arguments = await self._unhurried(own.load(self.status.filled.get("", self.status.task.stored)))
+            given = arguments = await self._load(self.status.filled.get("", self.status.task.stored))
             if function.parameters.has_structures and not journal.is_format_2:
                 given = b"\x80" if given == bytes(NOTHING) else given  # no arguments are an empty dict
                 arguments = values.with_defaults(given, lambda raw: function.parameters.build(values.decode(raw)))
@@ -174,6 +184,9 @@ class Run:
                 await self._finish(last)
                 return
         await self._finish(entry)
+
+    async def _load(self, stored: Raw) -> bytes:
+        return bytes(stored) if large_of(stored) is None else await self._unhurried(self.own.load(stored))
 
     async def _unhurried(self, work: Awaitable[T]) -> T:
         """Wait for the keepers, without the slot if that takes long."""
@@ -214,7 +227,7 @@ class Run:
         """Call the function once, and return what that means for the task."""
         own, stored = self.own, self.status.checkpoint
         try:
-            restored = None if stored is None else values.decode(await self._unhurried(own.load(stored)))
+            restored = None if stored is None else values.decode(await self._load(stored))
         except Fatal as gone:
             return self._failed(gone)
         own.request_slot()

@@ -13,7 +13,7 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from itertools import chain
 from pathlib import Path
-from typing import IO
+from typing import IO, TypeVar
 
 from mesh.state.disk.data_format import FORMAT, read_format, write_format
 from mesh.transport.base import Cut, Put, StorageFault, StorageInUse
@@ -27,6 +27,8 @@ ROWS = (256, 64, 16, 4, 2, 1)  # of one statement: few sizes, so that each is pr
 FREE_BYTES = 16 << 20  # of deleted records; a file with more, and more than it has in use, is made smaller at a start
 _REMEDY = "move it aside and start again: the node fetches its state from its peers, and writes a new log"
 
+T = TypeVar("T")
+
 
 def checksum(table: str, key: bytes, value: bytes) -> bytes:
     """What a value must carry to be believed: a record that moved to another key or table fails too."""
@@ -34,6 +36,16 @@ def checksum(table: str, key: bytes, value: bytes) -> bytes:
     digest.update(len(key).to_bytes(4, "big") + table.encode() + b"\0" + key)
     digest.update(value)
     return digest.digest()
+
+
+def _for_statements(rows: list[T]) -> Iterator[list[T]]:
+    """``rows`` in few parts. After each statement, the disk's thread waits until a busy loop lets go of the
+    interpreter."""
+    at = 0
+    for count in ROWS:
+        while at + count <= len(rows):
+            yield rows[at : at + count]
+            at += count
 
 
 def _lock(path: Path) -> IO[bytes]:
@@ -213,8 +225,8 @@ class SqliteStorage:
                 self._create(table)
             writer.execute("BEGIN IMMEDIATE")
             try:
-                for table, first, after in cuts:
-                    writer.execute(f'DELETE FROM "{table}" WHERE key >= ? AND key < ?', (first, after))
+                for table in dict.fromkeys(cut[0] for cut in cuts):
+                    self._delete(table, [(first, after) for each, first, after in cuts if each == table])
                 for table in dict.fromkeys(put[0] for put in puts):
                     self._insert(table, [(key, value) for each, key, value in puts if each == table])
                 self._check_place()
@@ -242,14 +254,20 @@ class SqliteStorage:
                     self._damaged.pop((name, key), None)
 
     def _insert(self, table: str, records: list[tuple[bytes, bytes]]) -> None:
-        """Many in one statement: after each, this thread waits for the interpreter until a busy loop lets go of it."""
-        at = 0
-        for count in ROWS:
-            insert = f'INSERT OR REPLACE INTO "{table}" (key, value) VALUES (?, ?)' + ", (?, ?)" * (count - 1)
-            while at + count <= len(records):
-                rows = [(key, checksum(table, key, value) + value) for key, value in records[at : at + count]]
-                self._writer.execute(insert, [*chain.from_iterable(rows)])
-                at += count
+        for part in _for_statements(records):
+            insert = f'INSERT OR REPLACE INTO "{table}" (key, value) VALUES (?, ?)' + ", (?, ?)" * (len(part) - 1)
+            rows = [(key, checksum(table, key, value) + value) for key, value in part]
+            self._writer.execute(insert, [*chain.from_iterable(rows)])
+
+    def _delete(self, table: str, ranges: list[tuple[bytes, bytes]]) -> None:
+        keys = []
+        for first, after in ranges:
+            if after == first + b"\0":
+                keys.append(first)
+            else:
+                self._writer.execute(f'DELETE FROM "{table}" WHERE key >= ? AND key < ?', (first, after))
+        for part in _for_statements(keys):
+            self._writer.execute(f'DELETE FROM "{table}" WHERE key IN (?{", ?" * (len(part) - 1)})', part)
 
     def _create(self, table: str) -> None:
         if table in self.tables:
