@@ -1,0 +1,1 @@
+"""Bridges: one-way routes between message brokers and the tasks, calls and topics of the mesh."""
