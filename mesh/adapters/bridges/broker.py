@@ -9,7 +9,7 @@ from typing import Any, Self
 
 import msgspec
 
-from mesh.base.errors import MeshError
+from gossamer.root import MeshError
 
 NO_HEADERS: Mapping[str, str] = MappingProxyType({})
 RECEIVE_S = 1.0  # how long ``receive`` waits for a record; well below the socket timeouts of the clients
@@ -25,7 +25,7 @@ class Record(msgspec.Struct, gc=False):
     - ``partition``: records with the same value are in order.
     - ``subject``: the routing key, channel or topic. A record to send has the mesh's topic here, or "".
     - ``key``: what the broker chooses a partition by.
-    - ``headers``: such as ``content-type``, ``traceparent`` and ``via``.
+    - ``headers``: such as ``content-type``, ``traceparent`` and ``via``. Without ``via`` routes may form a loop.
     - ``receipt``: whatever the driver needs to acknowledge it. Routes do not read it.
     """
 
@@ -48,21 +48,22 @@ class RecordsRefused(MeshError):
 
 
 class Broker(ABC):
-    """One connection to one queue, stream, topic or channel. A driver is a subclass, and is created from a URL.
+    """One connection to one queue, stream, topic or channel. A driver is a subclass, and is created from a ``Url``.
 
-    Creating it does no I/O, and raises ``ValueError`` for a URL that it cannot use. ``async with`` connects. A method
+    Creating it does no I/O, and raises ``InvalidUrl`` for a URL that it cannot use. ``async with`` connects. A method
     that fails raises any error, and does not retry: the route then closes this object, and opens a new one. Each
     method may be cancelled. One object either sends or receives.
 
     - ``is_durable``: the receivers share the records, and a record that is not acknowledged is delivered again.
       Otherwise each receiver gets each record at most once, and the route runs on one node at a time.
-    - ``has_headers``: records keep their ``headers``.
     - ``lost``: how many records it knows to have missed since it was opened, such as those that were trimmed.
+    - ``name``: stands for the URL of an object that is passed to ``node.bridge``. Each connection is a shallow copy of
+      such an object.
     """
 
     is_durable: bool = True
-    has_headers: bool = True
     lost: int = 0
+    name: str = ""
 
     @abstractmethod
     async def __aenter__(self) -> Self:
@@ -80,8 +81,9 @@ class Broker(ABC):
         """
 
     @abstractmethod
-    async def subscribe(self, unacknowledged_max: int) -> None:
-        """Begin to receive. The route will hold at most so many records that it has not acknowledged."""
+    async def subscribe(self, unacknowledged_max: int, group: str = "gossamer") -> None:
+        """Begin to receive. The route will hold at most ``unacknowledged_max`` records. ``group`` is the name of the
+        consumer group, where the broker has such groups and the URL names none."""
 
     @abstractmethod
     async def receive(self, limit: int) -> Sequence[Record]:

@@ -1,0 +1,190 @@
+"""Converts between the plain bodies of a broker and the values of the mesh."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from mesh.adapters.bridges.broker import Record
+from mesh.adapters.bridges.errors import NotNow, Unusable
+
+CONTENT_TYPE = "content-type"
+JSON, TEXT, BYTES = "application/json", "text/plain; charset=utf-8", "application/octet-stream"
+ANY_KIND = frozenset(("string", "object", "array", "integer", "number", "boolean", "null"))
+SCHEMA_OPTIONS_MAX = 64  # a peer wrote the schema, and it may refer to itself
+
+_NOT_JSON = (ValueError, RecursionError)
+_parse = msgspec.json.Decoder().decode
+
+
+def encode(value: Any) -> tuple[bytes, str]:
+    """The body for a value, and its content type. Bytes inside of JSON become Base64."""
+    if isinstance(value, bytes):
+        return value, BYTES
+    return (value.encode(), TEXT) if isinstance(value, str) else (msgspec.json.encode(value), JSON)
+
+
+def as_bytes(body: bytes | dict[bytes, bytes]) -> bytes:
+    """A received body as it can be sent again. Fields become a JSON object."""
+    if isinstance(body, bytes):
+        return body
+    return msgspec.json.encode({name.decode(errors="backslashreplace"): _text(raw) for name, raw in body.items()})
+
+
+class Shape:
+    """What a function takes, as far as its JSON schema shows. An empty schema allows everything.
+
+    ``kinds`` has the JSON types, with "bytes" as one more.
+    """
+
+    def __init__(self, parts: Iterable[tuple[Any, Any]]) -> None:
+        """``parts``: the schemas of which a value must fit one, each with the schema that it is a part of."""
+        self._options = [(each, root) for part, root in parts for each in _options(part, root)] or [({}, {})]
+        self.kinds = frozenset(kind for each, _ in self._options for kind in _kinds(each))
+        self._parts: dict[str, list[tuple[Any, Any]]] = {}
+        self._fields: dict[str, Shape] = {}
+        for each, root in self._options:
+            if isinstance(properties := each.get("properties"), dict):
+                for name, part in properties.items():
+                    self._parts.setdefault(name, []).append((part, root))
+        self._is_parameters = all(each.get("title") == "Arguments" for each, _ in self._options)
+
+    @classmethod
+    def of(cls, schemas: Iterable[Any]) -> Shape:
+        """The arguments of any of these versions of a function."""
+        return cls((each, each) for each in schemas)
+
+    def field(self, name: str) -> Shape:
+        """What one field of an object takes."""
+        if name not in self._fields and name in self._parts:
+            self._fields[name] = Shape(self._parts[name])
+        return self._fields.get(name, ANYTHING)
+
+    def only_parameter(self) -> Shape | None:
+        """The parameter that gets a value which is not an object."""
+        return self.field(*self._parts) if self._is_parameters and len(self._parts) == 1 else None
+
+    def item(self) -> Shape:
+        """What each item of the only parameter takes, which is a list."""
+        lists = (self.only_parameter() or ANYTHING)._options
+        return Shape((each.get("items"), root) for each, root in lists if "array" in _kinds(each))
+
+    def check(self, arguments: Any) -> None:
+        """Raise ``Unusable`` if the function will certainly refuse these arguments. It may still refuse others."""
+        only = self.only_parameter()
+        if arguments is None or isinstance(arguments, dict):
+            if self._is_parameters and not (only and "object" in only.kinds):
+                for name in sorted(self._parts.keys() - (arguments or ())):
+                    if all(isinstance(it := each.get("required"), list) and name in it for each, _ in self._options):
+                        raise Unusable(f"its body lacks the field {name!r}")
+        elif only is None and self.kinds == {"object"}:
+            if not self._is_parameters or all(len(each.get("properties") or ()) != 1 for each, _ in self._options):
+                raise Unusable("its body is not a JSON object, and the function takes named arguments")
+        elif only is not None and isinstance(arguments, str | bytes) and not only.kinds & {"string", "bytes"}:
+            raise Unusable("its body is not JSON, and the function takes neither text nor bytes")
+
+
+def _options(schema: Any, root: Any) -> list[dict[str, Any]]:
+    """The alternatives of a schema, without unions and references."""
+    parts, found = [schema], []
+    for part in parts:
+        match part:
+            case _ if len(parts) > SCHEMA_OPTIONS_MAX:
+                return [{}]
+            case {"$ref": str(name)} if isinstance(known := root.get("$defs"), dict):
+                parts.append(known.get(name.removeprefix("#/$defs/")))
+            case {"anyOf": [*some]} | {"oneOf": [*some]} | {"allOf": [*some]}:
+                parts += some
+            case _:
+                found.append(part if isinstance(part, dict) else {})
+    return found or [{}]
+
+
+def _kinds(option: Mapping[str, Any]) -> frozenset[str]:
+    if option.get("contentEncoding") == "base64" or option.get("format") == "binary":
+        return frozenset(("bytes",))
+    if isinstance(listed := option.get("enum"), list):
+        return frozenset("string" if isinstance(each, str) else "number" for each in listed)
+    return frozenset((kind,)) if isinstance(kind := option.get("type"), str) else ANY_KIND
+
+
+ANYTHING = Shape(())
+
+
+def decode(records: Sequence[Record], shape: Shape | None) -> list[Any]:
+    """The value of each record. Raises ``Unusable``.
+
+    ``shape`` is what takes such a value. It is None if no agent is known yet: a field such as ``42`` may then be a text
+    or a number, which raises ``NotNow``.
+    """
+    whole = shape and (shape.only_parameter() or shape)
+    if (whole is None or _takes_json(whole)) and not any([each.headers for each in records]):
+        try:
+            return [_parse(each.body) for each in records]  # type: ignore[arg-type]
+        except (*_NOT_JSON, TypeError):
+            pass  # not all of them are JSON
+    return [
+        _of_bytes(each.body, each.headers.get(CONTENT_TYPE, ""), whole or ANYTHING)
+        if isinstance(each.body, bytes)
+        else _of_fields(each.body, shape)
+        for each in records
+    ]
+
+
+def _takes_json(shape: Shape) -> bool:
+    return not shape.kinds <= {"string", "bytes", "null"}
+
+
+def _of_bytes(raw: bytes, content_type: str, shape: Shape) -> Any:
+    kind = content_type.partition(";")[0].strip().lower()
+    try:
+        if kind.endswith(("/json", "+json")):
+            return _parse(raw)
+        if kind.startswith("text/") and "bytes" not in shape.kinds:
+            return raw.decode()
+    except _NOT_JSON as wrong:
+        raise Unusable(f"its body is not valid {kind[:80]}: {wrong}") from None
+    if kind:
+        return raw
+    try:
+        value = _parse(raw)
+    except _NOT_JSON:
+        return _plain(raw, shape) if raw or not _takes_json(shape) else None
+    return value if _takes_json(shape) or isinstance(value, dict | str) else _plain(raw, shape)
+
+
+def _of_fields(fields: dict[bytes, bytes], shape: Shape | None) -> dict[str, Any]:
+    """A field is text, unless its parameter takes none."""
+    value = {}
+    for key, raw in fields.items():
+        try:
+            name = key.decode()
+        except UnicodeDecodeError:
+            raise Unusable("the name of one of its fields is not UTF-8") from None
+        wanted = ANYTHING if shape is None else shape.field(name)
+        if shape is not None and ("string" in wanted.kinds or "bytes" in wanted.kinds):
+            value[name] = _plain(raw, wanted)
+            continue
+        try:
+            value[name] = _parse(raw)
+        except _NOT_JSON:
+            if shape is not None:
+                raise Unusable(f"its field {name!r:.80} is not JSON, and the function takes no text there") from None
+            value[name] = _text(raw)
+        else:
+            if shape is None:
+                raise NotNow(f"the type of the field {name!r:.80} is not known until an agent offers the function")
+    return value
+
+
+def _plain(raw: bytes, shape: Shape) -> str | bytes:
+    return raw if "bytes" in shape.kinds else _text(raw)
+
+
+def _text(raw: bytes) -> str | bytes:
+    try:
+        return raw.decode()
+    except UnicodeDecodeError:
+        return raw

@@ -1,0 +1,82 @@
+"""The extension for the routes of a node."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any
+
+from mesh.core.extension import Context, Extension
+from mesh.core.metrics import Labels
+
+if TYPE_CHECKING:
+    from mesh.adapters.bridges.broker import Broker
+    from mesh.adapters.bridges.route import Route
+    from mesh.adapters.bridges.table import RouteTable
+
+ROUTES_MAX = 64  # of one node; each has its own connections
+
+
+class BridgesExtension(Extension):
+    """It drains before the extensions that its routes deliver to. Routes do not start again with the node."""
+
+    def __init__(self) -> None:
+        self._routes: dict[str, Route] = {}  # also those that have ended, until their place is needed
+        self._table: RouteTable | None = None
+        self._repair: Any = None
+
+    def open(self, context: Context) -> None:
+        super().open(context)
+        self._routes, self._table, self._repair = {}, None, None
+        context.metrics.computed(
+            "counter",
+            "bridge_messages_total",
+            "Messages of a route that were delivered, rejected, dropped as a loop, or lost.",
+            ("route", "outcome"),
+            self._read_counts,
+        )
+        context.metrics.computed(
+            "gauge",
+            "bridge_blocked",
+            "1 while a route waits for its broker or for the mesh, or has stopped with an error, else 0.",
+            ("route",),
+            lambda: {(name,): int(bool(each.problem)) for name, each in self._routes.items()},
+        )
+
+    def add(self, source: str | Broker, target: str | Broker, rejected: str | Broker | None) -> Route:
+        from mesh.adapters.bridges.ends import Ends
+        from mesh.adapters.bridges.route import Route
+
+        ends = Ends.parse(source, target, rejected)
+        if (same := self._routes.get(str(ends))) is not None and same.is_running:
+            raise ValueError(f"this node runs the route {ends} already: stop it first, or run it on another node too")
+        if len(self._routes) >= ROUTES_MAX:
+            self._routes = {name: each for name, each in self._routes.items() if each.is_running}
+        if len(self._routes) >= ROUTES_MAX:
+            raise ValueError(f"a node runs at most {ROUTES_MAX} routes: run this one on another node")
+        route = self._routes[str(ends)] = Route(self.context, ends, self.table)
+        self._repair = self._repair or self.context.spawn(self.table.repair(), "table of routes")
+        return route
+
+    @property
+    def table(self) -> RouteTable:
+        if self._table is None:
+            from mesh.adapters.bridges.table import RouteTable
+
+            self._table = RouteTable(self.context)
+        return self._table
+
+    def _read_counts(self) -> dict[Labels, float]:
+        counts = {name: asdict(each.counts) for name, each in self._routes.items()}
+        return {(name, outcome): count for name, each in counts.items() for outcome, count in each.items()}
+
+    async def drain(self, grace_s: float) -> None:
+        if self._routes:
+            await asyncio.gather(*(each.stop(grace_s) for each in self._routes.values()))
+
+    def close(self) -> None:
+        for each in self._routes.values():
+            each.abandon()
+        if self._repair is not None:
+            self._repair.cancel()
+        super().close()

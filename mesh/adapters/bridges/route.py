@@ -1,0 +1,133 @@
+"""``Route``: what ``node.bridge`` returns."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Generator
+from contextlib import suppress
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any, Self
+
+from mesh.adapters.bridges.ends import Ends
+from mesh.adapters.bridges.errors import RouteStopped
+from mesh.adapters.bridges.events import RouteEnded
+from mesh.adapters.bridges.flow import Flow, RouteCounts
+from mesh.adapters.bridges.inbound import Inbound
+from mesh.adapters.bridges.outbound import FromCalls, FromTopics
+from mesh.adapters.bridges.table import CHECK_S, RouteTable
+from mesh.base.durations import to_seconds
+from mesh.base.error_texts import summary
+from mesh.core.extension import Context
+
+log = logging.getLogger("gossamer.adapters")
+
+
+class Route:
+    """Forwards messages from its source to its target, until it is stopped or the node stops.
+
+    ``async with node.bridge(…) as route:`` stops it at the end of the block. Awaiting it returns the route itself.
+    ``name`` is "SOURCE -> TARGET", without passwords.
+
+    Internal: ``abandon``.
+    """
+
+    def __init__(self, context: Context, ends: Ends, table: RouteTable) -> None:
+        kind = Inbound if ends.is_inbound else FromTopics if ends.mesh.kind == "topic" else FromCalls
+        self._flow: Flow = kind(context, ends, table)
+        self.name, self._table, self._grace_s = self._flow.name, table, context.config.grace_s
+        self._ended, self._has_returned, self._has_begun = asyncio.Event(), asyncio.Event(), False
+        self._tasks = [context.spawn(self._forward(), "route"), context.spawn(self._watch(), "end of a route")]
+
+    @property
+    def counts(self) -> RouteCounts:
+        """How many messages it has delivered, rejected, dropped as loops, and lost."""
+        return replace(self._flow.counts)
+
+    @property
+    def problem(self) -> str:
+        """Why it delivers nothing at the moment, or ""."""
+        return str(self._flow.error or self._flow.problem()[0])
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it has not ended."""
+        return not self._ended.is_set()
+
+    async def ready(self, timeout: float | timedelta | None = None) -> None:
+        """Return when it has connected to the broker for the first time. Raises ``TimeoutError`` and ``RouteStopped``."""
+        try:
+            async with asyncio.timeout(to_seconds(timeout)):
+                await self._flow.ready.wait()
+        except TimeoutError:
+            raise TimeoutError(f"the route {self.name} is not ready: {self.problem or 'no answer yet'}") from None
+        if not self.is_running:
+            raise self._flow.error or RouteStopped(self.name, "it was stopped", "Start it again with node.bridge")
+
+    async def wait(self) -> None:
+        """Return when it has ended. Raises ``RouteStopped`` if it could not continue."""
+        await self._ended.wait()
+        if self._flow.error is not None:
+            raise self._flow.error
+
+    async def stop(self, grace: float | timedelta | None = None) -> None:
+        """Take no more messages, and give those that are under way ``grace`` seconds (default: ``config.grace_s``)."""
+        if grace is not None:
+            self._grace_s = to_seconds(grace)
+        self._flow.stopping.set()
+        await self._ended.wait()
+
+    def abandon(self) -> None:
+        """The node ends."""
+        for each in self._tasks:
+            each.cancel()
+        self._end()
+
+    def _end(self) -> None:
+        self._ended.set()
+        self._flow.ready.set()
+
+    async def _forward(self) -> None:
+        self._has_begun = True
+        try:
+            await self._flow.run()
+        except Exception as failed:
+            log.exception("the route %s has failed", self.name)
+            self._flow.fail(summary(failed), "This is a bug in gossamer; please report it")
+        finally:
+            self._has_returned.set()
+
+    async def _watch(self) -> None:
+        flow = self._flow
+        while not flow.stopping.is_set():
+            flow.show()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CHECK_S):
+                    await flow.stopping.wait()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._grace_s):
+                await flow.drain()
+        self._tasks[0].cancel()
+        if self._has_begun:
+            await self._has_returned.wait()
+        self._table.remove(self.name)
+        await flow.close()
+        if flow.error is not None:
+            flow.context.emit(RouteEnded(self.name, flow.error.reason, flow.error.remedy))
+        self._end()
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        yield from ()
+        return self
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        await self.stop()
+        if kind is None:
+            await self.wait()
+
+    def __repr__(self) -> str:
+        return f"<Route {self.name}>"

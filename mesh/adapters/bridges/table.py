@@ -1,0 +1,95 @@
+"""The routes of all members, in a shared space: which node runs a route that must run once, and what troubles each."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import suppress
+
+import msgspec
+
+from mesh.base.errors import MeshError
+from mesh.core.extension import Context, Peer
+from mesh.transport.identity import NodeId
+
+SPACE = "mesh.bridges"
+JOINED_S = 2.0  # the shared spaces arrive within this time after the first member, as the list of agents does
+SPREAD_S = 0.5  # a write has reached the other members by then; a guess, far above the time on a LAN
+CHECK_S = 1.0  # between two repairs of the table
+
+
+class Row(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One route of one node. Of the nodes with the same route, that with the lowest ``rank`` has run it longest.
+    It is 0 until the node has seen the rows of the others."""
+
+    rank: int = 0
+    problem: str = ""
+    remedy: str = ""
+
+
+class RouteTable:
+    """Each node writes the key with its id: its rows, by the name of the route."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._own: dict[str, Row] = {}
+
+    def rows(self) -> Iterator[tuple[Peer, str, Row]]:
+        """The routes of the members that are present."""
+        context = self._context
+        for key in sorted(self._keys()):
+            if (peer := self._peer(key)) is not None and peer.is_present and peer.id != context.id:
+                with suppress(msgspec.ValidationError):
+                    found = msgspec.convert(context.space(SPACE).register(key).value, dict[str, Row])
+                    yield from ((peer, route, row) for route, row in found.items())
+        yield from ((context.peers[context.id], route, row) for route, row in self._own.items())
+
+    def update(self, route: str, **changes: int | str) -> None:
+        self._own[route] = msgspec.structs.replace(self._own.get(route, Row()), **changes)
+        self._write()
+
+    def remove(self, route: str) -> None:
+        self._own.pop(route, None)
+        self._write()
+
+    async def enter(self, route: str) -> None:
+        """Take a rank behind the nodes that run the route, and return when they know of it."""
+        context, began_ms = self._context, self._context.now_ms()
+        while context.is_joining(JOINED_S):  # noqa: ASYNC110 - for seconds, once after a start
+            await asyncio.sleep(0.05)
+        self.update(route, rank=max([began_ms, *(row.rank + 1 for _, name, row in self.rows() if name == route)]))
+        if len(context.peers) > 1:
+            await asyncio.sleep(SPREAD_S)
+
+    def is_first(self, route: str) -> bool:
+        """Whether this node is the one to run the route."""
+        ranks = [(row.rank, peer.id) for peer, name, row in self.rows() if name == route and row.rank]
+        return bool(ranks) and min(ranks)[1] == self._context.id
+
+    async def repair(self) -> None:
+        """Remove the rows of members that are down. One that was only cut off writes its own again, as here."""
+        while True:
+            await asyncio.sleep(CHECK_S)
+            self._write()
+            if self._own and not self._context.is_joining(JOINED_S):
+                with suppress(MeshError):  # writing to disk failed: retry in the next round
+                    for key in self._keys():
+                        if (peer := self._peer(key)) is None or peer.has_ended:
+                            self._context.space(SPACE).delete(key)
+
+    def _keys(self) -> list[str]:
+        return [*self._context.space(SPACE).live_keys()] if self._context.has_space(SPACE) else []
+
+    def _peer(self, key: str) -> Peer | None:
+        try:
+            return self._context.peers.get(NodeId.parse(key))
+        except ValueError:
+            return None
+
+    def _write(self) -> None:
+        key, rows = str(self._context.id), msgspec.to_builtins(self._own)
+        with suppress(MeshError):  # writing to disk failed: `repair` retries
+            if rows and (register := self._context.space(SPACE).register(key)).value != rows:
+                register.set(rows)
+            elif not rows and key in self._keys():
+                self._context.space(SPACE).delete(key)
