@@ -29,7 +29,7 @@ from mesh.protocol.members import MemberState
 from mesh.protocol.record import PROTOCOL_VERSION, Status
 from mesh.state.space import Space
 from mesh.state.store import Store
-from mesh.transport.base import MILLISECOND, SECOND, Link, Timer
+from mesh.transport.base import MILLISECOND, SECOND, Hint, Link, Timer
 from mesh.transport.identity import Mesh, NodeId
 from mesh.transport.offload import offloaded
 
@@ -109,6 +109,11 @@ class Extension:
     def start(self) -> None:
         """All extensions are open, and the node is about to answer others: continue what an earlier run has stored."""
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether a stop can skip ``drain`` and ``hand_over``. It then changes nothing in a simulated run."""
+        return False
+
     async def drain(self, grace_s: float) -> None:
         """The node will stop: take no new work, and let running work finish within ``grace_s``."""
 
@@ -125,8 +130,8 @@ class Context:
     """Clocks, tasks, random numbers, storage, requests, events, metrics and members of one run of a node, real or
     simulated. ``node`` is for what an extension does in the program's name, such as the call of an agent.
 
-    ``discovers``: the node searches the LAN. ``joins``: it was given addresses of other nodes. ``remembers``: it has
-    such addresses on its disk.
+    ``discovers``: the node searches the LAN. ``joins``: it was given addresses of other nodes, or a way to find them.
+    ``remembers``: it has such addresses on its disk.
     """
 
     def __init__(
@@ -306,6 +311,10 @@ class Context:
         """Call ``callback`` when ``peers`` or ``is_retired`` may have changed. It runs inside a step of the node, so it
         should only set a flag. Returns a function that ends this."""
         return self._runtime.on_members.add(callback)
+
+    def hint(self, hint: Hint) -> None:
+        """Dial addresses at which a node of this mesh may be. Those that never answer are given up."""
+        self._runtime.hint(hint)
 
     def announce(self, status: Status) -> None:
         """Show ``status`` to all members, in ``Peer.status``. A node that is stopping stays so."""
