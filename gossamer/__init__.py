@@ -23,6 +23,12 @@ __all__ = [
     "AnswerLost",
     "Answers",
     "AntiEntropyConfig",
+    "Archive",
+    "ArchiveConfig",
+    "ArchiveList",
+    "ArchiveQuery",
+    "ArchiveRow",
+    "ArchiveRowsLost",
     "Asked",
     "Attempt",
     "Backend",
@@ -107,6 +113,7 @@ __all__ = [
     "MemberSuspect",
     "MemberUp",
     "MembersMissing",
+    "MemoryArchive",
     "MemoryRegistry",
     "MeshBackend",
     "MeshError",
@@ -164,6 +171,7 @@ __all__ = [
     "Reply",
     "Request",
     "RequestTimeout",
+    "RowRefused",
     "Scan",
     "Set",
     "Space",
@@ -230,6 +238,7 @@ __all__ = [
     "Watch",
     "WritesLost",
     "WritesRefused",
+    "register_archive",
     "register_registry",
     "register_type",
 ]
@@ -245,6 +254,11 @@ if TYPE_CHECKING:
         TransactionOpen,
         TypeClash,
     )
+    from mesh.adapters.archive.drivers import register_archive
+    from mesh.adapters.archive.events import ArchiveRowsLost
+    from mesh.adapters.archive.history import ArchiveList
+    from mesh.adapters.archive.interface import Archive, ArchiveQuery, ArchiveRow, RowRefused
+    from mesh.adapters.archive.memory import MemoryArchive
     from mesh.adapters.base.errors import AdapterError, InvalidUrl, MissingExtra
     from mesh.adapters.base.events import AdapterDown, AdapterUp
     from mesh.adapters.base.url import Url
@@ -261,6 +275,7 @@ if TYPE_CHECKING:
     from mesh.agents.quota import Quota
     from mesh.agents.records import AgentRecord, Capability
     from mesh.agents.values.registration import register_type
+    from mesh.base.archive_config import ArchiveConfig
     from mesh.base.errors import (
         AmbiguousName,
         AnotherLoop,
@@ -514,6 +529,15 @@ else:
         "Registry": "mesh.adapters.registries.registry.Registry",
         "RegistryEntry": "mesh.adapters.registries.registry.RegistryEntry",
         "register_registry": "mesh.adapters.registries.registry.register_registry",
+        "Archive": "mesh.adapters.archive.interface.Archive",
+        "ArchiveQuery": "mesh.adapters.archive.interface.ArchiveQuery",
+        "ArchiveRow": "mesh.adapters.archive.interface.ArchiveRow",
+        "RowRefused": "mesh.adapters.archive.interface.RowRefused",
+        "ArchiveList": "mesh.adapters.archive.history.ArchiveList",
+        "ArchiveRowsLost": "mesh.adapters.archive.events.ArchiveRowsLost",
+        "MemoryArchive": "mesh.adapters.archive.memory.MemoryArchive",
+        "register_archive": "mesh.adapters.archive.drivers.register_archive",
+        "ArchiveConfig": "mesh.base.archive_config.ArchiveConfig",
         "MemoryRegistry": "mesh.adapters.registries.memory.MemoryRegistry",
         "Discovery": "mesh.transport.base.Discovery",
         "Hint": "mesh.transport.base.Hint",

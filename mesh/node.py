@@ -8,14 +8,16 @@ async with Node("kitchen", secret="…") as node:
 from __future__ import annotations
 
 import builtins
+import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from os import PathLike
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, overload
 
 from crdt import Map
 from gossamer.moved import warn_renamed
+from mesh.adapters.archive.extension import ArchiveExtension
 from mesh.adapters.base.extension import AdaptersExtension
 from mesh.agents.extension import CALL_S, AgentsExtension
 from mesh.agents.quota_service import QuotaExtension
@@ -39,6 +41,7 @@ if TYPE_CHECKING:
     from pathlib import Path
     from ssl import SSLContext
 
+    from mesh.adapters.archive.history import ArchiveList
     from mesh.adapters.registries.registry import Registry
     from mesh.agent_types import Agent
     from mesh.agents.agent import Agent as AnyAgent
@@ -78,6 +81,11 @@ class Node(CoreNode, Work):
     - ``env``: the clock, network and disk to use. The simulator passes its own.
     - ``consensus``: "etcd://HOST:PORT" keeps locks, leaders and ``kv`` in that cluster. The default is the mesh's own
       voters. Give all nodes the same.
+    - ``archive``: the URL of a database that also gets the finished tasks: ``postgresql://``, ``mongodb://``,
+      ``redis://`` or ``sqlite://``. By default a node with ``data`` archives them there, except in a simulated world.
+      False turns that off, and True turns it on for any node.
+    - ``archive_calls``: also archive the calls that this node's agents answer; "bodies" with arguments and results.
+    - ``mirror``: the names of spaces whose keys are copied to the archive, one row for each.
 
     Raises ``ValueError`` for arguments that contradict each other. Starting it raises ``StorageFault``
     (``StorageInUse`` if another node uses ``data``, ``UnknownDataFormat`` if a newer version wrote it),
@@ -94,6 +102,7 @@ class Node(CoreNode, Work):
         AgentsExtension,
         ConsensusExtension,
         TasksExtension,
+        ArchiveExtension,
         ClientsExtension,
         MetricsExtension,
     )
@@ -114,6 +123,9 @@ class Node(CoreNode, Work):
         secret_file: str | PathLike[str] | None = None,
         advertise: str | Iterable[str] | None = None,
         consensus: str | None = None,
+        archive: str | bool | None = None,
+        archive_calls: bool | Literal["bodies"] = False,
+        mirror: str | Iterable[str] = (),
     ) -> None:
         addresses, registries = read_join(bootstrap)
         super().__init__(
@@ -129,6 +141,7 @@ class Node(CoreNode, Work):
             env=env,
             secret_file=secret_file,
         )
+        ArchiveExtension.of(self).configure(archive, data=self._data, mirror=mirror, calls=archive_calls)
         self._advertised = read_advertised(advertise or ())
         if registries:
             from mesh.adapters.registries.extension import RegistriesExtension
@@ -166,6 +179,22 @@ class Node(CoreNode, Work):
     def metrics(self) -> str:
         """The current metrics of this node in the text format of Prometheus, as ``/metrics`` serves them."""
         return self._use(MetricsExtension, "node.metrics()").text()
+
+    async def history(
+        self, id: str = "", *, state: str | None = None, name: str | None = None,
+        since: float | timedelta | datetime | None = None, limit: int | None = 100,
+        kind: Literal["task", "event", "call", "key"] = "task",
+    ) -> ArchiveList:  # fmt: skip
+        """Finished tasks from the archives of all members and from the database, newest first.
+
+        ``id`` is an id or its beginning. ``since`` is a duration or a ``datetime``, and refers to the end. ``kind``
+        selects the events of the task ``id``, calls of agents, or the keys of the mirrored space ``name`` instead.
+        The result's ``silent`` names the members that did not answer. Raises ``ValueError`` for an invalid filter.
+        """
+        return await self._use(ArchiveExtension, "node.history()").history(
+            kind=kind, id=id, name=name, states=() if state is None else (state,), since=since,
+            limit=sys.maxsize if limit is None else limit,
+        )  # fmt: skip
 
     # -- agents -------------------------------------------------------------------------------------------------------
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple, TypeAlias
 
 from mesh.transport.identity import NodeId
 
@@ -39,3 +39,19 @@ class Call:
     def save(self, value: Any) -> None:
         """Keep ``value`` (at most 64 KiB as MessagePack) for the next turn of this conversation."""
         self.saved, self.is_new = value, True
+
+
+class Answered(NamedTuple):
+    """A call that has ended on this node. ``result`` is None for a stream, and if there is an ``error``."""
+
+    namespace: str
+    agent: str
+    function: str
+    sender: NodeId
+    took_s: float
+    arguments: Any
+    result: Any
+    error: BaseException | None
+
+
+Observers: TypeAlias = list[Callable[[Answered], None]]

@@ -13,6 +13,7 @@ from mesh.core.extension import Context, Extension
 
 if TYPE_CHECKING:
     from mesh.agents.agent import Agent
+    from mesh.agents.call import Observers
     from mesh.agents.caller import Selector
     from mesh.agents.host import Host, TaskRunner
     from mesh.agents.namespace import Namespace
@@ -29,6 +30,7 @@ class AgentsExtension(Extension):
 
     def __init__(self) -> None:
         self.added: builtins.list[Agent] = []  # they start again with the node
+        self.on_answered: Observers = []  # of the current run
         self._host: Host | None = None
 
     def open(self, context: Context) -> None:
@@ -40,7 +42,7 @@ class AgentsExtension(Extension):
             self.host.add(each)
 
     def close(self) -> None:
-        host, self._host = self._host, None
+        host, self._host, self.on_answered = self._host, None, []
         if host is not None:
             host.close()
         super().close()
@@ -51,7 +53,7 @@ class AgentsExtension(Extension):
         if self._host is None:
             from mesh.agents.host import Host
 
-            self._host = Host(self.context, self.task_runner, self._metrics)
+            self._host = Host(self.context, self.task_runner, self._metrics, self.on_answered)
         return self._host
 
     def add(self, agent: Agent) -> Agent:

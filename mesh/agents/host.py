@@ -13,6 +13,7 @@ import msgspec
 
 from crdt.core.value import VALUE_BYTES_MAX
 from mesh.agents.agent import Agent, Function
+from mesh.agents.call import Observers
 from mesh.agents.caller import Caller
 from mesh.agents.directory import SPACE, Directory
 from mesh.agents.metrics import AgentMetrics
@@ -40,8 +41,10 @@ class TaskRunner(Protocol):
 class Host:
     """The agents of one node, created at first use. ``tasks`` returns what runs their tasks."""
 
-    def __init__(self, context: Context, tasks: Callable[[], TaskRunner], metrics: AgentMetrics) -> None:
-        self._context = context
+    def __init__(
+        self, context: Context, tasks: Callable[[], TaskRunner], metrics: AgentMetrics, on_answered: Observers
+    ) -> None:
+        self._context, self._on_answered = context, on_answered
         spawn = self._spawn = context.spawn
         node = self._node = context.node
         self._task_runner, self._metrics = tasks, metrics
@@ -62,7 +65,9 @@ class Host:
         if any((each.namespace, each.name) == (agent.namespace, agent.name) for each in self.runners):
             raise ValueError(f"this node has an agent {agent.name!r} in the namespace {agent.namespace!r} already")
         check_listable(agent.entry(), [each.entry() for each in self.runners])
-        runner = self.runners[agent] = Runner(self._context, agent, self.publish, self.directory.on_node)
+        runner = self.runners[agent] = Runner(
+            self._context, agent, self.publish, self.directory.on_node, self._on_answered
+        )
         self._serve(agent)
         self._task_runner().add(runner)
         self._tasks.append(self._spawn(runner.run(), f"agent {agent.name}"))

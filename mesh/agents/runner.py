@@ -13,7 +13,7 @@ import msgspec
 
 from mesh.agents import threads
 from mesh.agents.agent import HERE, Agent, Function, Loop, Work
-from mesh.agents.call import Call, NotRun
+from mesh.agents.call import Answered, Call, NotRun, Observers
 from mesh.agents.large_values import as_message, fetch_arguments, send_result
 from mesh.agents.metrics import CallMetrics
 from mesh.agents.parameters import ArgumentsRefused
@@ -48,9 +48,14 @@ class Runner:
     """
 
     def __init__(
-        self, context: Context, agent: Agent, changed: Callable[[], None], agents_of: Callable[[NodeId], list[Entry]]
+        self,
+        context: Context,
+        agent: Agent,
+        changed: Callable[[], None],
+        agents_of: Callable[[NodeId], list[Entry]],
+        on_answered: Observers,
     ) -> None:
-        self._node, self._clock = context.node, context.clock
+        self._node, self._clock, self._on_answered = context.node, context.clock, on_answered
         self.agent, self._changed, self._agents_of = agent, changed, agents_of
         self.state: Literal["active", "draining", "maintenance"] = "active"
         self._is_warm, self._is_healthy = not agent.warmups, True
@@ -145,10 +150,14 @@ class Runner:
         self._begin(function)
         began, has_failed = self._clock(), True
         thread_ends: list[asyncio.Future[None]] = []
+        ask: Ask | None = None
+        error: BaseException | None = None
+        value = None
         try:
             try:
                 ask, call, given = await self._read(function, request)
             except ArgumentsRefused as wrong:
+                error = wrong
                 return Declined(self._invalid(wrong))
             value, is_parts = marked(await threads.call(function.call, (), given, thread_ends.append))
             saved = [plain(call.saved)] if call.is_new else None
@@ -160,9 +169,16 @@ class Runner:
             has_failed = False
             return message or answer
         except NotRun as refused:
+            error = refused
             return Declined(as_body(Answer(FULL, str(refused), self.running)))
+        except BaseException as raised:
+            error = raised
+            raise
         finally:
             metrics.record(self._clock() - began, has_failed)
+            if self._on_answered:
+                self._report(function, request, began, ask, value, error)
+            del error  # its traceback refers to this frame
             if thread_ends and not thread_ends[0].done():  # the caller gave up, and the thread still uses the slot
                 thread_ends[0].add_done_callback(lambda _: self._end(function))
             else:
@@ -177,13 +193,17 @@ class Runner:
             return
         self._begin(function)
         began, has_failed = self._clock(), True
+        ask: Ask | None = None
+        error: BaseException | None = None
         try:
             try:
                 ask, call, given = await self._read(function, request)
             except ArgumentsRefused as wrong:
+                error = wrong
                 yield self._invalid(wrong)
                 return
             except NotRun as failed:
+                error = failed
                 yield as_body(Answer(FULL, str(failed), self.running))
                 return
             has_failed = False  # a reader may stop at any item
@@ -200,15 +220,26 @@ class Runner:
                         yield [SENT, None, is_parts]
             if call.conversation and call.is_new:
                 yield [None, plain(call.saved)]
-        except SystemExit as error:
-            has_failed = True
-            raise threads.as_runtime_error(error) from error
-        except Exception:
-            has_failed = True
+        except SystemExit as raised:
+            has_failed, error = True, raised
+            raise threads.as_runtime_error(raised) from raised
+        except Exception as raised:
+            has_failed, error = True, raised
             raise
         finally:
             metrics.record(self._clock() - began, has_failed)
+            if self._on_answered:
+                self._report(function, request, began, ask, None, error)
+            del error
             self._end(function)
+
+    def _report(
+        self, function: Function, request: Request[Any], began: float, ask: Ask | None, result: Any,
+        error: BaseException | None,
+    ) -> None:  # fmt: skip
+        names, arguments = (self.agent.namespace, self.agent.name, function.name), ask and ask.arguments
+        for observer in self._on_answered:
+            observer(Answered(*names, request.sender, self._clock() - began, arguments, result, error))
 
     async def _read(self, function: Function, request: Request[Any]) -> tuple[Ask, Call, dict[str, Any]]:
         """The body, the call, and the arguments for ``function``. Raises ``ArgumentsRefused``, ``NotRun``."""
@@ -216,15 +247,15 @@ class Runner:
             ask = msgspec.convert(request.body, Ask)
         except msgspec.ValidationError as wrong:
             raise ArgumentsRefused(f"this is no call of an agent: {wrong}") from None
-        arguments = ask.arguments
         if ask.is_large:
             try:
                 arguments = await fetch_arguments(self._node, request.sender, ask.transfer)
+                ask = msgspec.structs.replace(ask, arguments=arguments)
             except MeshError as failed:
                 raise NotRun(f"the agent {self.agent.name!r} could not fetch the arguments: {failed}") from None
         call = Call(request.sender, request.deadline, ask.conversation, ask.saved, ask.observed, ask.interrupted)
         call.is_parts = ask.is_parts
-        return ask, call, function.parameters.read(arguments, call)
+        return ask, call, function.parameters.read(ask.arguments, call)
 
     def _begin(self, function: Function) -> None:
         HERE.set(self._node)

@@ -6,6 +6,7 @@ import click
 
 from mesh.cli import agent_commands, blob_commands, message_commands, node_commands, state_commands, task_commands
 from mesh.cli.group import Group, Lazy
+from mesh.cli.history_command import history
 from mesh.cli.kv_commands import kv
 from mesh.cli.lock_commands import leader, lock
 from mesh.cli.options import ANY_MEMBER, join_options
@@ -39,7 +40,7 @@ gossamer = Group(
         "Messages": ("send", "request", "publish", "subscribe", "pending-letters", "dead-letters"),
         "Consensus": ("voters", "lock", "leader", "kv"),
         "Files": ("blob",),
-        "Agents": ("run", "agents", "pool", "call", "task", "trace", "top", "drain", "gateway", "mcp"),
+        "Agents": ("run", "agents", "pool", "call", "task", "history", "trace", "top", "drain", "gateway", "mcp"),
         "Try it": ("demo", "sim", "bench", "completion"),
     },
 )  # fmt: skip
@@ -76,7 +77,7 @@ for _module in (node_commands, state_commands, message_commands, agent_commands)
             gossamer.add_command(_each)
 gossamer.add_command(task_commands.task)  # groups: their commands are below them
 gossamer.add_command(blob_commands.blob)
-for _each in (trace, voters, lock, leader, kv):
+for _each in (history, trace, voters, lock, leader, kv):
     gossamer.add_command(_each)
 for _name in ANY_MEMBER & gossamer.commands.keys():
     _each = gossamer.commands[_name]

@@ -56,6 +56,13 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
     help="Keep locks, leaders and kv in this etcd cluster (etcd://HOST:PORT), and not on voters.",
 )  # fmt: skip
 @click.option(
+    "--archive", metavar="URL|off", default=None, envvar="GOSSAMER_ARCHIVE",
+    help="Also archive finished tasks in this database: postgresql://, mongodb://, redis://, sqlite://. off: nowhere.",
+)  # fmt: skip
+@click.option("--archive-calls", is_flag=True, help="Also archive the calls that this node's agents answer.")
+@click.option("--archive-bodies", is_flag=True, help="The same, with their arguments and results.")
+@click.option("--mirror", metavar="SPACE", multiple=True, help="Copy this space to the archive. May be repeated.")
+@click.option(
     "--grace", type=Seconds(), default=GRACE_S, show_default=True, envvar=GRACE_VARIABLE,
     help="Time for running steps of tasks to finish when the node stops.",
 )  # fmt: skip
@@ -71,7 +78,8 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 def up(
     name: str | None, mesh: str, secret_file: Path | None, is_open: bool, listen: str | None, join: tuple[str, ...],
     no_discovery: bool, data: Path | None, grace: float, log_level: str | None, as_json: bool, chaos: bool,
-    advertise: str | None = None,
+    advertise: str | None = None, archive: str | None = None, archive_calls: bool = False, archive_bodies: bool = False,
+    mirror: tuple[str, ...] = (),
     agents: tuple[Agent, ...] = (), log_format: str = "text", consensus: str | None = None, **gateways: Any,
 ) -> None:  # fmt: skip
     """Run a node here until Ctrl-C, SIGTERM or `gossamer leave`.
@@ -98,7 +106,8 @@ def up(
         name=name, mesh=mesh, secret_file=secret_file, open=is_open, listen=listen, advertise=advertise, join=join,
         discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, agents=agents,
         grace_s=grace, web=WebOptions.take(gateways), gateways=Gateways(**gateways), crew=NodeSettings.take(),
-        consensus=consensus,
+        consensus=consensus, archive=archive, archive_calls="bodies" if archive_bodies else archive_calls,
+        mirror=mirror,
     )  # fmt: skip
     if options.crew is not None and name in options.crew.leaving:
         from mesh.cli.crew_hand_over import run as hand_over

@@ -49,13 +49,13 @@ def _rows(timeline: list[dict[str, Any]]) -> Iterator[dict[str, Any]]:
             day = moment.date()
         text = each["text"].strip().partition("\n")[0]
         yield {
-            "time": time, "took": _duration(each["duration_ms"]), "what": f"{each['kind']} {each['name']}".strip(),
+            "time": time, "took": duration(each["duration_ms"]), "what": f"{each['kind']} {each['name']}".strip(),
             "outcome": each["outcome"], "node": each["node"],
             "about": text if len(text) <= TEXT_CHARS_MAX else f"{text[:TEXT_CHARS_MAX]}…",
         }  # fmt: skip
 
 
-def _duration(ms: int | None) -> str:
+def duration(ms: int | None) -> str:
     if ms is None:
         return ""
     for unit, size in (("d", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", 1000)):

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from importlib.metadata import version
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 from crdt.core.errors import CrdtError
 from mesh import Agent, Message, Node
@@ -87,6 +87,9 @@ class UpOptions:
     beside: str | None = None  # the node that this one serves: it is named after it, not after the host
     crew: NodeSettings | None = None
     consensus: str | None = None
+    archive: str | None = None
+    archive_calls: bool | Literal["bodies"] = False
+    mirror: tuple[str, ...] = ()
 
 
 def read_secret(path: Path | None) -> str | None:
@@ -150,7 +153,8 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
             node = Node(
                 name, mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
                 advertise=options.advertise, bootstrap=options.join, discovery=options.discovery, data=str(data),
-                config=NodeConfig(tune_interpreter=True), consensus=options.consensus,
+                config=NodeConfig(tune_interpreter=True), consensus=options.consensus, archive=options.archive,
+                archive_calls=options.archive_calls, mirror=options.mirror,
             )  # fmt: skip
             for agent in options.agents:
                 node.add(agent)

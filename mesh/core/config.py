@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from gossamer.moved import with_old_settings
+from mesh.base.archive_config import ArchiveConfig
 from mesh.base.state_config import StateConfig
 from mesh.messaging.config import MessagingConfig
 from mesh.protocol.stack import StackConfig
@@ -27,6 +28,8 @@ class NodeConfig:
     state: StateConfig = field(default_factory=StateConfig)
     # Messages, topics and durable messages.
     messaging: MessagingConfig = field(default_factory=MessagingConfig)
+    # The node's own archive of finished tasks.
+    archive: ArchiveConfig = field(default_factory=ArchiveConfig)
     # The first TCP port on which the node tries to listen.
     port: int = DEFAULT_PORT
     # Seconds between checks whether the addresses of this machine have changed.

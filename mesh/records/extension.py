@@ -12,6 +12,7 @@ from mesh.core.metrics import EMPTY
 from mesh.messaging.content.received import Request
 
 if TYPE_CHECKING:
+    from mesh.records.keeper import Keeper
     from mesh.records.records import Records
 
 ASK, LIST, STORE = "mesh/records/3", "mesh/records/3/list", "mesh.records.3"  # 3: the format that introduced them
@@ -23,6 +24,7 @@ class RecordsExtension(Extension):
     def __init__(self) -> None:
         self._records: Records | None = None
         self.on_change: Callable[[str], object] = lambda key: None  # the copy under that key has changed here
+        self.on_keeper: Callable[[Keeper], object] = lambda keeper: None  # it was created, and has not run yet
 
     def open(self, context: Context) -> None:
         super().open(context)
@@ -66,6 +68,7 @@ class RecordsExtension(Extension):
             old = context.store("mesh.records")
             self._records = Records(context.node, context, lambda: not old.is_empty)
             self._records.on_change.add(self.on_change)
+            self.on_keeper(self._records.keeper)
         return self._records
 
     async def _answer(self, request: Request[bytes]) -> bytes:

@@ -53,6 +53,8 @@ class Retention:
     async def _expire(self) -> None:
         now_ms = self._context.now_ms()
         while expired := self._index.expired(now_ms):
+            if self._store.before_forgetting is not None:
+                await self._store.before_forgetting([name for name, _ in expired])
             for name, until_ms in expired:
                 await self._store.forget(name, until_ms)
             await self._store.buffer.written()
@@ -63,6 +65,8 @@ class Retention:
             await self._store.buffer.written()
             if not (oldest := self._index.oldest()):
                 return
+            if self._store.before_forgetting is not None:
+                await self._store.before_forgetting([name for name, _ in oldest])
             for count, (name, entry) in enumerate(oldest, 1):
                 age_ms = self._context.now_ms() - ended_ms_of(name)
                 if self._index.size <= limit or abs(age_ms) < YOUNG_MS:

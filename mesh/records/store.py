@@ -10,7 +10,7 @@ heirs          see ``set_heirs``
 from __future__ import annotations
 
 import struct
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -32,7 +32,11 @@ _births = struct.Struct(f">{BUCKETS}Q")
 
 class RecordStore:
     """``on_written`` is called with the keys that changed, once that is on disk. ``on_fault`` is called when a commit
-    failed; the store then is as on disk again."""
+    failed; the store then is as on disk again.
+
+    For the archive: ``on_committed`` is called with each copy whose lines are all final, and ``before_forgetting`` is
+    awaited with the names in the index of sealed records whose time is over.
+    """
 
     def __init__(
         self,
@@ -52,6 +56,8 @@ class RecordStore:
         self._sealing_now: dict[str, tuple[str, ...]] = {}  # and those in the commit under way
         self._removed, self._has_removed = [0] * BUCKETS, False
         self.index = SealedIndex(store, self.buffer)
+        self.on_committed: Callable[[Row], object] | None = None
+        self.before_forgetting: Callable[[list[str]], Awaitable[None]] | None = None
 
     async def load(self) -> None:
         """Read the open records. Damaged ones are left out, and come back from other keepers."""
@@ -153,6 +159,8 @@ class RecordStore:
         if before is not None and not before.lines:
             self._remove_lines(key, header.seq, before.header.seq)
         self._changed[key] = None
+        if self.on_committed is not None and (header.until_ms or header.committed >= header.seq):
+            self.on_committed(row)
         return row
 
     def put_lines(self, key: str, after: int, lines: Sequence[Line]) -> None:

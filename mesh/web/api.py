@@ -17,10 +17,15 @@ from mesh.web.own_node import OwnNode
 
 READS = frozenset((
     "status", "topology", "findings", "metrics-history", "task-list", "task-show", "questions", "trace", "traces",
-    "agents", "pools", "agent-metrics", "spaces", "space-content", "space-value", "voters.status",
+    "agents", "pools", "agent-metrics", "spaces", "space-content", "space-value", "voters.status", "history",
 ))  # fmt: skip
 WITH_CALLER = frozenset(("task-answer", "task-wish", "task-resolve"))  # the task records who did it
 WRITES = WITH_CALLER | {"task-submit-2", "call", "call-stream"}  # a call may have any effect
+
+
+def _line_if_any(value: Any) -> str | None:
+    return None if value is None else as_line(value)
+
 
 # Where the answers have values of programs, which the page receives as text. A list stands for each of its items.
 _QUESTIONS = {"questions": [{"data": lambda data: None if data is None else as_text(data)}]}
@@ -29,6 +34,7 @@ VALUES: dict[str, Any] = {
     "call-stream": {"items": as_text},
     "task-show": {"arguments": as_text, "result": as_text, **_QUESTIONS},
     "questions": {"tasks": [_QUESTIONS]},
+    "history": {"rows": [{"arguments": as_text, "result": as_text, "value": _line_if_any}]},
     "space-value": {"value": as_text},
     "space-content": {"rows": [{"value": as_line}], "conflict_rows": [{"shown": as_line, "others": [as_line]}]},
 }

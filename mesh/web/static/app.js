@@ -2,6 +2,7 @@
 
 import { Agents, Offer } from "./agents.js";
 import { Session, events, hasToken, setToken, useLive } from "./api.js";
+import { Archived, History } from "./history.js";
 import { Mesh } from "./mesh.js";
 import { Empty, Guard, Live, Notice } from "./parts.js";
 import { html, render, useEffect, useLayoutEffect, useRef, useState } from "./preact.js";
@@ -21,6 +22,8 @@ const VIEWS = new Map([
   ["mesh", [Mesh, "mesh"]],
   ["tasks", [Tasks, "tasks"]],
   ["task", [Task, "tasks", "id"]],
+  ["history", [History, "history"]],
+  ["archived", [Archived, "history", "id"]],
   ["traces", [Traces, "traces"]],
   ["trace", [Trace, "traces", "id"]],
   ["inbox", [Inbox, "inbox"]],
@@ -33,6 +36,7 @@ const VIEWS = new Map([
 const SECTIONS = [
   ["mesh", "Mesh", "M10 5a2 2 0 1 0 4 0 2 2 0 1 0-4 0M3 18a2 2 0 1 0 4 0 2 2 0 1 0-4 0M17 18a2 2 0 1 0 4 0 2 2 0 1 0-4 0M11 7l-5 9M13 7l5 9M7 18h10"],
   ["tasks", "Tasks", "M4 7l2 2 3-4M13 7h7M4 16l2 2 3-4M13 16h7"],
+  ["history", "History", "M3 12a9 9 0 1 0 3-6.7L3 8M3 3v5h5M12 7v5l3 2"],
   ["inbox", "Inbox", "M4 13l2.5-8h11l2.5 8v6H4zM4 13h5l1 2.5h4l1-2.5h5"],
   ["agents", "Agents", "M7 7h10v10H7zM10 3v4M14 3v4M10 17v4M14 17v4M3 10h4M3 14h4M17 10h4M17 14h4"],
   ["state", "State", "M5 6a7 3 0 1 0 14 0 7 3 0 1 0-14 0v12a7 3 0 0 0 14 0V6M5 12a7 3 0 0 0 14 0"],

@@ -162,5 +162,7 @@ export function Task({ query }) {
   useEffect(() => setEveryMs(ENDED.includes(state) ? ENDED_EVERY_MS : OPEN_EVERY_MS), [state]);
   useEffect(() => void (id && id !== query.id && location.replace(link("task", { ...query, id }))), [id]); // it was a prefix
   return html`${!task.data && html`<${Heading} title="Task" above=${{ href: link("tasks"), text: "Tasks" }} />`}
-    <${Live} of=${task}>${(data) => html`<${Details} task=${data} query=${query} />`}<//>`;
+    <${Live} of=${task}>${(data) => html`<${Details} task=${data} query=${query} />`}<//>
+    ${task.error && !task.error.isOutage && !task.data &&
+    html`<p class="hint">A task that has ended may still be <a href=${link("archived", { id: query.id })}>in the history</a>.</p>`}`;
 }

@@ -1,0 +1,8 @@
+"""The archive: finished tasks with their events, calls of agents, and mirrors of spaces.
+
+``collector`` copies what ends on a node into that node's own file, ``local``. If the node has the URL of a database,
+``forwarder`` sends it on from there, so an outage only delays. ``history`` reads both. ``interface`` is what a database
+has to do, and each driver is named for its system.
+"""
+
+__all__: list[str] = []

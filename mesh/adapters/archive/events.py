@@ -1,0 +1,23 @@
+"""The event of the archive."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import ClassVar
+
+from mesh.protocol.facts import Fact
+
+__all__ = ["ArchiveRowsLost"]
+
+
+@dataclass(frozen=True, slots=True)
+class ArchiveRowsLost(Fact):
+    """This node could not archive ``count`` tasks, events, calls or keys. Other keepers may have archived them.
+
+    ``reason`` is that of the last one. The event comes at most once in 10 seconds.
+    """
+
+    name: ClassVar[str] = "archive.rows_lost"
+    level: ClassVar[str] = "warning"
+    count: int
+    reason: str

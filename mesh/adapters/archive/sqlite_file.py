@@ -1,0 +1,46 @@
+"""Opens a SQLite file that one process writes while others read it. These functions block."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+BUSY_S = 10.0  # the longest wait for another writer
+WAL_BYTES_MAX = 8 << 20  # that stay allocated after a checkpoint
+
+
+def connect(path: Path | None) -> sqlite3.Connection:
+    """Without a path the database is in memory. Only its owner may read a new file: it has the values of tasks."""
+    is_new = path is not None and not path.exists()
+    if path is not None and is_new:
+        path.touch(0o600)
+    db = sqlite3.connect(path or ":memory:", isolation_level=None, timeout=BUSY_S, check_same_thread=False)
+    try:
+        if is_new:  # an existing file keeps the mode that its owner chose, and may be read-only
+            db.execute("PRAGMA journal_mode = WAL")
+        db.execute("PRAGMA synchronous = FULL")
+        db.execute(f"PRAGMA journal_size_limit = {WAL_BYTES_MAX}")
+    except BaseException:
+        db.close()
+        raise
+    return db
+
+
+@contextmanager
+def transaction(db: sqlite3.Connection) -> Iterator[None]:
+    """All writes of the block are committed, or none."""
+    db.execute("BEGIN IMMEDIATE")
+    try:
+        yield
+        db.execute("COMMIT")
+    except BaseException:
+        with suppress(sqlite3.Error):  # on a full disk SQLite has rolled back by itself
+            db.execute("ROLLBACK")
+        raise
+
+
+def has_table(db: sqlite3.Connection, name: str) -> bool:
+    """Whether that table exists."""
+    return bool(db.execute("SELECT 1 FROM sqlite_master WHERE name = ?", (name,)).fetchall())

@@ -1,0 +1,19 @@
+"""Settings of a node's own archive."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ArchiveConfig:
+    """Limits of the file ``archive.db`` in a node's data directory. They do not apply to a database server."""
+
+    # Seconds that a task or call stays after its end.
+    keep_s: float = 30 * 86_400.0
+    # Bytes of the file. Beyond that, the oldest tasks and calls are removed. A short task takes about 600 bytes.
+    bytes_max: int = 512 << 20
+
+    def __post_init__(self) -> None:
+        if not self.keep_s > 0 or self.bytes_max < 1 << 20:
+            raise ValueError(f"need keep_s > 0 and bytes_max of at least 1 MiB, got {self}")
