@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from ssl import SSLContext
 
     from mesh.adapters.archive.history import ArchiveList
+    from mesh.adapters.archive.interface import Archive
     from mesh.adapters.registries.registry import Registry
     from mesh.agent_types import Agent
     from mesh.agents.agent import Agent as AnyAgent
@@ -81,9 +82,9 @@ class Node(CoreNode, Work):
     - ``env``: the clock, network and disk to use. The simulator passes its own.
     - ``consensus``: "etcd://HOST:PORT" keeps locks, leaders and ``kv`` in that cluster. The default is the mesh's own
       voters. Give all nodes the same.
-    - ``archive``: the URL of a database that also gets the finished tasks: ``postgresql://``, ``mongodb://``,
-      ``redis://`` or ``sqlite://``. By default a node with ``data`` archives them there, except in a simulated world.
-      False turns that off, and True turns it on for any node.
+    - ``archive``: a database for finished tasks: an ``Archive``, or a URL with ``postgresql://``, ``mongodb://``,
+      ``redis://`` or ``sqlite://``. A node with ``data`` also archives them in that directory, except in a simulated
+      world. False turns that off, and True turns it on for any node.
     - ``archive_calls``: also archive the calls that this node's agents answer; "bodies" with arguments and results.
     - ``mirror``: the names of spaces whose keys are copied to the archive, one row for each.
 
@@ -123,7 +124,7 @@ class Node(CoreNode, Work):
         secret_file: str | PathLike[str] | None = None,
         advertise: str | Iterable[str] | None = None,
         consensus: str | None = None,
-        archive: str | bool | None = None,
+        archive: str | bool | Archive | None = None,
         archive_calls: bool | Literal["bodies"] = False,
         mirror: str | Iterable[str] = (),
     ) -> None:

@@ -20,9 +20,9 @@ from mesh.core.extension import Context
 
 if TYPE_CHECKING:
     from mesh.adapters.archive.database import Database
+    from mesh.adapters.archive.drivers import Target
     from mesh.adapters.archive.forwarder import Forwarder
     from mesh.adapters.archive.mirror import Mirror
-    from mesh.adapters.base.url import Url
 
 SWEEP_S = 1.0  # a query waits this long for the sweep after a start, which does the newest tasks first
 DATABASE_S = 6.0  # and this long for the database, which is less than other members wait
@@ -32,35 +32,36 @@ log = logging.getLogger("gossamer.archive")
 
 
 class Archiver:
-    """``folder``: for the node's own archive; None keeps that in memory. ``url``: of its database, if it has one."""
+    """``folder``: for the node's own archive; None keeps that in memory. ``target``: its database, if it has one."""
 
-    def __init__(self, context: Context, folder: Path | None, url: Url | None, mirrors: tuple[str, ...]) -> None:
+    def __init__(self, context: Context, folder: Path | None, target: Target | None, mirrors: tuple[str, ...]) -> None:
         self._context, self.losses = context, Losses(context)
         path = None if folder is None else folder / FILE
-        self.local = LocalArchive(path, target=str(url or ""), is_simulated=context.is_simulated)
+        self.local = LocalArchive(path, target=str(target.url) if target else "", is_simulated=context.is_simulated)
         context.on_exit(self.local.close)
         self.collector = Collector(context, self.local, self.losses)
         self.transfer = HandOver(context, self.local, self.collector)
         self.database: Database | None = None
         self.forwarder: Forwarder | None = None
         self._mirrors: list[Mirror] = []
-        if url is not None or (mirrors and path is not None):
-            self._connect(url, path, mirrors)
+        if target is not None or (mirrors and path is not None):
+            self._connect(target, path, mirrors)
         jobs = [self.collector.run, self.collector.keep_sweeping, self.collector.keep_pruning]
         jobs += [each.run for each in self._mirrors]
         jobs += [] if self.forwarder is None else [self.forwarder.run, self.forwarder.keep_pruning]
         self._tasks = [context.spawn(each(), "archive") for each in jobs]
 
-    def _connect(self, url: Url | None, path: Path | None, mirrors: tuple[str, ...]) -> None:
-        """Without a URL, mirrors are tables in the node's own file."""
+    def _connect(self, target: Target | None, path: Path | None, mirrors: tuple[str, ...]) -> None:
+        """Without a target, mirrors are tables in the node's own file."""
         from mesh.adapters.archive.database import Database
+        from mesh.adapters.archive.drivers import Target
         from mesh.adapters.archive.forwarder import Forwarder
         from mesh.adapters.archive.mirror import Mirror
         from mesh.adapters.base.url import Url
 
-        self.database = database = Database(self._context, url or Url("sqlite", path=str(path)), self.losses)
+        self.database = database = Database(self._context, target or Target(Url("sqlite", path=str(path))), self.losses)
         self._mirrors = [Mirror(self._context, database, each) for each in mirrors]
-        if url is not None:
+        if target is not None:
             self.forwarder = Forwarder(self._context, self.local, database, self.losses)
             self.collector.on_written = self.forwarder.wake
 
@@ -74,48 +75,60 @@ class Archiver:
         """The name of its database, unless that is a file, which is another one on each machine."""
         return "" if self.database is None or self.database.url.scheme == "sqlite" else str(self.database.url)
 
-    async def answer(self, question: Question) -> Reply:
-        """What this node and its database have. Raises ``StorageFault``."""
+    async def _flush(self) -> StorageFault | None:
+        """Write what has ended so far. After a fault, what was written earlier can often still be read."""
         with suppress(TimeoutError):
             async with asyncio.timeout(SWEEP_S):
                 await self.collector.swept()
-        await self.collector.flush()
+        try:
+            await self.collector.flush()
+        except StorageFault as fault:
+            return fault
+        return None
+
+    async def answer(self, question: Question) -> Reply:
+        """What this node and its database have. Raises ``StorageFault``."""
+        silent = () if await self._flush() is None else (self._context.node.name,)
         query, database = question.query, self.database
         rows = await self.local.find(query)
-        if database is None or (question.asked and question.asked == self.shared_database):
-            return Reply(True, rows)
-        try:
-            async with asyncio.timeout(DATABASE_S):
-                return Reply(True, query.select(newest(rows + await database.find(query))))
-        except (AdapterError, TimeoutError):
-            return Reply(True, rows, (str(database.url),))
+        if database is not None and not (question.asked and question.asked == self.shared_database):
+            try:
+                async with asyncio.timeout(DATABASE_S):
+                    rows = query.select(newest(rows + await database.find(query)))
+            except (AdapterError, TimeoutError):
+                return Reply(True, rows, (*silent, str(database.url)))
+        return Reply(True, rows, silent)
 
     async def hand_over(self, deadline: float) -> None:
         """Write all that waits. What the database does not get goes to members that stay."""
         try:
             async with asyncio.timeout(deadline - self._context.clock()):
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(SWEEP_S):
-                        await self.collector.swept()
-                await self.collector.flush()
-                await self._last_writes()
-                await self.collector.flush()
+                await self._flush()
+                if self.database is not None:
+                    await self._last_writes(self.database)
                 await self.transfer.give()
                 await self.collector.flush()
         except (StorageFault, TimeoutError) as failed:
             reason = str(failed) or "the time for it was over"
             log.warning("the archive was not handed over in full, and stays on this node's disk: %s", reason)
 
-    async def _last_writes(self) -> None:
-        if (database := self.database) is None:
-            return
-        parts = [*self._mirrors, *filter(None, [self.forwarder])]
-        writing = asyncio.gather(*(each.flush() for each in parts), return_exceptions=True)
-        try:
-            sent = -1
-            while not writing.done() and sent < (sent := database.sent):
-                await asyncio.wait([writing], timeout=LAST_WRITE_S)
-            if not writing.done():
-                log.warning("%s lacks this node's last rows; they are sent by other members, or later", database.url)
-        finally:
-            writing.cancel()
+    async def _last_writes(self, database: Database) -> None:
+        is_done = asyncio.Event()
+
+        async def write() -> None:
+            for each in (*filter(None, [self.forwarder]), *self._mirrors):
+                with suppress(StorageFault):
+                    await each.flush()
+            is_done.set()
+
+        self._tasks.append(self._context.spawn(write(), "archive"))
+        while not is_done.is_set():
+            sent = database.sent
+            try:
+                await asyncio.wait_for(is_done.wait(), LAST_WRITE_S)
+            except TimeoutError:
+                if database.sent == sent:
+                    log.warning(
+                        "%s lacks this node's last rows. Other members send them, or its next run", database.url
+                    )
+                    return

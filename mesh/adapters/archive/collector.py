@@ -1,6 +1,6 @@
 """Copies the tasks that end on this keeper, and the calls that this node answers, into its own archive.
 
-A task's path only appends its record to a list, which is written once a second. That list is lost in a crash, but the
+A task's path only appends its record to a list, which is written in batches. That list is lost in a crash, but the
 records are still on the keeper's disk. So after each start they are compared with the archive (the *sweep*), and the
 keeper forgets no record before it is archived.
 """
@@ -27,7 +27,8 @@ from mesh.records.keeper import Keeper
 from mesh.records.wire import Kind, Row
 from mesh.tasks.entries import Ended, decode
 
-WRITE_AFTER_S = 1.0  # from the first item of a batch
+WRITE_AFTER_S = 0.5  # from the first item of a batch
+WRITE_EVERY_S = 5.0  # at most, unless a database waits for them: a commit costs as much as a hundred items
 PRUNE_EVERY_S = 600.0  # by age. The size is checked after each write
 SWEEP_PAUSE_S = 0.01  # after each page of the keeper's index, which takes about 2 ms
 RECORDS_MAX = 100_000  # that wait. Further ones are left to a sweep
@@ -37,6 +38,8 @@ JOURNAL_BYTES_MAX = 4 << 20  # of a longer journal, the beginning and the end ar
 TURN = 256  # records or lines that are read in one turn of the event loop
 DISKLESS_BYTES_MAX = 64 << 20  # of an archive in memory
 CACHED_MAX = 1024  # sets of keepers, and names of nodes
+
+ENTRY = Kind.ENTRY  # a member of an enum is slow to look up
 
 log = logging.getLogger("gossamer.archive")
 
@@ -59,7 +62,7 @@ class Collector:
 
     def __init__(self, context: Context, local: LocalArchive, losses: Losses) -> None:
         self._context, self._local, self._losses, self._config = context, local, losses, context.config.archive
-        self.on_written: Callable[[], object] = lambda: None
+        self.on_written: Callable[[], object] | None = None
         self._keeper: Keeper | None = None
         self._records = deque[Row]()
         self._items: list[Item] = []
@@ -119,6 +122,8 @@ class Collector:
             await asyncio.sleep(WRITE_AFTER_S)
             with suppress(StorageFault):
                 await self.flush()
+            if self.on_written is None:
+                await asyncio.sleep(WRITE_EVERY_S - WRITE_AFTER_S)
 
     async def flush(self) -> None:
         """Write all that has ended so far. Raises ``StorageFault``; it is then tried again."""
@@ -157,7 +162,8 @@ class Collector:
     async def put(self, items: Sequence[Item]) -> None:
         """Write these now. Raises ``StorageFault``."""
         await self._local.put(items)
-        self.on_written()
+        if self.on_written is not None:
+            self.on_written()
         if self._local.size > self._bytes_max:
             await self._prune()
 
@@ -181,7 +187,7 @@ class Collector:
         if (end := _end_of(row)) is None:
             return None
         if journal is None:
-            journal = Journal(header.head, [each.body for each in row.lines if each.kind is Kind.ENTRY])
+            journal = Journal([each.body for each in row.lines if each.kind is ENTRY])
         keepers = header.config.keepers
         holders = self._holders.get(keepers) or self._cache_holders(keepers)
         node = self._names.get(end.owner) or self._cache_name(end.owner)
@@ -216,16 +222,16 @@ class Collector:
         store, last = self._keeper.store, row.header.seq
         entries, size, seq = list[bytes](), 0, 0
         while seq < last and size < JOURNAL_BYTES_MAX:
-            if (line := await store.line(row, seq := seq + 1)).kind is Kind.ENTRY:
+            if (line := await store.line(row, seq := seq + 1)).kind is ENTRY:
                 entries.append(line.body)
                 size += len(line.body)
             if line.kind is Kind.PART or not seq % TURN:
                 await asyncio.sleep(0)
         for end in range(last, seq, -1):
             line = await store.line(row, end)
-            if line.kind is Kind.ENTRY and isinstance(decode(line.body), Ended):
-                return Journal(row.header.head, [*entries, line.body], end - seq - 1)
-        return Journal(row.header.head, entries)
+            if line.kind is ENTRY and isinstance(decode(line.body), Ended):
+                return Journal([*entries, line.body], row.header.head, end - seq - 1)
+        return Journal(entries, row.header.head)
 
     # -- the sweep ---------------------------------------------------------------------------------------------------
 

@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from mesh.adapters.archive.drivers import DRIVERS
+from mesh.adapters.archive.drivers import Target
 from mesh.adapters.archive.interface import KINDS, Archive, ArchiveQuery, ArchiveRow, RowRefused
 from mesh.adapters.archive.losses import Losses
 from mesh.adapters.base.extension import AdaptersExtension
-from mesh.adapters.base.url import Url
 from mesh.core.extension import Context
 
 PUT_ROWS = 500  # in one call of the driver
@@ -18,9 +17,9 @@ PUT_ROWS = 500  # in one call of the driver
 class Database:
     """``sent`` counts the rows that it has taken."""
 
-    def __init__(self, context: Context, url: Url, losses: Losses) -> None:
-        self.url, self._losses, self.sent = url, losses, 0
-        self.supervisor = AdaptersExtension.of(context.node).supervise("archive", url, DRIVERS.create)
+    def __init__(self, context: Context, target: Target, losses: Losses) -> None:
+        self.url, self._losses, self.sent = target.url, losses, 0
+        self.supervisor = AdaptersExtension.of(context.node).supervise("archive", *target)
 
     async def put(self, rows: Sequence[ArchiveRow]) -> None:
         """Return when each row is stored or refused, however long that takes. Events precede their task, so a reader

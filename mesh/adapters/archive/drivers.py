@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
+from typing import NamedTuple
 
 from mesh.adapters.archive.interface import Archive
 from mesh.adapters.base.drivers import Drivers
@@ -17,6 +18,23 @@ BUILT_IN = {
     "redis": "mesh.adapters.archive.redis:RedisArchive[redis]",
 }
 DRIVERS = Drivers[AbstractAsyncContextManager[Archive]]("archive", BUILT_IN)
+
+
+class Target(NamedTuple):
+    """The database of a node, and what creates a connection to it."""
+
+    url: Url
+    create: Callable[[Url], AbstractAsyncContextManager[Archive]] = DRIVERS.create
+
+    @classmethod
+    def of(cls, given: object) -> Target:
+        """For a URL or a driver. Raises ``InvalidUrl``, ``MissingExtra`` and ``TypeError``."""
+        if isinstance(given, str):
+            keep_ms_of(url := DRIVERS.parse(given))
+            return cls(url)
+        if not isinstance(given, AbstractAsyncContextManager) or not hasattr(given, "put"):
+            raise TypeError(f"archive must be a URL, an Archive, True or False, not {type(given).__name__}")
+        return cls(Url(type(given).__name__), lambda _: given)
 
 
 def register_archive(scheme: str, driver: Callable[[Url], AbstractAsyncContextManager[Archive]]) -> None:

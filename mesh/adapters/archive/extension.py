@@ -17,7 +17,7 @@ from mesh.records.extension import RecordsExtension
 if TYPE_CHECKING:
     from mesh.adapters.archive.archiver import Archiver
     from mesh.adapters.archive.history import ArchiveList, Question, Reply
-    from mesh.adapters.base.url import Url
+    from mesh.adapters.archive.drivers import Target
 
 OFF = "off"
 
@@ -29,7 +29,7 @@ class ArchiveExtension(Extension):
 
     def __init__(self) -> None:
         self._wanted: bool | None = None  # None: if the node has a real disk
-        self._url: Url | None = None
+        self._target: Target | None = None
         self._data: str | None = None
         self._mirrors: tuple[str, ...] = ()
         self._calls: bool | str = False
@@ -38,30 +38,28 @@ class ArchiveExtension(Extension):
 
     def configure(
         self,
-        archive: str | bool | None,
+        archive: object,
         *,
         data: str | None,
         mirror: str | Iterable[str] = (),
         calls: bool | str = False,
     ) -> None:
         """Raises ``ValueError``, ``TypeError`` and ``MissingExtra``."""
-        if not isinstance(archive, str | bool | None):
-            raise TypeError(f"archive must be a URL, True or False, not {type(archive).__name__}")
         if calls not in (False, True, "bodies"):
             raise ValueError(f'archive_calls is True, False or "bodies", not {calls!r:.80}')
         mirrors = (mirror,) if isinstance(mirror, str) else tuple(dict.fromkeys(mirror))
         for each in mirrors:
             if not isinstance(each, str) or not each or each.startswith(OWN_SPACES):
                 raise ValueError(f"{each!r:.80} cannot be mirrored: give the name of one of your spaces")
-        self._wanted = archive if not isinstance(archive, str) else archive != OFF
-        if self._wanted and isinstance(archive, str):
-            from mesh.adapters.archive.drivers import DRIVERS, keep_ms_of
+        if isinstance(archive, bool | None) or archive == OFF:
+            self._wanted = None if archive is None else archive is True
+        else:
+            from mesh.adapters.archive.drivers import Target
 
-            self._url = DRIVERS.parse(archive)
-            keep_ms_of(self._url)
+            self._wanted, self._target = True, Target.of(archive)
         if (mirrors or calls) and self._wanted is False:
             raise ValueError("the archive is off, so it cannot take mirrors or calls: turn it on, or leave those out")
-        if self._url is None and data is None and (mirrors or (calls and not self._wanted)):
+        if self._target is None and data is None and (mirrors or (calls and not self._wanted)):
             raise ValueError("mirrors and calls need an archive: give the node a data directory or an archive's URL")
         self._data, self._mirrors, self._calls = data, mirrors, calls
 
@@ -111,7 +109,7 @@ class ArchiveExtension(Extension):
         return EMPTY if self._archiver is None else self._archiver.collector.fill()
 
     def start(self) -> None:
-        if self._is_on and (self._url or self._mirrors or self._calls):
+        if self._is_on and (self._target or self._mirrors or self._calls):
             collector = self.archiver.collector
             if self._calls:
                 from mesh.adapters.archive.calls import Calls
@@ -125,13 +123,13 @@ class ArchiveExtension(Extension):
         if self._archiver is None:
             from mesh.adapters.archive.archiver import Archiver
 
-            context, url = self.context, self._url
+            context, target = self.context, self._target
             folder = None if self._data is None or context.is_simulated else Path(self._data).absolute()
-            if url is not None and context.is_simulated:
+            if target is not None and context.is_simulated:
                 from mesh.adapters.archive.drivers import BUILT_IN
 
-                url = None if url.scheme in BUILT_IN else url  # nothing may reach the real world
-            self._archiver = Archiver(context, folder, url, self._mirrors)
+                target = None if target.url.scheme in BUILT_IN else target  # nothing may reach the real world
+            self._archiver = Archiver(context, folder, target, self._mirrors)
         return self._archiver
 
     async def history(self, **fields: Any) -> ArchiveList:

@@ -13,6 +13,7 @@ from contextlib import aclosing, suppress
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from mesh.adapters.archive.collector import Collector
 from mesh.adapters.archive.items import HOLDER_BYTES, Item, encode, holders_of
@@ -104,7 +105,7 @@ class HandOver:
             async with aclosing(messages(self._context.node.stream(sender, FETCH, lacking))) as batches:
                 async for batch in batches:
                     items = msgspec.msgpack.decode(batch, type=list[Item])
-                    await self._collector.put([each._replace(holders=offer.holders) for each in items])
+                    await self._collector.put([replace(each, holders=offer.holders) for each in items])
 
     async def send(self, row_ids: list[str]) -> AsyncIterator[bytes]:
         """Answer a ``FETCH``."""

@@ -22,6 +22,7 @@ from mesh.records.extension import RecordsExtension
 from mesh.transport.identity import NodeId
 
 PAGE = 200  # rows that a member sends at once
+EVENTS_PAGE = 2000  # each page replays a journal, whose size is limited
 MEMBER_S = 10.0  # then a member counts as silent
 RELAYED_S = 3.0  # a relayed request is sent again then, since a loss on its way is not reported
 
@@ -90,9 +91,9 @@ async def read_pages(
     current: Callable[[list[ArchiveRow]], Awaitable[list[ArchiveRow]]] | None = None,
 ) -> ArchiveList:
     """The answer to a query with any limit. ``current`` removes outdated rows from a page."""
-    rows, before = list[ArchiveRow](), query.before
+    rows, before, size = list[ArchiveRow](), query.before, EVENTS_PAGE if query.kind == "event" else PAGE
     while len(rows) <= query.limit:
-        page = await find(asked := replace(query, before=before, limit=min(PAGE, query.limit + 1 - len(rows))))
+        page = await find(asked := replace(query, before=before, limit=min(size, query.limit + 1 - len(rows))))
         rows += page if current is None else await current(page)
         if len(page) < asked.limit:
             break

@@ -97,7 +97,8 @@ class ArchiveQuery(Struct, array_like=True, frozen=True):
 class Archive(Protocol):
     """A connection to a database. Several tasks, and several nodes, use the same database at once.
 
-    A method that raises may have had a part of its effect. The node then connects again, and repeats the call.
+    A driver is also an async context manager, which connects. A method that raises may have had a part of its effect.
+    The node then connects again, and repeats the call.
     """
 
     async def put(self, rows: Sequence[ArchiveRow]) -> None:
@@ -120,4 +121,4 @@ _decode = msgspec.msgpack.Decoder(ArchiveRow).decode
 
 def valid_time(ms: int) -> int:
     """The nearest time that a row may have. A clock may be wrong by any amount."""
-    return min(max(ms, 0), TIME_MS_MAX)
+    return 0 if ms < 0 else ms if ms < TIME_MS_MAX else TIME_MS_MAX  # noqa: FURB136 - three times as fast

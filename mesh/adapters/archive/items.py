@@ -6,14 +6,14 @@ A task is stored as the bytes of its journal, so archiving it decodes almost not
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal
 
 import msgspec
 from msgspec import Struct
 
 from mesh.adapters.archive.interface import ArchiveRow, Time, valid_time
 from mesh.tasks.entries import NOTHING, Ended, StepCompleted, StepFailed, Submitted, decode, shown, stored_of
-from mesh.tasks.status import Status, TaskEvent, decode_head
+from mesh.tasks.status import Head, Status, TaskEvent, decode_head
 
 HOLDER_BYTES = 8  # of the id of a node, in ``Item.holders``
 BIRTH_CHARS = 17  # at the beginning of a row id: 16 digits and a slash
@@ -21,7 +21,7 @@ BIRTH_CHARS = 17  # at the beginning of a row id: 16 digits and a slash
 encode = msgspec.msgpack.Encoder().encode
 
 
-class Item(NamedTuple):
+class Item(Struct, array_like=True, frozen=True, gc=False):
     """``holders``: the nodes that archive it too, this one included. ``node``: the name of the one that ran it.
     ``body``: a ``Journal``, or the details of a call."""
 
@@ -37,10 +37,11 @@ class Item(NamedTuple):
 
 
 class Journal(Struct, array_like=True, frozen=True, gc=False):
-    """The head and the entries of a task. ``omitted`` lines of a very long journal are missing before its end."""
+    """The entries of a task. A long journal has its ``head``, so that a list need not replay it. ``omitted`` lines of a
+    very long one are missing before its end."""
 
-    head: bytes
     entries: list[bytes]
+    head: bytes = b""
     omitted: int = 0
 
 
@@ -51,7 +52,7 @@ def row_id_of(key: str) -> str:
     """For the record ``ID/BIRTH``. A task that runs again under the same id has another birth. The birth comes first,
     so that new rows are appended to an index, which costs a fraction of inserting them at random."""
     id, _, birth = key.partition("/")
-    return f"{birth:0>16}/{id}"
+    return f"{birth.zfill(BIRTH_CHARS - 1)}/{id}"
 
 
 def holders_of(nodes: Iterable[bytes]) -> bytes:
@@ -68,7 +69,7 @@ def row_of(item: Item) -> ArchiveRow:
 
 def _task(item: Item) -> dict[str, Any]:
     journal = _decode_journal(item.body)
-    head = decode_head(journal.head)
+    head = _head(journal)
     first = next((each for each in map(decode, journal.entries) if isinstance(each, Submitted)), None)
     end = _end(journal)
     return {
@@ -91,6 +92,15 @@ def _task(item: Item) -> dict[str, Any]:
     }
 
 
+def _head(journal: Journal) -> Head:
+    if journal.head:
+        return decode_head(journal.head)
+    status = Status("")
+    for each in journal.entries:
+        status.apply(decode(each))
+    return status.head()
+
+
 def _end(journal: Journal) -> Ended | None:
     """The end that counts. Further ones that follow it only close the time for a retry."""
     found = None
@@ -108,7 +118,7 @@ def events_of(item: Item) -> list[ArchiveRow]:
     if item.kind != "task":
         return []
     journal, id, events = _decode_journal(item.body), item.row_id[BIRTH_CHARS:], list[TaskEvent]()
-    owner, status, rows, at_ms = decode_head(journal.head).owner, Status(id, events), list[ArchiveRow](), 0
+    owner, status, rows, at_ms = _head(journal).owner, Status(id, events), list[ArchiveRow](), 0
     for entry in map(decode, journal.entries):
         if journal.omitted and isinstance(entry, Ended):
             break  # its number is unknown

@@ -7,9 +7,11 @@ import logging
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
-from itertools import chain
+from itertools import starmap
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
+
+from msgspec.structs import astuple
 
 from mesh.adapters.archive.interface import ArchiveQuery, ArchiveRow
 from mesh.adapters.archive.items import BIRTH_CHARS, Item, events_of, row_of
@@ -24,12 +26,11 @@ T = TypeVar("T")
 TABLE = "node_items"
 CLOSE_S = 10.0  # then the thread is left to finish by itself
 BATCH_BYTES = 4 << 20  # of the items that are read or written at once; the last one may exceed it
-STATEMENT_ITEMS = 96  # after each statement the thread waits for the interpreter. Old versions allow 999 parameters
-STATEMENT_IDS = 960
+STATEMENT_IDS = 960  # old versions of SQLite allow 999 parameters
 PRUNE_ITEMS = 256  # that are removed before the size is measured again
 EVENT_TASKS_MAX = 100  # the newest tasks whose events one query reads
 
-COLUMNS = ", ".join(Item._fields)
+COLUMNS = ", ".join(Item.__struct_fields__)
 SCHEMA = (
     f"CREATE TABLE {TABLE} (seq INTEGER PRIMARY KEY, row_id TEXT NOT NULL, kind TEXT, version INTEGER, at_ms INTEGER, "
     "name TEXT, state TEXT, holders BLOB, node TEXT, body BLOB)",
@@ -40,9 +41,15 @@ SCHEMA = (
     "CREATE TABLE node_holders (holders BLOB PRIMARY KEY)",
     "CREATE TABLE node_marks (name TEXT PRIMARY KEY, value INTEGER)",
 )
-_MARKS = f"({', '.join('?' * (1 + len(Item._fields)))})"
-_CHANGES = ", ".join(f"{each} = excluded.{each}" for each in ("seq", *Item._fields[1:]))
-_REPLACE_OLDER = f"ON CONFLICT (row_id) DO UPDATE SET {_CHANGES} WHERE version < excluded.version"
+WIDTH = 1 + len(Item.__struct_fields__)
+_VALUES = f"({', '.join('?' * WIDTH)})"
+_CHANGES = ", ".join(f"{each} = excluded.{each}" for each in ("seq", *Item.__struct_fields__[1:]))
+# After each statement the thread waits for the interpreter, so one has many items. Each size is prepared only once.
+INSERTS = {
+    count: f"INSERT OR FAIL INTO {TABLE} (seq, {COLUMNS}) VALUES {', '.join([_VALUES] * count)} "
+    f"ON CONFLICT (row_id) DO UPDATE SET {_CHANGES} WHERE version < excluded.version"
+    for count in (96, 8, 1)
+}
 
 log = logging.getLogger("gossamer.archive")
 
@@ -136,12 +143,15 @@ class LocalArchive:
             with transaction(db):
                 for each in holders:
                     db.execute("INSERT OR IGNORE INTO node_holders VALUES (?)", (each,))
-                numbered = [(seq, *each) for seq, each in enumerate(items, self.last_seq + 1)]
-                for some in _pages(numbered, STATEMENT_ITEMS):
-                    values = ", ".join([_MARKS] * len(some))
-                    db.execute(
-                        f"INSERT INTO {TABLE} (seq, {COLUMNS}) VALUES {values} {_REPLACE_OLDER}", [*chain(*some)]
-                    )
+                values: list[Any] = []
+                for seq, item in enumerate(items, self.last_seq + 1):
+                    values.append(seq)
+                    values += astuple(item)
+                first = 0
+                for count, insert in INSERTS.items():
+                    while (last := first + count * WIDTH) <= len(values):
+                        db.execute(insert, values[first:last])
+                        first = last
             self._holders |= holders
             self.last_seq, self.size = self.last_seq + len(items), _size(db)
 
@@ -273,7 +283,7 @@ def _decoded(found: sqlite3.Cursor, rows_of: Callable[[Item], list[ArchiveRow]],
     rows: list[ArchiveRow] = []
     with closing(found):
         while count and (some := found.fetchmany(min(count, 16))):
-            for item in map(Item._make, some):
+            for item in starmap(Item, some):
                 try:
                     rows += rows_of(item)
                     count -= 1

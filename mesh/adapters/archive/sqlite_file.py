@@ -8,6 +8,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 BUSY_S = 10.0  # the longest wait for another writer
+PAGE_BYTES = 16 << 10  # each page of a commit costs two system calls
 WAL_BYTES_MAX = 8 << 20  # that stay allocated after a checkpoint
 
 
@@ -19,8 +20,10 @@ def connect(path: Path | None) -> sqlite3.Connection:
     db = sqlite3.connect(path or ":memory:", isolation_level=None, timeout=BUSY_S, check_same_thread=False)
     try:
         if is_new:  # an existing file keeps the mode that its owner chose, and may be read-only
+            db.execute(f"PRAGMA page_size = {PAGE_BYTES}")
             db.execute("PRAGMA journal_mode = WAL")
         db.execute("PRAGMA synchronous = FULL")
+        db.execute(f"PRAGMA wal_autocheckpoint = {WAL_BYTES_MAX // PAGE_BYTES // 2}")
         db.execute(f"PRAGMA journal_size_limit = {WAL_BYTES_MAX}")
     except BaseException:
         db.close()

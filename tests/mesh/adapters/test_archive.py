@@ -25,6 +25,7 @@ from gossamer import (
     Node,
     NodeConfig,
     RowRefused,
+    TaskContext,
     register_archive,
 )
 from mesh.cli.history_command import history as history_command
@@ -136,12 +137,12 @@ def test_a_retry_replaces_the_failure_also_if_a_keeper_has_missed_it(world: Worl
     runs: list[int] = []
     nodes = start(world, 3)
 
-    async def flaky(ctx: Any) -> None:
+    async def flaky(ctx: TaskContext) -> None:
         runs.append(1)
         assert len(runs) > 1
 
     agent = Agent("flaky")
-    agent.task("flaky", retries=0, keep=0.01 + 5)(flaky)
+    agent.task("flaky", retries=0, keep=5)(flaky)
     world.run_in(nodes[0], _call(nodes[0].node.add, agent))
     task = world.run_in(nodes[0], nodes[0].node.submit("flaky"))
     world.run_until(lambda: task.state == "failed")
@@ -190,7 +191,7 @@ def test_a_scale_down_to_one_node_keeps_the_history(world: World, pause_s: float
 
 
 def test_a_crash_before_the_batch_is_written_loses_nothing(world: World, server: MemoryArchive) -> None:
-    [node] = start(world, 1, archive="test://")
+    [node] = start(world, 1, archive=server)
     all = finish(world, node, range(5))
     world.run_for(0.1)
     node.kill()
@@ -259,7 +260,7 @@ def test_a_mirror_follows_its_space_through_faults(world: World, server: MemoryA
         one.node.counter("n").increment()
         world.run_for(1)
         three.kill()  # its row has the higher version
-    assert mirrored()["n"] == 1
+        assert mirrored()["n"] == 1
     server.is_down = True
     one.node.space().delete(TEXTS[0])
     world.run_for(1)
