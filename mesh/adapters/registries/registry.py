@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Self
 
 import msgspec
@@ -86,7 +87,7 @@ def ttl_of(url: Url) -> float:
 
 
 def to_json(entry: RegistryEntry) -> bytes:
-    return msgspec.json.encode(entry)
+    return json.dumps(asdict(entry), separators=(",", ":")).encode()  # msgspec refuses subclasses of str
 
 
 def from_json(raw: bytes) -> RegistryEntry:

@@ -49,7 +49,7 @@ class ZooKeeperRegistry(Registry):
     async def __aenter__(self) -> Self:
         url, settings = self._url, dict[str, Any]()
         if url.tls():  # this checks the files, which kazoo takes by name
-            files = {"ca": url.cacert, "certfile": url.cert, "keyfile": url.key}
+            files = {"ca": url.cacert, "certfile": url.cert, "keyfile": url.key or url.cert}
             settings |= {"use_ssl": True, "check_hostname": True, **{k: str(v) for k, v in files.items() if v}}
         if url.user:
             password = url.required_password()

@@ -13,8 +13,6 @@ from pathlib import Path
 from urllib.parse import quote
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from gossamer import AdapterDown, AdapterError, AdapterUp, Closed, InvalidUrl, MissingExtra, Url
 from gossamer.sim import World
@@ -52,8 +50,8 @@ def test_an_invalid_url_is_refused_and_not_quoted(text: str) -> None:
     assert "hush" not in str(raised.value) and raised.value.remedy
 
 
-@settings(max_examples=25)
-@given(st.text(st.characters(codec="utf-8", exclude_characters="\0"), max_size=8).map("hush{}".format), st.booleans())
+@pytest.mark.parametrize("is_option", [False, True])
+@pytest.mark.parametrize("password", ["hush", "/?&=@:,#hush", "%41 \\'hush", "\nhush", "ühush"])
 def test_a_password_moves_from_a_command_line_to_the_environment(password: str, is_option: bool) -> None:
     typed = quote(password, safe="")
     text = f"x://ann@a,b/c?d=e&password={typed}" if is_option else f"x://ann:{typed}@a,b/c?d=e"

@@ -18,7 +18,7 @@ from gossamer import (
 )
 from gossamer.sim import World
 from mesh.adapters.registries.extension import WITHDRAW_S
-from mesh.adapters.registries.registry import TTL_S, from_json
+from mesh.adapters.registries.registry import TTL_S, from_json, to_json
 from mesh.cli.crew import listen_options
 from mesh.cli.crew_settings import NodeSettings
 from mesh.control.node_requests import diagnosis
@@ -52,7 +52,8 @@ def test_entries_follow_the_nodes() -> None:
         world.run_in(one, add())
         world.run_for(TTL_S / 3)
         agents = "greeter", "shop/cook"
-        assert listed(world, registry)["n1"] == RegistryEntry(one.node.addresses, str(one.id), "default", "n1", agents)
+        wanted = RegistryEntry(one.node.addresses, str(one.node.id), "default", "n1", agents)
+        assert from_json(to_json(listed(world, registry)["n1"])) == wanted
         other.stop()
         third.crash()
         assert listed(world, registry).keys() == {"n1", "n3"}
@@ -104,7 +105,7 @@ def test_other_meshes_and_junk_are_counted_and_not_dialled() -> None:
         world.run_for(2.0)
         assert (alive(red[0]), alive(blue[0])) == ({"n1", "n2"}, {"n3", "n4"})
         rows = red[0].node.explain()
-        assert {each["node"] for each in rows if each["kind"] == "candidate"} <= {str(red[1].id)}
+        assert {each["node"] for each in rows if each["kind"] == "candidate"} <= {str(red[1].node.id)}
         assert rows[-1]["detail"] == "2 entries, 2 of other meshes, 6 unusable"
 
 

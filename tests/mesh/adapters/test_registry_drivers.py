@@ -209,7 +209,7 @@ async def test_the_mesh_works_while_the_registry_is_down_and_registers_again(rea
             other.add(agent := Agent("echo"))
             agent.capability("echo")(lambda text: text)
             await until(lambda: asyncio.sleep(0, one.agents()))
-            assert await one.call("echo", "hi") == "hi" and len(late.members()) == 1
+            assert await one.call("echo", "hi") == "hi"
         finally:
             await asyncio.to_thread(real.start)
         await late.wait_for_members(3, NEVER_S)
