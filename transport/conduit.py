@@ -12,6 +12,7 @@ from aiohttp import web
 
 from .address import is_public
 from .base import MESSAGE_BYTES_MAX
+from .sockets import abort
 from .tasks import start_later
 
 CLOSE_S = 1.0  # guess: how long an orderly end may take before the socket is cut
@@ -98,7 +99,7 @@ class WebSocketConduit:
         except StopIteration:
             pass
         except (OSError, aiohttp.ClientError):
-            self._transport.abort()  # the connection is gone: the reader knows why
+            abort(self._transport)  # the connection is gone: the reader knows why
             return
         else:  # the writer waits instead, for the same future: it must not look as if somebody did already
             wait._asyncio_future_blocking = False
@@ -122,7 +123,7 @@ class WebSocketConduit:
         """End it now; what is queued is lost. ``on_close`` follows all the same."""
         if not self._ended:
             self._reason = reason
-            self._transport.abort()
+            abort(self._transport)
             if self._writer is not None:
                 self._writer.cancel()
 
@@ -149,7 +150,7 @@ class WebSocketConduit:
         for task in (reader, writer):
             task.add_done_callback(report_bug)
             task.cancel()
-        self._transport.abort()  # after an orderly end nothing is left to lose
+        abort(self._transport)  # after an orderly end nothing is left to lose
         if (response := getattr(self._socket, "_response", None)) is not None:  # else aiohttp warns of a leak
             response.close()
         self.on_close(self._reason or _words_of(reader))
@@ -210,7 +211,7 @@ class WebSocketConduit:
         except (OSError, aiohttp.ClientError):
             pass  # the connection is gone: the reader knows why
         finally:
-            self._transport.abort()
+            abort(self._transport)
 
 
 def _words_of(reader: asyncio.Task[str]) -> str:

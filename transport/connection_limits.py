@@ -18,7 +18,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 
 from .process_forks import hold
-from .sockets import tune_socket
+from .sockets import abort, tune_socket
 from .tasks import start_later
 
 UPGRADE_S = 5.0  # guess: TLS and HTTP upgrade take 2 round trips; 5 s is the slowest usable link
@@ -151,7 +151,7 @@ class Door:
         self.counts[why] += 1
         self._forget(entry)
         if entry.transport is not None:
-            entry.transport.abort()
+            abort(entry.transport)
         entry.task.cancel()
         entry.task.add_done_callback(lambda _: entry.hang_up())  # here, since a busy loop may not have begun it yet
 

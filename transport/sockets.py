@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import errno
 import os
@@ -96,3 +97,11 @@ def clamp_window(sock: socket.socket, size: int) -> None:
     if (option := getattr(socket, "TCP_WINDOW_CLAMP", None)) is not None:
         with contextlib.suppress(OSError):
             sock.setsockopt(socket.IPPROTO_TCP, option, size)
+
+
+def abort(transport: asyncio.Transport) -> None:
+    """Cut a connection, which may be closed already."""
+    with contextlib.suppress(
+        AttributeError
+    ):  # on Python 3.11.2, as in Debian 12, from a TLS transport that was closed twice
+        transport.abort()

@@ -60,6 +60,19 @@ async def test_close_flushes_and_tells_each_end_once(net: Net) -> None:
     assert one.conduit.backlog == other.conduit.backlog == 0
 
 
+async def test_each_end_is_told_where_abort_fails_on_a_closed_transport(net: Net, monkeypatch) -> None:
+    """On Python 3.11.2 it raises, as other methods of a TLS transport that was closed twice still do."""
+    one, other = await net.open(await net.listen())
+    transport = type(inside.transport(one.conduit))
+    abort = transport.abort
+    monkeypatch.setattr(transport, "abort", lambda self: (self.get_write_buffer_size(), abort(self)))
+    for each in one, other:
+        inside.transport(each.conduit).close()
+        inside.transport(each.conduit).close()
+    await one.until(lambda: one.closed)
+    await other.until(lambda: other.closed)
+
+
 async def test_the_accepting_end_may_close_too(net: Net) -> None:
     one, other = await net.open(await net.listen())
     other.conduit.send(b"last words")
