@@ -201,6 +201,8 @@ class Caller:
     def _next(self, selector: Selector, tries: _Attempts) -> Offer:
         """Choose the next provider. Raises an error if none is left."""
         left = {key: each for each in self._usable(selector) if (key := _key(each)) not in tries.asked}
+        if len(left) > 1:
+            left = {key: each for key, each in left.items() if not self._is_stopping(key[0])} or left
         if not left or len(tries.asked) >= ASKED_MAX:
             if tries.failed is not None:
                 raise tries.failed
@@ -222,6 +224,9 @@ class Caller:
             key = self.scheduler.order(providers, self._now(), self._rng)[0].provider.key
         tries.asked.add(key)
         return left[key]
+
+    def _is_stopping(self, node: NodeId) -> bool:
+        return (peer := self._context.peers.get(node)) is not None and peer.status == "stopping"
 
     def _usable(self, selector: Selector) -> list[Offer]:
         """Return the matching offers of agents that accept calls: on live nodes, or else on suspected ones."""

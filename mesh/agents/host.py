@@ -16,6 +16,7 @@ from mesh.agents.agent import Agent, Function
 from mesh.agents.caller import Caller
 from mesh.agents.directory import SPACE, Directory
 from mesh.agents.metrics import AgentMetrics
+from mesh.agents.open_calls import OpenCalls
 from mesh.agents.records import check_listable
 from mesh.agents.runner import Runner
 from mesh.agents.wire import DRAIN, LOAD, handler_name
@@ -47,6 +48,7 @@ class Host:
         self._task_runner, self._metrics = tasks, metrics
         self.directory = Directory(node.id, context.space(SPACE), node.members, context.clock)
         self.caller = Caller(context, self.directory, metrics)
+        self.calls = OpenCalls(context)
         self.runners: dict[Agent, Runner] = {}
         self._handlers: dict[Agent, list[Callable[..., Any]]] = {}
         node.observe(self.directory.on_fact)
@@ -62,7 +64,7 @@ class Host:
         if any((each.namespace, each.name) == (agent.namespace, agent.name) for each in self.runners):
             raise ValueError(f"this node has an agent {agent.name!r} in the namespace {agent.namespace!r} already")
         check_listable(agent.entry(), [each.entry() for each in self.runners])
-        runner = self.runners[agent] = Runner(self._context, agent, self.publish, self.directory.on_node)
+        runner = self.runners[agent] = Runner(self._context, agent, self.publish, self.directory.on_node, self.calls)
         self._serve(agent)
         self._task_runner().add(runner)
         self._tasks.append(self._spawn(runner.run(), f"agent {agent.name}"))

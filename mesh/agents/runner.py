@@ -16,6 +16,7 @@ from mesh.agents.agent import HERE, Agent, Function, Loop, Work
 from mesh.agents.call import Call, NotRun
 from mesh.agents.large_values import as_message, fetch_arguments, send_result
 from mesh.agents.metrics import CallMetrics
+from mesh.agents.open_calls import OpenCalls
 from mesh.agents.parameters import ArgumentsRefused
 from mesh.agents.provider_choice import LIMIT_USUAL
 from mesh.agents.records import Entry, may_call
@@ -48,9 +49,14 @@ class Runner:
     """
 
     def __init__(
-        self, context: Context, agent: Agent, changed: Callable[[], None], agents_of: Callable[[NodeId], list[Entry]]
+        self,
+        context: Context,
+        agent: Agent,
+        changed: Callable[[], None],
+        agents_of: Callable[[NodeId], list[Entry]],
+        calls: OpenCalls,
     ) -> None:
-        self._node, self._clock = context.node, context.clock
+        self._node, self._clock, self._calls = context.node, context.clock, calls
         self.agent, self._changed, self._agents_of = agent, changed, agents_of
         self.state: Literal["active", "draining", "maintenance"] = "active"
         self._is_warm, self._is_healthy = not agent.warmups, True
@@ -120,6 +126,8 @@ class Runner:
             return f"the agent {self.agent.name!r} may be called by {', '.join(self.agent.callers or ())} only"
         if self.state != "active":
             return f"the agent {self.agent.name!r} is in {self.state}"
+        if self._calls.refuses(request.sender):
+            return f"the node of the agent {self.agent.name!r} is stopping"
         if self.agent.problem:
             return f"the agent {self.agent.name!r} is disconnected: {self.agent.problem}"
         if not (self._is_warm and self._is_healthy):
@@ -142,7 +150,7 @@ class Runner:
         if (refusal := await self._refusal(function, request)) is not None:
             metrics.refusals += 1
             return Declined(as_body(Answer(FULL, refusal, self.running)))
-        self._begin(function)
+        self._begin(function, request.sender)
         began, has_failed = self._clock(), True
         thread_ends: list[asyncio.Future[None]] = []
         try:
@@ -175,7 +183,7 @@ class Runner:
             metrics.refusals += 1
             yield as_body(Answer(FULL, refusal, self.running))
             return
-        self._begin(function)
+        self._begin(function, request.sender)
         began, has_failed = self._clock(), True
         try:
             try:
@@ -226,7 +234,8 @@ class Runner:
         call.is_parts = ask.is_parts
         return ask, call, function.parameters.read(arguments, call)
 
-    def _begin(self, function: Function) -> None:
+    def _begin(self, function: Function, sender: NodeId) -> None:
+        self._calls.add(sender)
         HERE.set(self._node)
         HOLDER.set(None)  # a task on this node may be the caller
         self.occupy(function.name)

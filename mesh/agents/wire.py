@@ -11,6 +11,7 @@ SAVED_BYTES_MAX = 64 << 10  # of a conversation's value, which its caller keeps 
 
 DRAIN = "mesh/drain"  # a request to a node: True lets its agents finish their calls, False lets them take calls again
 LOAD = "mesh/load"  # a request to a node: the running calls and free slots of each function of its agents
+STOPPING = "mesh/stopping"  # a request to a caller, which answers once it knows that the sender is stopping
 
 OK, FULL, INVALID = 0, 1, 2  # FULL: nothing ran, ask another provider; INVALID: the arguments are wrong everywhere
 SENT = 3  # like OK, but the result was too large for the answer, and the caller has received it already

@@ -58,7 +58,9 @@ class TasksExtension(Extension):
     async def drain(self, grace_s: float) -> None:
         if self._engine is not None:
             self.context.announce("stopping")
+            until = self.context.clock() + grace_s
             await self._engine.stop(grace_s)
+            await AgentsExtension.of(self.context.node).host.calls.finish(until - self.context.clock())
 
     def close(self) -> None:
         engine, self._engine = self._engine, None
