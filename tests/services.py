@@ -33,7 +33,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Self
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import rsa
 
 from gossamer.bench.etcd_cluster import ENVIRONMENT as ETCD_ENVIRONMENT
 from gossamer.bench.etcd_cluster import member_command
@@ -522,7 +522,7 @@ class Kubernetes(Server):
             "current-context": "test",
         }
         self.kubeconfig = self._write("kubeconfig", json.dumps({"apiVersion": "v1", "kind": "Config", **config}))
-        key = self._write("accounts.key", key_in_pem(ec.generate_private_key(ec.SECP256R1())).decode())
+        key = self._write("accounts.key", key_in_pem(rsa.generate_private_key(65537, 2048)).decode())
         return [
             server,
             f"--etcd-servers=http://{etcd.address}",

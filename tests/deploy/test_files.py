@@ -1,0 +1,82 @@
+"""The chart on a real API server, and the Compose file as Compose reads it."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from mesh.cli.options import GRACE_S
+from mesh.cli.stopping import stop_timeout_s
+from tests.deploy.chart import ROOT, HelmFailed, helm, render
+from tests.services import Kubernetes, program
+
+pytestmark = pytest.mark.services
+
+ALL_VALUES = {
+    "image": {"repository": "registry.example/shop", "tag": "7", "pullSecrets": [{"name": "registry"}]},
+    "program": "worker.py",
+    "args": ["--log-level", "info"],
+    "env": [{"name": "REGION", "value": "eu"}],
+    "mesh": "yes: no",
+    "existingSecret": "ours",
+    "ipv6": True,
+    "storage": {"size": "1Gi", "className": "fast"},
+    "autoscaling": {"enabled": True},
+    "podAnnotations": {"team": "shop"},
+    "nodeSelector": {"disk": "ssd"},
+    "tolerations": [{"key": "spot", "operator": "Exists"}],
+    "volumes": [{"name": "database", "secret": {"secretName": "database"}}],
+    "volumeMounts": [{"name": "database", "mountPath": "/run/secrets/database"}],
+}
+
+
+def test_the_api_server_takes_the_chart() -> None:
+    helm("lint", "--strict")
+    with Kubernetes() as cluster:
+        labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+        cluster.ask("POST", "/api/v1/namespaces", {"metadata": {"name": "strict", "labels": labels}})
+        there = f"--kubeconfig={cluster.kubeconfig}", "--namespace=strict"
+
+        def get(api: str, kind: str, name: str = "shop-gossamer") -> dict:
+            return cluster.ask("GET", f"/{api}/namespaces/strict/{kind}/{name}")
+
+        helm("install", *there, "shop")
+        secret = get("api/v1", "secrets")["data"]
+        helm("upgrade", *there, "shop", replicas=10)
+        assert get("api/v1", "secrets")["data"] == secret
+        assert get("apis/apps/v1", "statefulsets")["spec"]["replicas"] == 10
+
+        # Only a pod is checked in full, and against the policy of its namespace.
+        helm("install", *there, "gossamer-full", **ALL_VALUES)
+        for name in "shop-gossamer", "gossamer-full":
+            pod = get("apis/apps/v1", "statefulsets", name)["spec"]["template"]
+            pod["metadata"]["name"] = f"{name}-0"
+            pod["spec"]["volumes"].append({"name": "data", "persistentVolumeClaim": {"claimName": f"data-{name}-0"}})
+            cluster.ask("POST", "/api/v1/namespaces/strict/pods", pod)
+            budget = get("apis/policy/v1", "poddisruptionbudgets", name)["spec"]["selector"]["matchLabels"]
+            assert budget == get("api/v1", "services", name)["spec"]["selector"] == pod["metadata"]["labels"]
+        assert get("apis/autoscaling/v2", "horizontalpodautoscalers", name)["spec"]["scaleTargetRef"]["name"] == name
+
+
+@pytest.mark.parametrize("grace_s", [0, 600])
+def test_kubernetes_waits_for_the_hand_over(grace_s: int) -> None:
+    pod = render(graceSeconds=grace_s)["StatefulSet"]["spec"]["template"]["spec"]
+    assert f"--grace={grace_s}" in pod["containers"][0]["args"]
+    assert pod["terminationGracePeriodSeconds"] >= stop_timeout_s(grace_s)
+
+
+@pytest.mark.parametrize(("name", "value"), [("replicaCount", 5), ("graceSeconds", "10s")])
+def test_a_wrong_value_is_named(name: str, value: object) -> None:
+    with pytest.raises(HelmFailed, match=name):
+        render(**{name: value})
+
+
+def test_compose_reads_its_file(tmp_path: Path) -> None:
+    command = [program("docker-compose"), "--file", ROOT / "compose.yaml", "config", "--format=json"]
+    ((name, service),) = json.loads(subprocess.check_output(command, env={"HOME": str(tmp_path)}))["services"].items()
+    assert f"dns://{name}:17470" in service["command"]
+    assert not {"container_name", "ports"} & service.keys()  # either would prevent --scale
+    assert service["stop_grace_period"] == "{:.0f}m{:.0f}s".format(*divmod(stop_timeout_s(GRACE_S), 60))
