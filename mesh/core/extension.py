@@ -6,8 +6,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeAlias, TypeVar
@@ -29,7 +29,7 @@ from mesh.protocol.members import MemberState
 from mesh.protocol.record import PROTOCOL_VERSION, Status
 from mesh.state.space import Space
 from mesh.state.store import Store
-from mesh.transport.base import MILLISECOND, SECOND, Link, Timer
+from mesh.transport.base import MILLISECOND, SECOND, Hint, Link, Timer
 from mesh.transport.identity import Mesh, NodeId
 from mesh.transport.offload import offloaded
 
@@ -109,6 +109,11 @@ class Extension:
     def start(self) -> None:
         """All extensions are open, and the node is about to answer others: continue what an earlier run has stored."""
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether a stop can skip ``drain`` and ``hand_over``. It then changes nothing in a simulated run."""
+        return False
+
     async def drain(self, grace_s: float) -> None:
         """The node will stop: take no new work, and let running work finish within ``grace_s``."""
 
@@ -125,13 +130,15 @@ class Context:
     """Clocks, tasks, random numbers, storage, requests, events, metrics and members of one run of a node, real or
     simulated. ``node`` is for what an extension does in the program's name, such as the call of an agent.
 
-    ``discovers``: the node searches the LAN. ``joins``: it was given addresses of other nodes. ``remembers``: it has
-    such addresses on its disk.
+    ``discovers``: the node searches the LAN. ``joins``: it was given addresses of other nodes, or a way to find them.
+    ``remembers``: it has such addresses on its disk.
     """
 
     def __init__(
-        self, node: CoreNode, runtime: Runtime, config: NodeConfig, *, discovers: bool, joins: bool, remembers: bool
-    ) -> None:
+        self, node: CoreNode, runtime: Runtime, config: NodeConfig, exits: AsyncExitStack, *,
+        discovers: bool, joins: bool, remembers: bool,
+    ) -> None:  # fmt: skip
+        self._exits = exits
         self._runtime, self._env = runtime, runtime.env
         self.node, self.config, self.metrics = node, config, Metrics()
         declare_metrics(self.metrics, runtime)
@@ -158,6 +165,10 @@ class Context:
     def call_later(self, delay_s: float, callback: Callable[[], None]) -> Timer:
         """Call ``callback`` once, without a task. The extension cancels the timer when it closes."""
         return self._env.call_at(self._env.mono() + int(delay_s * SECOND), callback)
+
+    def on_exit(self, release: Callable[[], Awaitable[None]]) -> None:
+        """Await ``release`` after all extensions have closed, such as to end a connection. It must limit its time."""
+        self._exits.push_async_callback(release)
 
     def rng(self, stream: str) -> Random:
         """The random numbers of that name."""
@@ -300,6 +311,10 @@ class Context:
         """Call ``callback`` when ``peers`` or ``is_retired`` may have changed. It runs inside a step of the node, so it
         should only set a flag. Returns a function that ends this."""
         return self._runtime.on_members.add(callback)
+
+    def hint(self, hint: Hint) -> None:
+        """Dial addresses at which a node of this mesh may be. Those that never answer are given up."""
+        self._runtime.hint(hint)
 
     def announce(self, status: Status) -> None:
         """Show ``status`` to all members, in ``Peer.status``. A node that is stopping stays so."""
