@@ -17,6 +17,7 @@ from mesh.agents.call import Observers
 from mesh.agents.caller import Caller
 from mesh.agents.directory import SPACE, Directory
 from mesh.agents.metrics import AgentMetrics
+from mesh.agents.open_calls import OpenCalls
 from mesh.agents.records import check_listable
 from mesh.agents.runner import Runner
 from mesh.agents.wire import DRAIN, LOAD, handler_name
@@ -50,6 +51,7 @@ class Host:
         self._task_runner, self._metrics = tasks, metrics
         self.directory = Directory(node.id, context.space(SPACE), node.members, context.clock)
         self.caller = Caller(context, self.directory, metrics)
+        self.calls = OpenCalls(context)
         self.runners: dict[Agent, Runner] = {}
         self._handlers: dict[Agent, list[Callable[..., Any]]] = {}
         node.observe(self.directory.on_fact)
@@ -66,7 +68,7 @@ class Host:
             raise ValueError(f"this node has an agent {agent.name!r} in the namespace {agent.namespace!r} already")
         check_listable(agent.entry(), [each.entry() for each in self.runners])
         runner = self.runners[agent] = Runner(
-            self._context, agent, self.publish, self.directory.on_node, self._on_answered
+            self._context, agent, self.publish, self.directory.on_node, self.calls, self._on_answered
         )
         self._serve(agent)
         self._task_runner().add(runner)
