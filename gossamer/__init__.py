@@ -37,6 +37,7 @@ __all__ = [
     "BodyInvalid",
     "BoundExceeded",
     "Bounded",
+    "Broker",
     "Busy",
     "Call",
     "CallInfo",
@@ -107,6 +108,7 @@ __all__ = [
     "MemberSuspect",
     "MemberUp",
     "MembersMissing",
+    "MemoryBroker",
     "MemoryRegistry",
     "MeshBackend",
     "MeshError",
@@ -156,7 +158,9 @@ __all__ = [
     "QuotaOverdrawn",
     "QuotaReclaimed",
     "QuotaRevoked",
+    "Record",
     "RecordFenced",
+    "RecordsRefused",
     "Register",
     "Registry",
     "RegistryEntry",
@@ -164,6 +168,15 @@ __all__ = [
     "Reply",
     "Request",
     "RequestTimeout",
+    "Route",
+    "RouteCounts",
+    "RouteEnded",
+    "RouteLost",
+    "RouteNotDurable",
+    "RouteRejected",
+    "RouteResumed",
+    "RouteStopped",
+    "RouteWaiting",
     "Scan",
     "Set",
     "Space",
@@ -230,6 +243,7 @@ __all__ = [
     "Watch",
     "WritesLost",
     "WritesRefused",
+    "register_broker",
     "register_registry",
     "register_type",
 ]
@@ -248,6 +262,20 @@ if TYPE_CHECKING:
     from mesh.adapters.base.errors import AdapterError, InvalidUrl, MissingExtra
     from mesh.adapters.base.events import AdapterDown, AdapterUp
     from mesh.adapters.base.url import Url
+    from mesh.adapters.bridges.broker import Broker, Record, RecordsRefused
+    from mesh.adapters.bridges.ends import register_broker
+    from mesh.adapters.bridges.errors import RouteStopped
+    from mesh.adapters.bridges.events import (
+        RouteEnded,
+        RouteLost,
+        RouteNotDurable,
+        RouteRejected,
+        RouteResumed,
+        RouteWaiting,
+    )
+    from mesh.adapters.bridges.flow import RouteCounts
+    from mesh.adapters.bridges.memory import MemoryBroker
+    from mesh.adapters.bridges.route import Route
     from mesh.adapters.registries.memory import MemoryRegistry
     from mesh.adapters.registries.registry import Registry, RegistryEntry, register_registry
     from mesh.agent_types import Agent
@@ -505,6 +533,20 @@ else:
         "Transaction": "mesh.state.space.Transaction",
         "Turn": "mesh.gateway.backends.base.Turn",
         "Watch": "mesh.state.replica.watch.Watch",
+        "Broker": "mesh.adapters.bridges.broker.Broker",
+        "Record": "mesh.adapters.bridges.broker.Record",
+        "RecordsRefused": "mesh.adapters.bridges.broker.RecordsRefused",
+        "MemoryBroker": "mesh.adapters.bridges.memory.MemoryBroker",
+        "Route": "mesh.adapters.bridges.route.Route",
+        "RouteCounts": "mesh.adapters.bridges.flow.RouteCounts",
+        "RouteStopped": "mesh.adapters.bridges.errors.RouteStopped",
+        "register_broker": "mesh.adapters.bridges.ends.register_broker",
+        "RouteEnded": "mesh.adapters.bridges.events.RouteEnded",
+        "RouteLost": "mesh.adapters.bridges.events.RouteLost",
+        "RouteNotDurable": "mesh.adapters.bridges.events.RouteNotDurable",
+        "RouteRejected": "mesh.adapters.bridges.events.RouteRejected",
+        "RouteResumed": "mesh.adapters.bridges.events.RouteResumed",
+        "RouteWaiting": "mesh.adapters.bridges.events.RouteWaiting",
         "AdapterDown": "mesh.adapters.base.events.AdapterDown",
         "AdapterUp": "mesh.adapters.base.events.AdapterUp",
         "AdapterError": "mesh.adapters.base.errors.AdapterError",

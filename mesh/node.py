@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 from crdt import Map
 from gossamer.moved import warn_renamed
 from mesh.adapters.base.extension import AdaptersExtension
+from mesh.adapters.bridges.extension import BridgesExtension
 from mesh.agents.extension import CALL_S, AgentsExtension
 from mesh.agents.quota_service import QuotaExtension
 from mesh.base.durations import to_seconds
@@ -39,6 +40,8 @@ if TYPE_CHECKING:
     from pathlib import Path
     from ssl import SSLContext
 
+    from mesh.adapters.bridges.broker import Broker
+    from mesh.adapters.bridges.route import Route
     from mesh.adapters.registries.registry import Registry
     from mesh.agent_types import Agent
     from mesh.agents.agent import Agent as AnyAgent
@@ -96,6 +99,7 @@ class Node(CoreNode, Work):
         TasksExtension,
         ClientsExtension,
         MetricsExtension,
+        BridgesExtension,
     )
 
     def __init__(
@@ -270,6 +274,20 @@ class Node(CoreNode, Work):
 
         self._running(f"node.{method}()")
         return lambda: self._use(CoordinationExtension, f"a call of node.{method}()").service
+
+    # -- message brokers ----------------------------------------------------------------------------------------------
+
+    def bridge(self, source: str | Broker, target: str | Broker, *, rejected: str | Broker | None = None) -> Route:
+        """Forward messages between a broker and the mesh, until the route or the node is stopped. It returns at once,
+        and the route connects, also after each outage.
+
+        One end is a URL of RabbitMQ, Kafka or Redis, or a ``Broker``. The other is "task:NAME", "call:NAME" or
+        "topic:PATTERN". ``rejected`` gets the messages that cannot be used; without it, such a message stops a route
+        from a queue or stream.
+
+        Raises ``ValueError``, which may be ``InvalidUrl``, and ``MissingExtra``.
+        """
+        return self._use(BridgesExtension, "node.bridge()").add(source, target, rejected)
 
     # -- agents and tools outside of the mesh -------------------------------------------------------------------------
 

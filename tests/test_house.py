@@ -96,6 +96,7 @@ NODE_ITSELF = ("mesh/base", "mesh/core", "mesh/messaging", "mesh/protocol", "mes
 FACADE_ALSO = (
     "mesh.protocol.facts", "mesh.messaging.content.received", "mesh.messaging.topics.subscription", "mesh.state.space",
     "mesh.state.store", "mesh.messaging.content.part", "mesh.messaging.content.spans",
+    "mesh.messaging.topics.pattern",
 )  # fmt: skip
 
 

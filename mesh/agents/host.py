@@ -68,6 +68,14 @@ class Host:
         self._tasks.append(self._spawn(runner.run(), f"agent {agent.name}"))
         self.publish()
 
+    def remove(self, agent: Agent) -> None:
+        """Take an agent without tasks and loops out of the node and the directory. Calls that are running finish."""
+        for handler in self._handlers.pop(agent, ()):
+            self._node.off(handler)
+        del self.runners[agent]
+        with suppress(MeshError):  # writing to disk failed: its callers get `NoHandler`, and ask another provider
+            self.publish()
+
     def refresh(self, agent: Agent) -> None:
         """Serve and publish what was decorated after ``add``. Any thread may call this."""
 

@@ -27,6 +27,7 @@ gossamer = Group(
         "gateway": Lazy(
             "mesh.cli.gateway_commands", "gateway", "Offer all agents to A2A and MCP clients, beside a running node."
         ),
+        "bridge": Lazy("mesh.cli.bridge_command", "bridge", "Forward messages between a broker and the mesh."),
         "mcp": Lazy("mesh.cli.gateway_commands", "mcp", "Offer all agents as tools to an editor or assistant."),
         "sim": Lazy("sim.tools.cli", "group", "Run the same nodes in a simulated world that obeys a seed."),
     },
@@ -36,7 +37,7 @@ gossamer = Group(
         "Shared state": (
             "get", "put", "incr", "decr", "add", "remove", "edit", "delete", "dump", "digest", "watch", "drop-space"
         ),
-        "Messages": ("send", "request", "publish", "subscribe", "pending-letters", "dead-letters"),
+        "Messages": ("send", "request", "publish", "subscribe", "pending-letters", "dead-letters", "bridge"),
         "Consensus": ("voters", "lock", "leader", "kv"),
         "Files": ("blob",),
         "Agents": ("run", "agents", "pool", "call", "task", "trace", "top", "drain", "gateway", "mcp"),

@@ -8,6 +8,14 @@ from typing import Any
 
 from mesh import Node
 from mesh.adapters.base.events import AdapterDown, AdapterUp
+from mesh.adapters.bridges.events import (
+    RouteEnded,
+    RouteLost,
+    RouteNotDurable,
+    RouteRejected,
+    RouteResumed,
+    RouteWaiting,
+)
 from mesh.base.escaping import escape
 from mesh.cli.output import EventLines
 from mesh.control.node_requests import Process, diagnosis
@@ -124,6 +132,16 @@ class EventPrinter:
                 return escape(f"{fact.kind} {fact.url} is up")
             case AdapterDown():
                 return escape(f"{fact.kind} {fact.url} is down: {fact.reason}" + (fact.remedy and f" — {fact.remedy}"))
+            case RouteWaiting():
+                return escape(f"route {fact.route} waits: {fact.reason}")
+            case RouteResumed():
+                return escape(f"route {fact.route} delivers")
+            case RouteRejected():
+                return escape(f"route {fact.route} has rejected {fact.id} ({fact.total} so far): {fact.reason}")
+            case RouteLost():
+                return escape(f"route {fact.route} has lost messages ({fact.total} counted so far): {fact.reason}")
+            case RouteNotDurable() | RouteEnded():
+                return escape(f"route {fact.route}{' has stopped' * isinstance(fact, RouteEnded)}: {fact.reason}")
             case PartitionSuspected():
                 return f"possible network partition: lost {self._brief(fact.gone)}; reachable {self._brief(fact.here)}"
             case PartitionHealed():

@@ -35,7 +35,7 @@ def main(invitation: dict[str, Any], secret_file: Path | None, *, as_json: bool,
     known = invitation["secret_file"]
     options = UpOptions(
         name=None, beside=f"{invitation['name'].replace('.', '-')}-gateway", mesh=invitation["mesh"],
-        secret_file=secret_file or (known and Path(known)), open=invitation["open"], listen=_listen_address(invitation),
+        secret_file=secret_file or (known and Path(known)), open=invitation["open"], listen=listen_address(invitation),
         join=tuple(invitation["addresses"]), discovery=invitation["discovery"], data=None, json=as_json, chaos=False,
         gateways=wanted,
     )  # fmt: skip
@@ -59,7 +59,7 @@ def last_invitation(node: Path | None, mesh: str | None) -> dict[str, Any] | Non
     return found.popitem()[1] if len(found) == 1 else None
 
 
-def _listen_address(invitation: dict[str, Any]) -> str | None:
+def listen_address(invitation: dict[str, Any]) -> str | None:
     """Return the address to listen on: the other node's interface, if it has only one."""
     hosts = {host_of(each) for each in invitation["addresses"]}
     return f"{hosts.pop()}:0" if len(hosts) == 1 else None

@@ -24,6 +24,7 @@ class AdaptersExtension(Extension):
 
     def __init__(self) -> None:
         self._supervisors: list[Supervisor[Any]] = []
+        self.describe_routes: Callable[[], list[dict[str, Any]]] = list
 
     def open(self, context: Context) -> None:
         super().open(context)
@@ -57,8 +58,8 @@ class AdaptersExtension(Extension):
         return made
 
     def describe(self) -> list[dict[str, Any]]:
-        """The state of each connection."""
-        return [each.describe() for each in self._in_use()]
+        """The state of each connection, and of the routes of all members."""
+        return [*(each.describe() for each in self._in_use()), *self.describe_routes()]
 
     def _in_use(self) -> list[Supervisor[Any]]:
         return [each for each in self._supervisors if not each.is_closed]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from operator import attrgetter
 from typing import Any
 
 import msgspec
@@ -16,6 +17,7 @@ ANY_KIND = frozenset(("string", "object", "array", "integer", "number", "boolean
 SCHEMA_OPTIONS_MAX = 64  # a peer wrote the schema, and it may refer to itself
 
 _NOT_JSON = (ValueError, RecursionError)
+_headers = attrgetter("headers")
 _parse = msgspec.json.Decoder().decode
 
 
@@ -120,7 +122,7 @@ def decode(records: Sequence[Record], shape: Shape | None) -> list[Any]:
     or a number, which raises ``NotNow``.
     """
     whole = shape and (shape.only_parameter() or shape)
-    if (whole is None or _takes_json(whole)) and not any([each.headers for each in records]):
+    if (whole is None or _takes_json(whole)) and not any(map(_headers, records)):
         try:
             return [_parse(each.body) for each in records]  # type: ignore[arg-type]
         except (*_NOT_JSON, TypeError):

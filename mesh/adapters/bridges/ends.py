@@ -89,7 +89,9 @@ class Ends:
         """Raises ``ValueError``, which may be ``InvalidUrl``, and ``MissingExtra``."""
         is_inbound = _is_broker(source, "source")
         if is_inbound == _is_broker(target, "target"):
-            raise ValueError("a route has one end in a broker and one in the mesh: give a URL, and task:, call: or topic:")
+            raise ValueError(
+                "a route has one end in a broker and one in the mesh: give a URL, and task:, call: or topic:"
+            )
         outer, inner = (source, target) if is_inbound else (target, source)
         mesh = _mesh_end(str(inner), is_target=is_inbound)
         broker, rejected_in_url = _broker_end(outer)

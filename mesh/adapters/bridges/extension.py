@@ -6,6 +6,7 @@ import asyncio
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
+from mesh.adapters.base.extension import AdaptersExtension
 from mesh.core.extension import Context, Extension
 from mesh.core.metrics import Labels
 
@@ -28,6 +29,7 @@ class BridgesExtension(Extension):
     def open(self, context: Context) -> None:
         super().open(context)
         self._routes, self._table, self._repair = {}, None, None
+        AdaptersExtension.of(context.node).describe_routes = self._describe
         context.metrics.computed(
             "counter",
             "bridge_messages_total",
@@ -66,13 +68,24 @@ class BridgesExtension(Extension):
             self._table = RouteTable(self.context)
         return self._table
 
+    @property
+    def is_idle(self) -> bool:
+        return not any(each.is_running for each in self._routes.values())
+
+    def _describe(self) -> list[dict[str, Any]]:
+        """A bridge has no control socket, so each member shows the routes of all."""
+        return [
+            {"kind": "route", "url": route, "state": "down" if row.problem else "up", "detail": f"on {peer.name}",
+             "problem": row.problem, "remedy": row.remedy}
+            for peer, route, row in self.table.rows()
+        ]  # fmt: skip
+
     def _read_counts(self) -> dict[Labels, float]:
         counts = {name: asdict(each.counts) for name, each in self._routes.items()}
         return {(name, outcome): count for name, each in counts.items() for outcome, count in each.items()}
 
     async def drain(self, grace_s: float) -> None:
-        if self._routes:
-            await asyncio.gather(*(each.stop(grace_s) for each in self._routes.values()))
+        await asyncio.gather(*(each.stop(grace_s) for each in self._routes.values()))
 
     def close(self) -> None:
         for each in self._routes.values():

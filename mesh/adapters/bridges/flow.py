@@ -140,7 +140,9 @@ class Flow(ABC):
             trouble = f"the dead-letter target refuses it: {refused[0]}" if refused else ""
         if trouble and self.ends.is_inbound and self.ends.broker.is_durable:
             remedy = ADD_REJECTED if self._dead_letters is None else "Raise the limits of that target"
-            self.fail(f"the message {record.id or 'without an id'} cannot be used ({reason:.300}), and {trouble}", remedy)
+            self.fail(
+                f"the message {record.id or 'without an id'} cannot be used ({reason:.300}), and {trouble}", remedy
+            )
             return False
         self.counts.rejected += 1
         self._report(RouteRejected(self.name, record.id, reason, self.counts.rejected))
@@ -148,7 +150,7 @@ class Flow(ABC):
 
 
 async def send(supervisor: Supervisor[Broker], records: Sequence[Record]) -> Mapping[int, str] | None:
-    """One attempt. Returns why the broker has refused some records, by their index, or None if the connection failed."""
+    """One attempt. Returns why the broker has refused some records, by index, or None if the connection failed."""
     refused: Mapping[int, str] = {}
     with suppress(AdapterError):
         async with supervisor.use() as broker:

@@ -140,7 +140,7 @@ class FromTopics(_Outbound):
 
 
 class FromCalls(_Outbound):
-    """An agent whose one capability sends its arguments, and returns the id of the record after the broker's confirm."""
+    """An agent whose one capability sends its arguments, and returns the record's id when the broker has it."""
 
     def __init__(self, context: Context, ends: Ends, table: RouteTable) -> None:
         self._host = AgentsExtension.of(context.node).host

@@ -56,7 +56,7 @@ class Route:
         return not self._ended.is_set()
 
     async def ready(self, timeout: float | timedelta | None = None) -> None:
-        """Return when it has connected to the broker for the first time. Raises ``TimeoutError`` and ``RouteStopped``."""
+        """Return once it has connected to the broker. Raises ``TimeoutError`` and ``RouteStopped``."""
         try:
             async with asyncio.timeout(to_seconds(timeout)):
                 await self._flow.ready.wait()

@@ -4,6 +4,7 @@
     state   W3C tracestate, as it came
     by      keys of the nodes on whose behalf the sender acts, the first one first
     key     idempotency key
+    via     the brokers and meshes that a bridged message has passed; messages that it causes do not inherit it
 
 On the wire a MessagePack map of those; entries of a newer version are kept and handed on. Claims, not proofs: each node
 vouches for the one before it. Source: W3C Trace Context, level 1 (2021), sections 3.2 and 3.3.
@@ -92,6 +93,7 @@ class Context:
     key: str = ""
     more: tuple[tuple[str, bytes], ...] = ()  # entries this version does not know, encoded
     is_recorded: bool = field(default=False, compare=False)
+    via: str = ""
 
     @property
     def about(self) -> bytes:
@@ -106,6 +108,8 @@ class Context:
             fields["by"] = [bytes(each) for each in self.on_behalf_of]
         if self.key:
             fields["key"] = self.key
+        if self.via:
+            fields["via"] = self.via
         for name, raw in self.more:
             fields[name] = msgspec.Raw(raw)
         return msgspec.msgpack.encode(fields) if fields else b""
@@ -147,6 +151,7 @@ _map = msgspec.msgpack.Decoder(dict[Annotated[str, Meta(max_length=32)], msgspec
 _trace = msgspec.msgpack.Decoder(Annotated[bytes, Meta(min_length=TRACE_BYTES, max_length=TRACE_BYTES)])
 _state = msgspec.msgpack.Decoder(Annotated[str, Meta(max_length=STATE_CHARS_MAX)])
 _key = msgspec.msgpack.Decoder(Annotated[str, Meta(max_length=KEY_CHARS_MAX)])
+_via = msgspec.msgpack.Decoder(Annotated[str, Meta(max_length=MORE_BYTES_MAX)])
 _by = msgspec.msgpack.Decoder(_Chain)
 
 
@@ -169,12 +174,13 @@ def read_about(about: bytes) -> Context:
             )  # fmt: skip
         by = _by.decode(fields.pop("by")) if "by" in fields else []
         key = _key.decode(fields.pop("key")) if "key" in fields else ""
+        via = _via.decode(fields.pop("via")) if "via" in fields else ""
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, ValueError) as wrong:
         raise ValueRefused(f"the metadata of a message is malformed ({wrong})") from None
     more = tuple((name, bytes(raw)) for name, raw in sorted(fields.items())) if fields else ()
     if more and sum(len(raw) for _, raw in more) > MORE_BYTES_MAX:
         raise ValueRefused(f"unknown entries in metadata may have at most {MORE_BYTES_MAX} bytes")
-    return Context(trace, tuple(map(NodeId, by)), key, more, is_recorded)
+    return Context(trace, tuple(map(NodeId, by)), key, more, is_recorded, via)
 
 
 def _state_of(text: str) -> str:

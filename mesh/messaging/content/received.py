@@ -7,7 +7,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
-from mesh.messaging.content.metadata import NOTHING, Accompanied, Context
+from mesh.messaging.content.metadata import NOTHING, Accompanied, Context, Trace
 from mesh.transport.identity import NodeId
 
 T = TypeVar("T")
@@ -58,6 +58,19 @@ handling: ContextVar[Message[Any] | Request[Any] | None] = ContextVar("gossamer.
 
 at_work: ContextVar[asyncio.Task[Any] | None] = ContextVar("gossamer.at_work", default=None)
 """The task in which the running handler runs, also in the tasks that it makes."""
+
+
+@dataclass(frozen=True, slots=True)
+class Forwarded:
+    """The ``cause`` of a message that a bridge has received from a broker, with these headers."""
+
+    traceparent: str
+    tracestate: str
+    via: str
+
+    @property
+    def context(self) -> Context:
+        return Context(Trace.parse(self.traceparent, self.tracestate), via=self.via)
 
 
 @dataclass(frozen=True, slots=True)

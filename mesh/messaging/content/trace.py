@@ -6,7 +6,7 @@ from random import Random
 from typing import Any, Protocol, TypeAlias
 
 from mesh.messaging.content.metadata import NOTHING, Context, Trace, check_key
-from mesh.messaging.content.received import handling
+from mesh.messaging.content.received import Forwarded, handling
 from mesh.messaging.content.spans import ACTIVE, Parent, Sending, Span, Spans
 from mesh.transport.identity import NodeId
 
@@ -21,7 +21,7 @@ class Arrived(Protocol):
     def context(self) -> Context: ...
 
 
-Cause: TypeAlias = Arrived | Trace | str | None
+Cause: TypeAlias = Arrived | Forwarded | Trace | str | None
 
 
 class TraceContexts:
@@ -47,6 +47,9 @@ class TraceContexts:
         if isinstance(cause, str | Trace):
             trace = Trace.parse(cause) if isinstance(cause, str) else cause.checked()
             return NOTHING if trace is None else Context(trace.follow(self._rng))
+        if isinstance(cause, Forwarded):
+            trace = cause.context.trace
+            return Context(trace and trace.follow(self._rng), via=cause.via)
         arrived = handling.get() if cause is None else cause
         return NOTHING if arrived is None else arrived.context.handed_on(arrived.sender, self._rng)
 
