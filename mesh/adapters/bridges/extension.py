@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from mesh.adapters.base.extension import AdaptersExtension
 from mesh.core.extension import Context, Extension
 from mesh.core.metrics import Labels
+from mesh.messaging.content.spans import outside_spans
 
 if TYPE_CHECKING:
     from mesh.adapters.bridges.broker import Broker
@@ -56,7 +57,8 @@ class BridgesExtension(Extension):
             self._routes = {name: each for name, each in self._routes.items() if each.is_running}
         if len(self._routes) >= ROUTES_MAX:
             raise ValueError(f"a node runs at most {ROUTES_MAX} routes: run this one on another node")
-        route = self._routes[str(ends)] = Route(self.context, ends, self.table)
+        with outside_spans():
+            route = self._routes[str(ends)] = Route(self.context, ends, self.table)
         self._repair = self._repair or self.context.spawn(self.table.repair(), "table of routes")
         return route
 

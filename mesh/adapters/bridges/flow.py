@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
@@ -61,8 +61,8 @@ class Flow(ABC):
         self._shown: tuple[bool, str] | None = None
 
     @abstractmethod
-    async def run(self) -> None:
-        """Forward messages until this is cancelled."""
+    def loops(self) -> list[Callable[[], Awaitable[None]]]:
+        """What forwards the messages. The route runs each in a task, and cancels them after ``drain``."""
 
     @abstractmethod
     async def drain(self) -> None:

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import re
 from collections import deque
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import groupby
@@ -49,18 +49,19 @@ class Inbound(Flow):
         self._session: _Session | None = None
         self._delivered_at = context.clock()
 
-    async def run(self) -> None:
-        async with asyncio.TaskGroup() as group:
-            group.create_task(self._join())
-            while not self.stopping.is_set():
-                was_subscribed = False
-                with suppress(AdapterError):  # the supervisor has reported it, and pauses before it connects again
-                    async with self.broker.use(None) as broker:
-                        await _in_time(broker.subscribe(self.window, _group_of(str(self.ends.mesh))))
-                        was_subscribed = True
-                        await self._read(broker)
-                if was_subscribed and not self.ends.broker.is_durable:
-                    self.lose(0, "the connection to the broker is interrupted, and what is sent meanwhile is missed")
+    def loops(self) -> list[Callable[[], Awaitable[None]]]:
+        return [self._join, self._stay_subscribed]
+
+    async def _stay_subscribed(self) -> None:
+        while not self.stopping.is_set():
+            was_subscribed = False
+            with suppress(AdapterError):  # the supervisor has reported it, and pauses before it connects again
+                async with self.broker.use(None) as broker:
+                    await _in_time(broker.subscribe(self.window, _group_of(str(self.ends.mesh))))
+                    was_subscribed = True
+                    await self._read(broker)
+            if was_subscribed and not self.ends.broker.is_durable:
+                self.lose(0, "the connection to the broker is interrupted, and what is sent meanwhile is missed")
 
     async def _join(self) -> None:
         await (self.context.wait_for_mesh() if self.ends.broker.is_durable else self.enter())
@@ -141,7 +142,7 @@ class _Session:
         try:
             done, _ = await asyncio.wait(loops, return_when=asyncio.FIRST_COMPLETED)
             next(each for each in loops if each in done).result()
-        finally:
+        except (Exception, asyncio.CancelledError):  # not when it is collected, after its loop was closed
             self._is_over = True
             self._changed.set()
             for each in (tasks := (*loops, *self._tasks)):
@@ -149,6 +150,7 @@ class _Session:
             await asyncio.gather(*tasks, return_exceptions=True)
             if self._held and not self._broker.is_durable:
                 self._flow.lose(self._held, "the connection to the broker has ended before they were delivered")
+            raise
 
     async def drain(self) -> None:
         while not self._is_over and (self._running or self._finished or self._is_acknowledging):
@@ -256,10 +258,11 @@ class _Session:
                     await flow.context.node.publish(topic, body, cause=cause)
                     publications.popleft()
                     flow.counts.delivered += 1
+            except (Exception, asyncio.CancelledError):
+                flow.lose(len(publications), "the route was interrupted after it had acknowledged them")
+                raise
             finally:
                 self._held -= len(records)
-                if publications:
-                    flow.lose(len(publications), "the route was interrupted after it had acknowledged them")
             self._is_acknowledging = False
             self._changed.set()
             if 2 * self._held <= flow.window:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
 from typing import Any, NamedTuple
 
@@ -41,7 +42,10 @@ class _Outbound(Flow):
         self._queue = asyncio.Queue[_Item](QUEUED_MAX)
         self._unsent = 0  # records that the route has taken, and the broker has not answered
 
-    async def run(self) -> None:
+    def loops(self) -> list[Callable[[], Awaitable[None]]]:
+        return [self._send_all]
+
+    async def _send_all(self) -> None:
         await self._send([])
         self.ready.set()
         while True:
@@ -89,21 +93,19 @@ class FromTopics(_Outbound):
         self._mark, self._broker_mark = via.topic_mark(context.mesh.id, ends.mesh.name), ends.broker.mark
         self._dropped = 0
 
-    async def run(self) -> None:
-        async with self._subscribed:
-            await self._subscribed.enter_async_context(self._messages)
-            async with asyncio.TaskGroup() as group:
-                group.create_task(self._take())
-                await super().run()
+    def loops(self) -> list[Callable[[], Awaitable[None]]]:
+        return [self._take, *super().loops()]
 
     async def _take(self) -> None:
-        await self.enter()
-        async for message in self._messages:
-            if self.is_first():
-                self._count_dropped()
-                await self._forward(message)
-            else:
-                self._dropped = self._messages.dropped
+        async with self._subscribed:
+            await self._subscribed.enter_async_context(self._messages)
+            await self.enter()
+            async for message in self._messages:
+                if self.is_first():
+                    self._count_dropped()
+                    await self._forward(message)
+                else:
+                    self._dropped = self._messages.dropped
         self._has_ended.set()
 
     async def _forward(self, message: TopicMessage) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Generator
+from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
@@ -20,6 +20,7 @@ from mesh.adapters.bridges.table import CHECK_S, RouteTable
 from mesh.base.durations import to_seconds
 from mesh.base.error_texts import summary
 from mesh.core.extension import Context
+from mesh.transport.tasks import start_later
 
 log = logging.getLogger("gossamer.adapters")
 
@@ -37,8 +38,9 @@ class Route:
         kind = Inbound if ends.is_inbound else FromTopics if ends.mesh.kind == "topic" else FromCalls
         self._flow: Flow = kind(context, ends, table)
         self.name, self._table, self._grace_s = self._flow.name, table, context.config.grace_s
-        self._ended, self._has_returned, self._has_begun = asyncio.Event(), asyncio.Event(), False
-        self._tasks = [context.spawn(self._forward(), "route"), context.spawn(self._watch(), "end of a route")]
+        self._ended = asyncio.Event()
+        self._loops = [start_later(self._run(each), "route") for each in self._flow.loops()]
+        self._watching = context.spawn(self._watch(), "end of a route")
 
     @property
     def counts(self) -> RouteCounts:
@@ -80,7 +82,7 @@ class Route:
 
     def abandon(self) -> None:
         """The node ends."""
-        for each in self._tasks:
+        for each in (*self._loops, self._watching):
             each.cancel()
         self._end()
 
@@ -88,15 +90,12 @@ class Route:
         self._ended.set()
         self._flow.ready.set()
 
-    async def _forward(self) -> None:
-        self._has_begun = True
+    async def _run(self, loop: Callable[[], Awaitable[None]]) -> None:
         try:
-            await self._flow.run()
+            await loop()
         except Exception as failed:
             log.exception("the route %s has failed", self.name)
             self._flow.fail(summary(failed), "This is a bug in gossamer; please report it")
-        finally:
-            self._has_returned.set()
 
     async def _watch(self) -> None:
         flow = self._flow
@@ -108,9 +107,9 @@ class Route:
         with suppress(TimeoutError):
             async with asyncio.timeout(self._grace_s):
                 await flow.drain()
-        self._tasks[0].cancel()
-        if self._has_begun:
-            await self._has_returned.wait()
+        for each in self._loops:
+            each.cancel()
+        await asyncio.wait(self._loops)
         self._table.remove(self.name)
         await flow.close()
         if flow.error is not None:

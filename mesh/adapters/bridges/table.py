@@ -15,6 +15,7 @@ from mesh.transport.identity import NodeId
 SPACE = "mesh.bridges"
 JOINED_S = 2.0  # the shared spaces arrive within this time after the first member, as the list of agents does
 SPREAD_S = 0.5  # a write has reached the other members by then; a guess, far above the time on a LAN
+LOOK_S = 0.05  # between two looks at the table during these times
 CHECK_S = 1.0  # between two repairs of the table
 
 
@@ -53,18 +54,22 @@ class RouteTable:
         self._write()
 
     async def enter(self, route: str) -> None:
-        """Take a rank behind the nodes that run the route, and return when they know of it."""
+        """Take a rank behind the nodes that run the route. Return when this node is known to be the first, or as soon
+        as another one is: that one forwards what arrives meanwhile, so this one must not keep it."""
         context, began_ms = self._context, self._context.now_ms()
-        while context.is_joining(JOINED_S):  # noqa: ASYNC110 - for seconds, once after a start
-            await asyncio.sleep(0.05)
-        self.update(route, rank=max([began_ms, *(row.rank + 1 for _, name, row in self.rows() if name == route)]))
-        if len(context.peers) > 1:
-            await asyncio.sleep(SPREAD_S)
+        while context.is_joining(JOINED_S) and not self._ranks(route):  # noqa: ASYNC110 - for seconds, once
+            await asyncio.sleep(LOOK_S)
+        self.update(route, rank=max([began_ms, *(rank + 1 for rank, _ in self._ranks(route))]))
+        until = context.clock() + SPREAD_S
+        while len(context.peers) > 1 and context.clock() < until and self.is_first(route):  # noqa: ASYNC110
+            await asyncio.sleep(LOOK_S)
 
     def is_first(self, route: str) -> bool:
         """Whether this node is the one to run the route."""
-        ranks = [(row.rank, peer.id) for peer, name, row in self.rows() if name == route and row.rank]
-        return bool(ranks) and min(ranks)[1] == self._context.id
+        return min(self._ranks(route), default=(0, None))[1] == self._context.id
+
+    def _ranks(self, route: str) -> list[tuple[int, NodeId]]:
+        return [(row.rank, peer.id) for peer, name, row in self.rows() if name == route and row.rank]
 
     async def repair(self) -> None:
         """Remove the rows of members that are down. One that was only cut off writes its own again, as here."""

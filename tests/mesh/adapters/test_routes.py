@@ -80,7 +80,7 @@ def test_a_message_that_cannot_be_used_is_a_dead_letter_or_stops_the_route(world
     world.run_until(lambda: not queue.records and len(handled) == 2, within=20)
     assert sorted(each.body for each in dead.records) == sorted(bad)  # type: ignore[type-var]
     assert all(each.headers["gossamer-error"].isprintable() for each in dead.records)
-    assert f'outcome="rejected"}} {len(bad)}' in one.node.metrics()
+    assert f'outcome="rejected",route="{route.name}"}} {len(bad)}' in one.node.metrics()
 
 
 def test_a_route_waits_for_an_agent_without_giving_messages_back(world: World) -> None:

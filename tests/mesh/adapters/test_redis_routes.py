@@ -1,0 +1,153 @@
+"""Routes with a real Redis, and ``gossamer bridge``. The suite for all brokers has the rest of the driver."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import signal
+import sys
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from gossamer import Agent, Node
+from tests.services import Redis
+
+pytestmark = pytest.mark.services
+SECRET = "the secret of these tests"
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Redis]:
+    with Redis(password="hush-hush") as made:
+        yield made
+
+
+@pytest.fixture
+def client(server: Redis) -> Iterator[Any]:
+    import redis
+
+    with redis.Redis("127.0.0.1", server.port, password=server.password, protocol=2) as made:
+        made.flushall()
+        yield made
+
+
+def url(server: Redis, query: str) -> str:
+    return f"redis://:{server.password}@{server.address}?{query}"
+
+
+def shop(**options: Any) -> tuple[Node, list[Any]]:
+    node, handled = Node(secret=SECRET, discovery=False, listen="127.0.0.1:0", **options), list[Any]()
+    agent = node.add(Agent("shop"))
+
+    @agent.task("order")
+    @agent.capability("order")
+    async def order(id: str, n: int = 0) -> None:
+        handled.append((id, n))
+
+    return node, handled
+
+
+async def until(is_done: Callable[[], object]) -> None:
+    async with asyncio.timeout(60):
+        while not is_done():  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+
+
+@asynccontextmanager
+async def gossamer(*words: object) -> AsyncIterator[asyncio.subprocess.Process]:
+    pipe = asyncio.subprocess.PIPE
+    child = await asyncio.create_subprocess_exec(
+        sys.executable, "-m", "gossamer", *map(str, words), stdout=pipe, stderr=pipe
+    )
+    try:
+        async with asyncio.timeout(120):
+            yield child
+    finally:
+        if child.returncode is None:
+            child.kill()
+        await child.communicate()
+
+
+async def test_entries_of_any_writer_become_tasks_once(server: Redis, client: Any) -> None:
+    """Neither a second group nor a rewound one repeats a task. A new stream with the same entry does."""
+    node, handled = shop()
+    async with node:
+        client.xadd("orders", {"id": "007", "n": "1"}, id="1-1")
+        client.xadd("orders", {"body": '{"id": "b"}'})
+        client.xadd("orders", {"id": "c", "n": "many"})
+        first = node.bridge(url(server, "stream=orders&group=g"), "task:order", rejected=url(server, "stream=dead"))
+        await until(lambda: len(handled) == 2 and first.counts.rejected)
+        assert sorted(handled) == [("007", 1), ("b", 0)] and "hush" not in first.name + node.metrics()
+        ((_, letter),) = client.xrange("dead")
+        assert json.loads(letter[b"body"]) == {"id": "c", "n": "many"} and b"'n'" in letter[b"header.gossamer-error"]
+
+        client.xgroup_setid("orders", "g", "0")
+        async with node.bridge(url(server, "stream=orders"), "task:order", rejected=url(server, "stream=dead")) as other:
+            await until(lambda: (first.counts.delivered, other.counts.delivered) == (4, 2))
+        assert len(await node.tasks()) == 2
+
+        client.delete("orders")
+        client.xadd("orders", {"id": "007", "n": "1"}, id="1-1")
+        await until(lambda: len(handled) == 3 and not client.xpending("orders", "g")["pending"])
+
+
+async def test_new_entries_wait_for_those_of_a_dead_consumer(server: Redis, client: Any) -> None:
+    ids = [client.xadd("orders", {"id": "a", "n": n}) for n in range(4)]
+    client.xgroup_create("orders", "g", "0")
+    client.xreadgroup("g", "dead", {"orders": ">"}, count=3)
+    client.xclaim("orders", "g", "dead", 0, ids[:3], idle=4000)
+    client.xdel("orders", ids[1])
+    node, handled = shop()
+    async with node, node.bridge(url(server, "stream=orders&group=g"), "call:order") as route:
+        await until(lambda: len(handled) == 3)
+    assert [n for _, n in handled] == [0, 2, 3] and route.counts.lost == 1
+
+
+def test_a_channel_both_ways_without_asyncio(server: Redis, client: Any) -> None:
+    channel, outside = url(server, "channel=chat"), client.pubsub()
+    with Node(discovery=False) as node, node.subscribe("chat") as inside, outside:
+        outside.subscribe("chat")
+        assert outside.get_message(timeout=30)["type"] == "subscribe"
+        routes = [node.bridge("topic:chat", channel), node.bridge(channel, "topic:chat")]
+        for each in routes:
+            each.ready(30)
+        for n in range(2):
+            node.publish("chat", {"n": n})
+            assert (outside.get_message(timeout=30)["data"], next(inside).body) == (b'{"n":%d}' % n, {"n": n})
+            client.publish("chat", "hello")
+            assert (outside.get_message(timeout=30)["data"], next(inside).body) == (b"hello", "hello")
+        assert routes[1].counts.looped == 2
+
+
+async def test_the_command_joins_and_exits_with_the_cause(server: Redis, client: Any, tmp_path: Path) -> None:
+    (secret := tmp_path / "secret").write_text(SECRET)
+    client.xadd("orders", {"id": "a"})
+    client.xadd("orders", {"body": "{"})
+    node, handled = shop(data=tmp_path / "node")
+    async with node:
+        joining = "--join", node.addresses[0], "--secret-file", secret, "--no-discovery", "--listen", "127.0.0.1:0"
+        async with gossamer("bridge", url(server, "stream=orders&group=g"), "task:order", *joining) as child:
+            out, err = await child.communicate()
+        assert child.returncode == 1 and b"--rejected URL" in err and b"hush" not in out + err, err
+        await until(lambda: handled)
+    assert client.xpending("orders", "g")["pending"] == 1
+
+
+async def test_the_command_runs_beside_a_node_until_a_signal(server: Redis, client: Any, tmp_path: Path) -> None:
+    data = "--data", tmp_path / "node"
+    async with gossamer("up", *data, "--no-discovery", "--listen", "127.0.0.1:0") as node:
+        assert node.stdout and await node.stdout.readline()
+        async with gossamer("bridge", "call:send", url(server, "stream=out"), *data, "--json") as child:
+            assert child.stdout and json.loads(await child.stdout.readline())["event"] == "ready"
+            async with gossamer("call", "send", "n=1", *data) as call:
+                assert await call.wait() == 0, await call.communicate()
+            async with gossamer("doctor", *data) as doctor:
+                assert b"route call:send -> redis://" in (await doctor.communicate())[0]
+            child.send_signal(signal.SIGTERM)
+            out, err = await child.communicate()
+    assert (child.returncode, err) == (0, b"") and b'"delivered":1' in out.replace(b" ", b"")
+    assert [fields[b"body"] for _, fields in client.xrange("out")] == [b'{"n":1}']
