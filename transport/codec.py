@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Mapping, Sequence
+from itertools import chain
 from typing import Any, TypeAlias, Union, cast
 
 import msgpack
@@ -25,7 +26,7 @@ CONTAINERS_MAX = 16_384
 Value: TypeAlias = Union[bool, int, float, str, bytes, "Sequence[Value]", "Mapping[str, Value]", None]
 
 _PLAIN = frozenset((bool, type(None), bytes, str, int))  # nothing to check that the encoder does not
-_TEXT = frozenset((str,))
+_TEXT, _DICT = frozenset((str,)), frozenset((dict,))
 _CONTAINER_HEADS = bytes((*range(0x80, 0xA0), *range(0xDC, 0xE0)))
 # Of what msgpack and the encoder let pass: what may be a byte string (as a key it is no value), or a NaN's first bytes.
 _NEEDS_A_LOOK = re.compile(rb"[\xc4-\xc6]|\xcb[\x7f\xff]")
@@ -107,6 +108,8 @@ def _check(value: Any, depth: int, containers: int, path: str) -> int:
     members = value.values() if kind is dict else value
     if _PLAIN.issuperset(map(type, members)):
         return containers
+    if kind is not dict and len(value) <= containers and depth + 1 < DEPTH_MAX and _are_flat_dicts(value):
+        return containers - len(value)
     for at, each in value.items() if kind is dict else enumerate(value):
         kind_of_each = type(each)
         if kind_of_each in _PLAIN or (kind_of_each is float and each == each):
@@ -114,6 +117,15 @@ def _check(value: Any, depth: int, containers: int, path: str) -> int:
         place = f".{str(at)[:40]}" if kind is dict else f"[{at}]"
         containers = _check(each, depth + 1, containers, path + place if depth < 3 else path)
     return containers
+
+
+def _are_flat_dicts(items: Sequence[Any]) -> bool:
+    """Whether all are dicts of plain values, as rows or a batch of messages are. This runs at the speed of C."""
+    return (
+        _DICT.issuperset(map(type, items))
+        and _PLAIN.issuperset(map(type, chain.from_iterable(map(dict.values, items))))
+        and _TEXT.issuperset(map(type, chain.from_iterable(items)))
+    )
 
 
 def _check_one(value: Any, path: str) -> None:

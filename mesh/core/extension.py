@@ -295,6 +295,12 @@ class Context:
         """Whether this node has a link to ``member``. Without one, other members relay what is sent to it."""
         return self._runtime.delivery.out.is_near(member)
 
+    @property
+    def has_audience(self) -> bool:
+        """Whether a published message could reach a reader: another member is present, or this node subscribes."""
+        others = (each for each in self.peers.values() if each.id != self.id)
+        return self._runtime.topics.has_readers or any(each.is_present for each in others)
+
     def is_retired(self, member: NodeId) -> bool:
         """Whether ``member`` was retired, and has not returned."""
         return self._runtime.spaces.is_retired(member) and not self.is_present(member)

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from mesh.adapters.bridges.route import Route
     from mesh.adapters.bridges.table import RouteTable
 
+SPACE = "mesh.bridges"
 ROUTES_MAX = 64  # of one node; each has its own connections
 
 
@@ -46,6 +47,13 @@ class BridgesExtension(Extension):
             lambda: {(name,): int(bool(each.problem)) for name, each in self._routes.items()},
         )
 
+    def start(self) -> None:
+        if self.context.has_space(SPACE):  # it may have routes of an earlier run, for which the others would wait
+            self._keep_table()
+
+    def _keep_table(self) -> None:
+        self._repair = self._repair or self.context.spawn(self.table.repair(), "table of routes")
+
     def add(self, source: str | Broker, target: str | Broker, rejected: str | Broker | None) -> Route:
         from mesh.adapters.bridges.ends import Ends
         from mesh.adapters.bridges.route import Route
@@ -59,7 +67,7 @@ class BridgesExtension(Extension):
             raise ValueError(f"a node runs at most {ROUTES_MAX} routes: run this one on another node")
         with outside_spans():
             route = self._routes[str(ends)] = Route(self.context, ends, self.table)
-        self._repair = self._repair or self.context.spawn(self.table.repair(), "table of routes")
+        self._keep_table()
         return route
 
     @property
@@ -67,7 +75,7 @@ class BridgesExtension(Extension):
         if self._table is None:
             from mesh.adapters.bridges.table import RouteTable
 
-            self._table = RouteTable(self.context)
+            self._table = RouteTable(self.context, SPACE)
         return self._table
 
     @property

@@ -73,7 +73,7 @@ class Inbound(Flow):
         try:
             await self._session.run()
         finally:
-            self._session = None
+            self._session, self.waiting_for = None, ""
 
     async def drain(self) -> None:
         if self._session is not None:

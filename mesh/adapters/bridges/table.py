@@ -12,7 +12,6 @@ from mesh.base.errors import MeshError
 from mesh.core.extension import Context, Peer
 from mesh.transport.identity import NodeId
 
-SPACE = "mesh.bridges"
 JOINED_S = 2.0  # the shared spaces arrive within this time after the first member, as the list of agents does
 SPREAD_S = 0.5  # a write has reached the other members by then; a guess, far above the time on a LAN
 LOOK_S = 0.05  # between two looks at the table during these times
@@ -31,8 +30,8 @@ class Row(msgspec.Struct, frozen=True, omit_defaults=True):
 class RouteTable:
     """Each node writes the key with its id: its rows, by the name of the route."""
 
-    def __init__(self, context: Context) -> None:
-        self._context = context
+    def __init__(self, context: Context, space: str) -> None:
+        self._context, self._space = context, space
         self._own: dict[str, Row] = {}
 
     def rows(self) -> Iterator[tuple[Peer, str, Row]]:
@@ -41,7 +40,7 @@ class RouteTable:
         for key in sorted(self._keys()):
             if (peer := self._peer(key)) is not None and peer.is_present and peer.id != context.id:
                 with suppress(msgspec.ValidationError):
-                    found = msgspec.convert(context.space(SPACE).register(key).value, dict[str, Row])
+                    found = msgspec.convert(context.space(self._space).register(key).value, dict[str, Row])
                     yield from ((peer, route, row) for route, row in found.items())
         yield from ((context.peers[context.id], route, row) for route, row in self._own.items())
 
@@ -74,16 +73,16 @@ class RouteTable:
     async def repair(self) -> None:
         """Remove the rows of members that are down. One that was only cut off writes its own again, as here."""
         while True:
-            await asyncio.sleep(CHECK_S)
             self._write()
             if self._own and not self._context.is_joining(JOINED_S):
                 with suppress(MeshError):  # writing to disk failed: retry in the next round
                     for key in self._keys():
                         if (peer := self._peer(key)) is None or peer.has_ended:
-                            self._context.space(SPACE).delete(key)
+                            self._context.space(self._space).delete(key)
+            await asyncio.sleep(CHECK_S)
 
     def _keys(self) -> list[str]:
-        return [*self._context.space(SPACE).live_keys()] if self._context.has_space(SPACE) else []
+        return [*self._context.space(self._space).live_keys()] if self._context.has_space(self._space) else []
 
     def _peer(self, key: str) -> Peer | None:
         try:
@@ -94,7 +93,7 @@ class RouteTable:
     def _write(self) -> None:
         key, rows = str(self._context.id), msgspec.to_builtins(self._own)
         with suppress(MeshError):  # writing to disk failed: `repair` retries
-            if rows and (register := self._context.space(SPACE).register(key)).value != rows:
+            if rows and (register := self._context.space(self._space).register(key)).value != rows:
                 register.set(rows)
             elif not rows and key in self._keys():
-                self._context.space(SPACE).delete(key)
+                self._context.space(self._space).delete(key)

@@ -195,6 +195,8 @@ class TopicTarget(Target):
         return via.has_left_topic(record.headers.get(via.VIA, ""), self._context.mesh.id, self._topic(record))
 
     async def deliver(self, records: Sequence[Record]) -> Sequence[Publication]:
+        if self._ends.broker.is_durable and not self._context.has_audience:
+            raise NotNow("this node reaches no other member, and has no subscriber itself")
         return [*map(self._prepare, records, bodies.decode(records, bodies.ANYTHING))]
 
     def _prepare(self, record: Record, value: Any) -> Publication:

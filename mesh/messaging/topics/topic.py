@@ -98,6 +98,11 @@ class Topics:
         """How many messages this node has published or broadcast."""
         return self._publisher.published
 
+    @property
+    def has_readers(self) -> bool:
+        """Whether a subscription is open."""
+        return self._readers.is_any
+
     # -- the application's side --------------------------------------------------------------------------------------
 
     def publish(self, topic: str, body: Any, about: bytes, on_full: OnFull, urgent: bool) -> Coroutine[Any, Any, None]:

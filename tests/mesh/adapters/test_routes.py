@@ -191,6 +191,29 @@ def test_what_a_slow_broker_loses_of_a_topic_is_counted(world: World) -> None:
     assert route.counts == RouteCounts(lost=350)
 
 
+def test_a_node_that_restarts_without_its_route_leaves_it_to_the_next(world: World) -> None:
+    first, second = world.spawn(2)
+    queue = MemoryBroker()
+    for each in (first, second):
+        bridge(world, each, "topic:a", queue)
+        world.run_for(3)
+    first.crash()
+    first.restart()
+    world.run_for(3)
+    world.run_in(second, second.node.publish("a", 1))
+    world.run_until(lambda: queue.records)
+
+
+def test_a_queue_is_not_emptied_into_a_topic_that_no_node_can_read(world: World) -> None:
+    (one,), queue = world.spawn(1, data=None), MemoryBroker()
+    queue.put(1)
+    route = bridge(world, one, queue, "topic:a")
+    world.run_for(8)
+    assert queue.records and "no subscriber" in route.problem
+    got = subscriber(world, one, "a")
+    world.run_until(lambda: got and not queue.records)
+
+
 class Order(msgspec.Struct):
     id: str
     n: int | None = None
