@@ -62,7 +62,6 @@ class KafkaBroker(Broker):
         self._servers = ",".join(join_address(*each) for each in url.addresses(9092))
         if not re.fullmatch(r"[A-Za-z0-9._-]{1,249}", self._topic) or self._topic in (".", ".."):
             raise url.invalid("has no valid topic", "Write kafka://HOST/TOPIC, with letters, digits and . _ -")
-        self._group = url.options.get("group") or f"gossamer-{self._topic}"
         self._session_ms = int(1000 * url.number("session", SESSION_S, least=1, most=300))
         self._mechanism = _choice(url, "mechanism", MECHANISMS)
         self._compression = _choice(url, "compression", COMPRESSIONS)
@@ -105,14 +104,15 @@ class KafkaBroker(Broker):
         if refused:
             raise RecordsRefused(refused)
 
-    async def subscribe(self, unacknowledged_max: int) -> None:
-        group = {
+    async def subscribe(self, unacknowledged_max: int, group: str = "gossamer") -> None:
+        self._group = self._url.options.get("group") or group
+        settings = {
             "group.id": self._group,
             "session.timeout.ms": self._session_ms,
             "heartbeat.interval.ms": self._session_ms // 10,
             "on_commit": self._on_commit,
         }
-        await self._worker.run(self._replace_client, Consumer, CONSUMER | group)
+        await self._worker.run(self._replace_client, Consumer, CONSUMER | settings)
         await self._check_topic()
         await self._worker.run(
             self._client.subscribe, [self._topic], on_assign=self._on_assign, on_revoke=self._on_revoke

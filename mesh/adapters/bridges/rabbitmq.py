@@ -64,6 +64,7 @@ class RabbitBroker(Broker):
             raise url.invalid("has a name that is too long", f"RabbitMQ allows {NAME_BYTES_MAX} bytes")
         self.is_durable = bool(self._queue)
         self._delivered: list[Record] = []  # bounded by the prefetch count
+        self._acknowledged = 0  # the tag of a delivery
         self._has_news = asyncio.Event()
 
     async def __aenter__(self) -> Self:
@@ -105,7 +106,7 @@ class RabbitBroker(Broker):
         if refused:
             raise RecordsRefused(refused)
 
-    async def subscribe(self, unacknowledged_max: int) -> None:
+    async def subscribe(self, unacknowledged_max: int, group: str = "gossamer") -> None:
         with _as_ours():
             if not (queue := self._queue):
                 queue = (await self._channel.queue_declare(exclusive=True)).queue
@@ -123,15 +124,23 @@ class RabbitBroker(Broker):
         if not self._channel.consumers:
             raise AdapterError("RabbitMQ has cancelled the consumer", "Check that the queue still exists")
         records = self._delivered[:limit]
-        del self._delivered[:limit]
+        if not self.is_durable:
+            await self._ack(records)
+        del self._delivered[: len(records)]
         return records
 
     async def acknowledge(self, records: Sequence[Record]) -> None:
-        # A queue is one partition, so all earlier deliveries of this channel are finished too.
-        if records:
+        if self.is_durable:
+            await self._ack(records)
+
+    async def _ack(self, records: Sequence[Record]) -> None:
+        # A queue is one partition, so all earlier deliveries of this channel are finished too. A second
+        # acknowledgement of one delivery would close the channel.
+        if records and records[-1].receipt > self._acknowledged:
             with _as_ours():
                 self._check_channel()
-                await self._channel.basic_ack(max(each.receipt for each in records), multiple=True)
+                self._acknowledged = records[-1].receipt
+                await self._channel.basic_ack(self._acknowledged, multiple=True)
 
     async def _connect(self) -> Any:
         """A connection to the first host that answers."""
