@@ -90,7 +90,7 @@ class Shape:
 
 def _options(schema: Any, root: Any) -> list[dict[str, Any]]:
     """The alternatives of a schema, without unions and references."""
-    parts, found = [schema], []
+    parts, found = [schema], list[dict[str, Any]]()
     for part in parts:
         match part:
             case _ if len(parts) > SCHEMA_OPTIONS_MAX:

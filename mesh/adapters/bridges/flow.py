@@ -53,7 +53,7 @@ class Flow(ABC):
         self.error: RouteStopped | None = None
         self.waiting_for = ""
         self.broker = self._supervise(ends.broker)
-        self._dead_letters = ends.rejected and self._supervise(ends.rejected)
+        self._dead_letters = self._supervise(ends.rejected) if ends.rejected else None
         self._rejecting = asyncio.Lock()
         self._reported_at: dict[str, float] = {}
         self._is_first: bool | None = None

@@ -86,7 +86,9 @@ async def test_entries_of_any_writer_become_tasks_once(server: Redis, client: An
         assert json.loads(letter[b"body"]) == {"id": "c", "n": "many"} and b"'n'" in letter[b"header.gossamer-error"]
 
         client.xgroup_setid("orders", "g", "0")
-        async with node.bridge(url(server, "stream=orders"), "task:order", rejected=url(server, "stream=dead")) as other:
+        async with node.bridge(
+            url(server, "stream=orders"), "task:order", rejected=url(server, "stream=dead")
+        ) as other:
             await until(lambda: (first.counts.delivered, other.counts.delivered) == (4, 2))
         assert len(await node.tasks()) == 2
 
@@ -105,6 +107,18 @@ async def test_new_entries_wait_for_those_of_a_dead_consumer(server: Redis, clie
     async with node, node.bridge(url(server, "stream=orders&group=g"), "call:order") as route:
         await until(lambda: len(handled) == 3)
     assert [n for _, n in handled] == [0, 2, 3] and route.counts.lost == 1
+
+
+async def test_a_user_with_the_documented_rights_can_use_all_routes(server: Redis, client: Any) -> None:
+    rights = "+@stream +@pubsub +@transaction +@connection +eval +time"
+    client.execute_command("ACL", "SETUSER", "ann", "on", ">her-word", "~*", "&*", *rights.split())
+    base, (node, handled) = f"redis://ann:her-word@{server.address}/2", shop()
+    async with node:
+        for at, place in enumerate(("stream=s", "channel=c")):
+            await node.bridge(f"{base}?{place}", "call:order").ready(30)
+            await node.bridge(f"call:send{at}", f"{base}?{place}").ready(30)
+            await node.call(f"send{at}", {"id": place})
+        await until(lambda: len(handled) == 2)
 
 
 def test_a_channel_both_ways_without_asyncio(server: Redis, client: Any) -> None:

@@ -58,7 +58,7 @@ def subscriber(world: World, machine: Machine, pattern: str) -> list[Any]:
     async def read() -> None:
         async with machine.node.subscribe(pattern) as messages:
             async for each in messages:
-                got.append(each)  # noqa: PERF401 - it is read while it grows
+                got.append(each)
 
     world.start_in(machine, read())
     return got
@@ -118,7 +118,7 @@ def test_a_key_names_the_source_the_body_and_the_target(world: World) -> None:
     for name, n in (("a", 1), ("b", 1), ("a", 2), ("a", 1)):
         (queue := MemoryBroker(name)).put({"n": n})
         route = bridge(world, one, queue, "task:order")
-        world.run_until(lambda: not queue.records)  # noqa: B023
+        world.run_until(lambda: not queue.records)
         world.run_in(one, route.stop())
     world.run_for(1)
     assert handled == [1, 1, 2] and events[0].name == "route.not_durable"
