@@ -43,6 +43,7 @@ __all__ = [
     "BodyInvalid",
     "BoundExceeded",
     "Bounded",
+    "Broker",
     "Busy",
     "Call",
     "CallInfo",
@@ -114,6 +115,7 @@ __all__ = [
     "MemberUp",
     "MembersMissing",
     "MemoryArchive",
+    "MemoryBroker",
     "MemoryRegistry",
     "MeshBackend",
     "MeshError",
@@ -163,7 +165,9 @@ __all__ = [
     "QuotaOverdrawn",
     "QuotaReclaimed",
     "QuotaRevoked",
+    "Record",
     "RecordFenced",
+    "RecordsRefused",
     "Register",
     "Registry",
     "RegistryEntry",
@@ -171,6 +175,15 @@ __all__ = [
     "Reply",
     "Request",
     "RequestTimeout",
+    "Route",
+    "RouteCounts",
+    "RouteEnded",
+    "RouteLost",
+    "RouteNotDurable",
+    "RouteRejected",
+    "RouteResumed",
+    "RouteStopped",
+    "RouteWaiting",
     "RowRefused",
     "Scan",
     "Set",
@@ -239,6 +252,7 @@ __all__ = [
     "WritesLost",
     "WritesRefused",
     "register_archive",
+    "register_broker",
     "register_registry",
     "register_type",
 ]
@@ -262,6 +276,20 @@ if TYPE_CHECKING:
     from mesh.adapters.base.errors import AdapterError, InvalidUrl, MissingExtra
     from mesh.adapters.base.events import AdapterDown, AdapterUp
     from mesh.adapters.base.url import Url
+    from mesh.adapters.bridges.broker import Broker, Record, RecordsRefused
+    from mesh.adapters.bridges.ends import register_broker
+    from mesh.adapters.bridges.errors import RouteStopped
+    from mesh.adapters.bridges.events import (
+        RouteEnded,
+        RouteLost,
+        RouteNotDurable,
+        RouteRejected,
+        RouteResumed,
+        RouteWaiting,
+    )
+    from mesh.adapters.bridges.flow import RouteCounts
+    from mesh.adapters.bridges.memory import MemoryBroker
+    from mesh.adapters.bridges.route import Route
     from mesh.adapters.registries.memory import MemoryRegistry
     from mesh.adapters.registries.registry import Registry, RegistryEntry, register_registry
     from mesh.agent_types import Agent
@@ -520,6 +548,20 @@ else:
         "Transaction": "mesh.state.space.Transaction",
         "Turn": "mesh.gateway.backends.base.Turn",
         "Watch": "mesh.state.replica.watch.Watch",
+        "Broker": "mesh.adapters.bridges.broker.Broker",
+        "Record": "mesh.adapters.bridges.broker.Record",
+        "RecordsRefused": "mesh.adapters.bridges.broker.RecordsRefused",
+        "MemoryBroker": "mesh.adapters.bridges.memory.MemoryBroker",
+        "Route": "mesh.adapters.bridges.route.Route",
+        "RouteCounts": "mesh.adapters.bridges.flow.RouteCounts",
+        "RouteStopped": "mesh.adapters.bridges.errors.RouteStopped",
+        "register_broker": "mesh.adapters.bridges.ends.register_broker",
+        "RouteEnded": "mesh.adapters.bridges.events.RouteEnded",
+        "RouteLost": "mesh.adapters.bridges.events.RouteLost",
+        "RouteNotDurable": "mesh.adapters.bridges.events.RouteNotDurable",
+        "RouteRejected": "mesh.adapters.bridges.events.RouteRejected",
+        "RouteResumed": "mesh.adapters.bridges.events.RouteResumed",
+        "RouteWaiting": "mesh.adapters.bridges.events.RouteWaiting",
         "AdapterDown": "mesh.adapters.base.events.AdapterDown",
         "AdapterUp": "mesh.adapters.base.events.AdapterUp",
         "AdapterError": "mesh.adapters.base.errors.AdapterError",

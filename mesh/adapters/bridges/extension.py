@@ -6,14 +6,17 @@ import asyncio
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
+from mesh.adapters.base.extension import AdaptersExtension
 from mesh.core.extension import Context, Extension
 from mesh.core.metrics import Labels
+from mesh.messaging.content.spans import outside_spans
 
 if TYPE_CHECKING:
     from mesh.adapters.bridges.broker import Broker
     from mesh.adapters.bridges.route import Route
     from mesh.adapters.bridges.table import RouteTable
 
+SPACE = "mesh.bridges"
 ROUTES_MAX = 64  # of one node; each has its own connections
 
 
@@ -28,6 +31,7 @@ class BridgesExtension(Extension):
     def open(self, context: Context) -> None:
         super().open(context)
         self._routes, self._table, self._repair = {}, None, None
+        AdaptersExtension.of(context.node).describe_routes = self._describe
         context.metrics.computed(
             "counter",
             "bridge_messages_total",
@@ -43,6 +47,13 @@ class BridgesExtension(Extension):
             lambda: {(name,): int(bool(each.problem)) for name, each in self._routes.items()},
         )
 
+    def start(self) -> None:
+        if self.context.has_space(SPACE):  # it may have routes of an earlier run, for which the others would wait
+            self._keep_table()
+
+    def _keep_table(self) -> None:
+        self._repair = self._repair or self.context.spawn(self.table.repair(), "table of routes")
+
     def add(self, source: str | Broker, target: str | Broker, rejected: str | Broker | None) -> Route:
         from mesh.adapters.bridges.ends import Ends
         from mesh.adapters.bridges.route import Route
@@ -54,8 +65,9 @@ class BridgesExtension(Extension):
             self._routes = {name: each for name, each in self._routes.items() if each.is_running}
         if len(self._routes) >= ROUTES_MAX:
             raise ValueError(f"a node runs at most {ROUTES_MAX} routes: run this one on another node")
-        route = self._routes[str(ends)] = Route(self.context, ends, self.table)
-        self._repair = self._repair or self.context.spawn(self.table.repair(), "table of routes")
+        with outside_spans():
+            route = self._routes[str(ends)] = Route(self.context, ends, self.table)
+        self._keep_table()
         return route
 
     @property
@@ -63,16 +75,27 @@ class BridgesExtension(Extension):
         if self._table is None:
             from mesh.adapters.bridges.table import RouteTable
 
-            self._table = RouteTable(self.context)
+            self._table = RouteTable(self.context, SPACE)
         return self._table
+
+    @property
+    def is_idle(self) -> bool:
+        return not any(each.is_running for each in self._routes.values())
+
+    def _describe(self) -> list[dict[str, Any]]:
+        """A bridge has no control socket, so each member shows the routes of all."""
+        return [
+            {"kind": "route", "url": route, "state": "down" if row.problem else "up", "detail": f"on {peer.name}",
+             "problem": row.problem, "remedy": row.remedy}
+            for peer, route, row in self.table.rows()
+        ]  # fmt: skip
 
     def _read_counts(self) -> dict[Labels, float]:
         counts = {name: asdict(each.counts) for name, each in self._routes.items()}
         return {(name, outcome): count for name, each in counts.items() for outcome, count in each.items()}
 
     async def drain(self, grace_s: float) -> None:
-        if self._routes:
-            await asyncio.gather(*(each.stop(grace_s) for each in self._routes.values()))
+        await asyncio.gather(*(each.stop(grace_s) for each in self._routes.values()))
 
     def close(self) -> None:
         for each in self._routes.values():

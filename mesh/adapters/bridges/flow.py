@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
@@ -53,7 +53,7 @@ class Flow(ABC):
         self.error: RouteStopped | None = None
         self.waiting_for = ""
         self.broker = self._supervise(ends.broker)
-        self._dead_letters = ends.rejected and self._supervise(ends.rejected)
+        self._dead_letters = self._supervise(ends.rejected) if ends.rejected else None
         self._rejecting = asyncio.Lock()
         self._reported_at: dict[str, float] = {}
         self._is_first: bool | None = None
@@ -61,8 +61,8 @@ class Flow(ABC):
         self._shown: tuple[bool, str] | None = None
 
     @abstractmethod
-    async def run(self) -> None:
-        """Forward messages until this is cancelled."""
+    def loops(self) -> list[Callable[[], Awaitable[None]]]:
+        """What forwards the messages. The route runs each in a task, and cancels them after ``drain``."""
 
     @abstractmethod
     async def drain(self) -> None:
@@ -140,7 +140,9 @@ class Flow(ABC):
             trouble = f"the dead-letter target refuses it: {refused[0]}" if refused else ""
         if trouble and self.ends.is_inbound and self.ends.broker.is_durable:
             remedy = ADD_REJECTED if self._dead_letters is None else "Raise the limits of that target"
-            self.fail(f"the message {record.id or 'without an id'} cannot be used ({reason:.300}), and {trouble}", remedy)
+            self.fail(
+                f"the message {record.id or 'without an id'} cannot be used ({reason:.300}), and {trouble}", remedy
+            )
             return False
         self.counts.rejected += 1
         self._report(RouteRejected(self.name, record.id, reason, self.counts.rejected))
@@ -148,7 +150,7 @@ class Flow(ABC):
 
 
 async def send(supervisor: Supervisor[Broker], records: Sequence[Record]) -> Mapping[int, str] | None:
-    """One attempt. Returns why the broker has refused some records, by their index, or None if the connection failed."""
+    """One attempt. Returns why the broker has refused some records, by index, or None if the connection failed."""
     refused: Mapping[int, str] = {}
     with suppress(AdapterError):
         async with supervisor.use() as broker:
