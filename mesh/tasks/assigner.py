@@ -63,7 +63,7 @@ class Open:
     has not written that yet. ``died``: what became of such a node, if it began without a claim. ``lost``: the epoch of
     an owner that does not run it. ``released``: since when it waits after a release. ``not_before``: until when a node
     may have begun it unknown to this one. ``look``: when to judge it again, by the shared clock in ms, or in seconds of
-    the monotonic one. ``is_due``: the shared clock has reached its start time."""
+    the monotonic one. ``is_due``: the shared clock has reached its start time. ``agent``: where it was last offered."""
 
     id: str
     head: Head
@@ -79,6 +79,7 @@ class Open:
     look_ms: int | None = None
     look_s: float | None = None
     is_due: bool = False
+    agent: Agent | None = None
 
     @property
     def kind(self) -> Kind:
@@ -111,6 +112,7 @@ class Assigner:
         self._open: dict[str, Open] = {}
         self.queue = Queue()
         self._free: dict[Agent, int] = {}  # slots, as last heard
+        self._freed = Counter[Agent]()  # slots of tasks that have ended since; other coordinators may have taken them
         self._announced: dict[NodeId, dict[Kind, Order]] = {}  # which tasks they know to be first in line here
         self._offers: dict[Kind, list[Agent]] | None = None
         self._incarnations: dict[NodeId, int] = {}
@@ -199,8 +201,10 @@ class Assigner:
         self._judge(key, task)
 
     def _drop(self, key: str) -> None:
-        if self._open.pop(key, None) is not None:
+        if (task := self._open.pop(key, None)) is not None:
             self.queue.discard(key)
+            if task.agent is not None and task.agent in self._free:
+                self._freed[task.agent] += 1
 
     def _on_members(self) -> None:
         self._has_other_members, self._offers = True, None
@@ -228,6 +232,7 @@ class Assigner:
     def _forget(self, node: NodeId) -> None:
         self._announced.pop(node, None)
         self._free = {agent: free for agent, free in self._free.items() if agent[0] != node}
+        self._freed = Counter({agent: freed for agent, freed in self._freed.items() if agent[0] != node})
 
     async def _on_free(self, request: Request[Any]) -> bool:
         """An agent that was full has slots."""
@@ -238,7 +243,7 @@ class Assigner:
 
     def _hear(self, node: NodeId, slots: list[Free]) -> None:
         for namespace, agent, task, free in slots:
-            self._free[node, namespace, agent, task] = free
+            self._free[node, namespace, agent, task], self._freed[node, namespace, agent, task] = free, 0
 
     # -- one task ----------------------------------------------------------------------------------------------------
 
@@ -433,7 +438,8 @@ class Assigner:
         while found := self.queue.pop(lambda kind: any(self._slots(each) > 0 for each in agents.get(kind, ()))):
             (_, _, key), kind = found
             agent, task, row = self._choose(agents[kind], key), self._open[key], None
-            self._free[agent] -= 1
+            task.agent = agent
+            (self._free if self._slots(agent) > 0 else self._freed)[agent] -= 1
             if task.header is not None:
                 row = keeper.store.open.get(key) if may_grant and key in keeper.fresh else None
                 keeper.fresh.discard(key)
@@ -462,9 +468,11 @@ class Assigner:
 
     def _choose(self, agents: list[Agent], key: str) -> Agent:
         """One of those that have most slots, for each task another one. On another node, if there is a slot: it can
-        begin before its start is written, since this node would know if the task ended its process."""
+        begin before its start is written, since this node would know if the task ended its process. An agent tells of
+        its slots only when it is offered tasks, so one that has ended a task since is tried too."""
         me = self._node.id
-        others = [each for each in agents if each[0] != me and self._slots(each) > 0] or agents
+        others = [each for each in agents if each[0] != me and self._slots(each) > 0]
+        others = others or [each for each in agents if each[0] != me and self._freed[each] > 0] or agents
         most = max(map(self._slots, others))
         best = [each for each in others if self._slots(each) == most]
         return best[crc32(key.encode()) % len(best)]

@@ -168,13 +168,13 @@ class Run:
         own.epoch = journal.next_epoch()
         started = Started(self._context.now_ms(), cause, function.version, own.epoch, self._me, function.offer.keep_ms)
         if must_record_start or function.exclusive:
-            written = journal.write(started)
-            self._watching = asyncio.get_running_loop().call_later(WATCH_AFTER_S, journal.watch)
-            await self._unhurried(written)
+            self._watch_after(SLOW_WRITE_S)  # until then the write itself shows what others have written
+            await self._unhurried(journal.write(started))
+            self._watch_after(WATCH_AFTER_S)
             await self._unhurried(own.preload())
         else:
             journal.add(started)
-            self._watching = asyncio.get_running_loop().call_later(WATCH_AFTER_S, journal.watch)
+            self._watch_after(WATCH_AFTER_S)
         if arguments is not given:
             await self._unhurried(journal.write(Filled("", Raw(arguments))))
         if self.status.child_records:
@@ -184,6 +184,11 @@ class Run:
                 await self._finish(last)
                 return
         await self._finish(entry)
+
+    def _watch_after(self, seconds: float) -> None:
+        if self._watching is not None:
+            self._watching.cancel()
+        self._watching = asyncio.get_running_loop().call_later(seconds, self._journal.watch)
 
     async def _load(self, stored: Raw) -> bytes:
         return bytes(stored) if large_of(stored) is None else await self._unhurried(self.own.load(stored))
