@@ -284,7 +284,7 @@ class Attempt:
         operation, task = Operation(name, STEP.get(), is_cleanup), asyncio.current_task()
         assert task is not None
         self.check(operation)
-        self.errors.began += 1
+        self.errors.begin(operation)
         self._branches[operation] = task
         self.activity.change(operation, is_open=True)
         if name == self.unreached:
@@ -488,7 +488,7 @@ class Attempt:
                     self.add(self._order.give_up())
                 self.interrupt("moved")
                 raise
-            self.errors.add(operation.name, error, "cancel")
+            self.errors.add(operation, error, "cancel")
             if operation.name not in self.status.cancelled:
                 self.own.flush_reports()
                 after_ms = round((self._loop.time() - self._began) * 1000)

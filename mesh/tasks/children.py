@@ -282,7 +282,7 @@ class Children:
         kind = TaskCanceled if end.state == "canceled" else TaskFailed
         failed = kind(end.id, self.started(name).task, end.state, end.error, can_retry=False)
         error = _removed(self._status.child_records[name]) if end.state == "unknown" else failed
-        attempt.errors.add(operation.name, error, "step", name)
+        attempt.errors.add(operation, error, "step", name)
         raise error
 
     # -- the end of the parent ---------------------------------------------------------------------------------------

@@ -111,7 +111,7 @@ class Step:
         try:
             await attempt.deliver(operation, outcome)
         finally:
-            attempt.errors.add(self._name, error, "step")
+            attempt.errors.add(operation, error, "step")
         raise error
 
     async def _run(self) -> Outcome:
@@ -327,7 +327,7 @@ async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, retu
         if not isinstance(outcome.entry, Answered | StepCompleted):
             await attempt.deliver(operation, outcome)
             error = TimeoutError(f"no answer to {name!r} in time")
-            attempt.errors.add(name, error, "question")
+            attempt.errors.add(operation, error, "question")
             raise error
         try:
             value = await _from_outside(attempt, operation, outcome.entry.stored, Any if returns is None else returns)

@@ -41,6 +41,7 @@ class Operation:
     is_out_of_order: bool = False  # its outcome waits for an earlier call
     waits: int = 0  # above 0 while it waits for something other than its own function
     children: int = 0
+    last_call: int = 0  # how many operations had begun with the last one that it called itself
     names: list[str] = field(default_factory=list)  # of the operations below it, in its current try
     to_await: list[Coroutine[Any, Any, Any]] = field(default_factory=list)  # the calls that its thread has made
 
@@ -219,13 +220,15 @@ class Names:
 
 
 class Raised(NamedTuple):
-    """An operation has raised ``error`` in the function, after ``began`` operations had begun. ``name``: for people."""
+    """An operation has raised ``error`` in the function, after ``began`` operations had begun. ``name``: for people.
+    ``caller``: the step in which it was raised."""
 
     operation: str
     error: BaseException
     kind: Literal["step", "question", "cancel"]
     began: int
     name: str
+    caller: Operation | None
 
 
 class Errors:
@@ -233,14 +236,29 @@ class Errors:
 
     def __init__(self) -> None:
         self.began = 0
+        self._last_call = 0  # as of an ``Operation``, for the function itself
         self.unseen: dict[str, None] = {}  # steps and waits for children whose failure is recorded, and not raised yet
         self._raised: list[Raised] = []
 
+    def begin(self, operation: Operation) -> None:
+        self.began += 1
+        if operation.parent is None:
+            self._last_call = self.began
+        else:
+            operation.parent.last_call = self.began
+
     def add(
-        self, operation: str, error: BaseException, kind: Literal["step", "question", "cancel"], name: str = ""
+        self, operation: Operation, error: BaseException, kind: Literal["step", "question", "cancel"], name: str = ""
     ) -> None:
-        self.unseen.pop(operation, None)
-        self._raised.append(Raised(operation, error, kind, self.began, name or operation))
+        self.unseen.pop(operation.name, None)
+        self._raised.append(Raised(operation.name, error, kind, self.began, name or operation.name, operation.parent))
+
+    def _is_last(self, raised: Raised) -> bool:
+        """Whether no code that could see this error has begun anything since. Steps that run beside it cannot."""
+        caller = raised.caller
+        while caller is not None and caller.last_call <= raised.began:
+            caller = caller.parent
+        return caller is None and self._last_call <= raised.began
 
     def causes(self, error: BaseException, among: Collection[str]) -> tuple[str, ...]:
         """Those of these operations whose errors led to ``error``."""
@@ -279,11 +297,11 @@ class Errors:
         if outcome is not None and isinstance(outcome.entry, StepFailed):  # on replay the error has no frames
             trace = outcome.entry.traceback or trace
         if status.tries >= retries or any(isinstance(each, Fatal) or id(each) in final for each in (error, *leaves)):
-            beside = [each for each in self._raised if each.kind == "step" and each.began == self.began]
+            beside = [each for each in self._raised if each.kind == "step" and self._is_last(each)]
             names = [*(each.operation for each in causes + beside), *self.unseen]
             return Ended("failed", now_ms, error=text, clears=bounded_names(names), step=step, traceback=trace)
         pause_s = min(RETRY_S * 2 ** min(status.tries, 30), RETRY_MAX_S) * (0.75 + jitter / 2)
-        latest = [each.operation for each in causes if each.began == self.began and each.kind != "question"]
+        latest = [each.operation for each in causes if self._is_last(each) and each.kind != "question"]
         return AttemptFailed(text, now_ms, now_ms + int(pause_s * 1000), bounded_names(latest), step, trace)
 
 

@@ -168,8 +168,8 @@ def test_a_timeout_cleans_up_only_if_no_attempt_follows(world: World, slow_attem
     assert world.run(one.task.refresh()).is_over and effects == wanted
 
 
-@pytest.mark.parametrize("depth", [0, 1, 3])
-def test_a_retry_runs_the_failed_steps_again_at_any_depth(world: World, depth: int) -> None:
+@pytest.mark.parametrize("depths", [(0, 0), (1, 1), (3, 3), (2, 0), (0, 2)])
+def test_a_retry_runs_the_failed_steps_again_at_any_depth(world: World, depths: tuple[int, int]) -> None:
     is_broken = [True]
 
     async def call() -> str:
@@ -181,7 +181,7 @@ def test_a_retry_runs_the_failed_steps_again_at_any_depth(world: World, depth: i
         async def nested(name: str, level: int) -> str:
             return await (ctx.step(f"{name} {level}", nested, name, level - 1) if level else ctx.step(name, call))
 
-        found = await asyncio.gather(nested("one", depth), nested("other", depth), return_exceptions=True)
+        found = await asyncio.gather(*map(nested, ("one", "other"), depths), return_exceptions=True)
         if isinstance(found[0], Exception):
             raise found[0]
         return found
