@@ -69,7 +69,9 @@ class Fault(Timed):
 
 @data
 class Cut(Fault):
-    """The nodes are cut off from the others."""
+    """The nodes are cut off from the others. ``then`` is timed from the heal, when writes that waited are under way."""
+
+    then: Fault | None = None
 
 
 @data

@@ -278,6 +278,8 @@ class Cluster:
                 others = [each.name for each in self.workers if each not in nodes]
                 clients = [f"c{task}" for task in range(len(self.case.jobs))]
                 await self._hold(fault, nodes, [self.world.partition(nodes, others + clients)])
+                if fault.then is not None:
+                    await self.inject(fault.then)
             case Freeze() if alive:
                 await self._hold(fault, alive, [each.pause() for each in alive])
             case WrongClock() if nodes:

@@ -235,9 +235,15 @@ class Cases(Programs):
             max_concurrency=self.pick(None, None, 1, 2),
             seed=self.below(1000),
         )
-        if self.simple or not self.chance(50):
-            return case
-        return replace(case, jobs=tuple(replace(each, program=self.extended(each.program)) for each in case.jobs))
+        if not self.simple and self.chance(50):
+            case = replace(case, jobs=tuple(replace(each, program=self.extended(each.program)) for each in case.jobs))
+        return replace(case, faults=tuple(self.with_kill_at_heal(each, nodes) for each in case.faults))
+
+    def with_kill_at_heal(self, fault: Fault, size: int) -> Fault:
+        if not isinstance(fault, Cut) or not self.chance(30):
+            return fault
+        after = self.pick(0.002, 0.01, 0.05, 0.2, 0.5, 1.0, 2.0) * (1 + self.below(100) / 100)
+        return replace(fault, then=Kill(0, after, (self.below(size),), self.pick(1.0, 8.0, 40.0)))
 
     def job(self) -> Job:
         keyed = self.pick(1, 2, 3) if self.chance(25) else 0
