@@ -28,7 +28,7 @@ RENAMED = {  # modules that also have another name now, by package
         "plain": "engine.json_values", "strict": "types.remove_wins_set",
     },
     "mesh.cli": {"news": "event_lines", "stage": "demo_nodes"},
-    "mesh.keepers": {"following": "watches", "lazy": "archives"},
+    "mesh.keepers": {"following": "watches", "lazy": "shards", "archive": "shard"},
     "mesh.messaging": {
         "called": "content.received", "cause": "content.trace", "context": "content.metadata",
         "direct": "calls.requests", "faults": "content.failures", "feed": "calls.stream_sender",

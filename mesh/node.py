@@ -281,7 +281,7 @@ class Node(CoreNode, Work):
     @property
     def blobs(self) -> Blobs:
         """Storage for large data, which a few members keep and all can read: ``ref = await node.blobs.put(data)``."""
-        return self._use(KeepersExtension, "node.blobs").archives.blobs
+        return self._use(KeepersExtension, "node.blobs").shards.blobs
 
     def _agents(self, method: str) -> AgentsExtension:
         return self._use(AgentsExtension, f"node.{method}()")

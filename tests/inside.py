@@ -161,7 +161,7 @@ def added(node: Any) -> list[Any]:
 # Kept records
 def records(node: Any) -> Any:
     """The kept records of a node: ``mesh.keepers.base.Records``."""
-    return KeepersExtension.of(node).archives.records
+    return KeepersExtension.of(node).shards.records
 
 
 def keepers_of(node: Any, id: str) -> tuple[bytes, ...]:
@@ -183,7 +183,7 @@ def watched_records(node: Any) -> list[str]:
 
 def record_readers(node: Any) -> Any:
     """Who waits for changes of kept records, by record."""
-    return KeepersExtension.of(node).archives.archive("records")._watches._readers
+    return KeepersExtension.of(node).shards.shard("records")._watches._readers
 
 
 def announce(node: Any, status: str) -> None:
@@ -192,13 +192,13 @@ def announce(node: Any, status: str) -> None:
 
 
 def keeping(node: Any) -> Any:
-    """The archives of a node: ``mesh.keepers.archives.Archives``."""
-    return KeepersExtension.of(node).archives
+    """The shards of a node: ``mesh.keepers.shards.Shards``."""
+    return KeepersExtension.of(node).shards
 
 
-def record_store(node: Any, archive: str = "records") -> Any:
+def record_store(node: Any, shard: str = "records") -> Any:
     """What a node keeps of all records, or "blobs"."""
-    return KeepersExtension.of(node).archives.archive(archive).store
+    return KeepersExtension.of(node).shards.shard(shard).store
 
 
 def call_transfers(node: Any) -> dict[int, Any]:

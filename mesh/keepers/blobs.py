@@ -13,7 +13,6 @@ from typing import TypeAlias
 
 from mesh.base.durations import to_seconds
 from mesh.core.node import CoreNode
-from mesh.keepers.archive import Archive
 from mesh.keepers.base import COPIES, UNOWNED
 from mesh.keepers.blob_keeper import TOMBSTONE_MS, tombstone
 from mesh.keepers.chunks import Fingerprint, is_name
@@ -21,6 +20,7 @@ from mesh.keepers.download import Download
 from mesh.keepers.errors import BlobDamaged, BlobNotDeleted, KeepersUnreachable
 from mesh.keepers.log import BLOB, FIRST, FOREVER_MS, is_tombstone
 from mesh.keepers.lookup import Lookup, locate
+from mesh.keepers.shard import Shard
 from mesh.keepers.sources import Bytes, File, Readable, Source, Staged, Work, as_stream, evenly
 from mesh.keepers.temporary import open_beside
 from mesh.keepers.upload import Upload
@@ -56,14 +56,14 @@ class Blobs:
     ``async for ref in node.blobs`` lists all blobs.
     """
 
-    def __init__(self, node: CoreNode, archive: Archive) -> None:
-        self._node, self._archive, self._context = node, archive, archive.context
-        self._offload: Work = archive.context.offload
+    def __init__(self, node: CoreNode, shard: Shard) -> None:
+        self._node, self._shard, self._context = node, shard, shard.context
+        self._offload: Work = shard.context.offload
         self._staged = 0
 
     async def _wait_for_mesh(self) -> None:
         await self._context.wait_for_mesh()
-        await self._archive.placement.probed()
+        await self._shard.placement.probed()
 
     # -- putting -----------------------------------------------------------------------------------------------------
 
@@ -109,7 +109,7 @@ class Blobs:
 
     async def _send(self, source: Source, name: Fingerprint, copies: int, keep_ms: int) -> BlobRef:
         await self._wait_for_mesh()
-        return BlobRef(str(name), name.size, await Upload(self._archive, source, name, copies, keep_ms).run())
+        return BlobRef(str(name), name.size, await Upload(self._shard, source, name, copies, keep_ms).run())
 
     # -- deleting ----------------------------------------------------------------------------------------------------
 
@@ -121,9 +121,9 @@ class Blobs:
         """
         id = name_of(ref)
         await self._wait_for_mesh()
-        archive, placement = self._archive, self._archive.placement
+        shard, placement = self._shard, self._shard.placement
         placement.require_members(id)
-        found = await Lookup.ask(archive, id, placement.here)
+        found = await Lookup.ask(shard, id, placement.here)
         holders = [*{*found.damaged, *(each for each, it in found.headers.items() if not is_tombstone(it))}]
         unreached = [*dict.fromkeys(found.silent + placement.away)]
         # A tombstone in memory may be lost before a member with a copy on its disk has seen it.
@@ -147,12 +147,12 @@ class Blobs:
         needs_disk = any(map(has_disk, [*found.answers, *members]))
         first = [each for each in members if has_disk(each) or not needs_disk]
         question = Extend(header, 0, b"", [FIRST], now)
-        answers = await archive.questions.ask_all(first, question)
+        answers = await shard.questions.ask_all(first, question)
         if not any(each.code == DONE for each in answers.values()):
             if not first or len(answers) < len(first):
                 raise KeepersUnreachable(id, first or placement.away)
             raise BlobNotDeleted(id, first, "cannot write to their disks. Free some space there")
-        await archive.questions.ask_all([each for each in members if each not in first], question)
+        await shard.questions.ask_all([each for each in members if each not in first], question)
         return True
 
     # -- getting -----------------------------------------------------------------------------------------------------
@@ -186,7 +186,7 @@ class Blobs:
         """Yield the parts of a blob in order. A part that is damaged on one keeper is read from another."""
         id, name = name_of(ref), Fingerprint()
         await self._wait_for_mesh()
-        async with aclosing(Download(self._archive, await locate(self._archive, id)).parts()) as parts:
+        async with aclosing(Download(self._shard, await locate(self._shard, id)).parts()) as parts:
             async for data in parts:
                 name.add(data)
                 if data:
@@ -196,7 +196,7 @@ class Blobs:
 
     async def __aiter__(self) -> AsyncIterator[BlobRef]:
         await self._wait_for_mesh()
-        found, _ = await self._archive.records.list(BLOB)
+        found, _ = await self._shard.records.list(BLOB)
         for each in found:
             if each.is_closed:
                 yield BlobRef(each.id, each.head["size"], 0)

@@ -21,7 +21,7 @@ class BlobPut(ControlRequest, frozen=True, tag="blob-put"):
     keep: Annotated[float, Meta(gt=0)] | None = None
 
     async def answer(self, node: CoreNode) -> Any:
-        ref = await KeepersExtension.of(node).archives.blobs.put(Path(self.path), self.copies, keep=self.keep)
+        ref = await KeepersExtension.of(node).shards.blobs.put(Path(self.path), self.copies, keep=self.keep)
         return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
 
 
@@ -33,7 +33,7 @@ class BlobGet(ControlStream, frozen=True, tag="blob-get"):
     ref: Name
 
     def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        return KeepersExtension.of(node).archives.blobs.read(self.ref)
+        return KeepersExtension.of(node).shards.blobs.read(self.ref)
 
 
 class BlobDelete(ControlRequest, frozen=True, tag="blob-delete"):
@@ -44,7 +44,7 @@ class BlobDelete(ControlRequest, frozen=True, tag="blob-delete"):
     ref: Name
 
     async def answer(self, node: CoreNode) -> Any:
-        return await KeepersExtension.of(node).archives.blobs.delete(self.ref)
+        return await KeepersExtension.of(node).shards.blobs.delete(self.ref)
 
 
 class BlobUpload(ControlUpload, frozen=True, tag="blob-upload"):
@@ -56,7 +56,7 @@ class BlobUpload(ControlUpload, frozen=True, tag="blob-upload"):
     keep: float | None = None
 
     async def receive(self, node: CoreNode, items: AsyncIterator[Any]) -> Any:
-        ref = await KeepersExtension.of(node).archives.blobs.put(items, self.copies, keep=self.keep)
+        ref = await KeepersExtension.of(node).shards.blobs.put(items, self.copies, keep=self.keep)
         return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
 
 
@@ -66,5 +66,5 @@ class BlobList(ControlStream, frozen=True, tag="blob-list"):
     for_clients = True
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        async for each in KeepersExtension.of(node).archives.blobs:
+        async for each in KeepersExtension.of(node).shards.blobs:
             yield each.name, each.size

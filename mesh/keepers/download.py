@@ -8,12 +8,12 @@ from collections.abc import AsyncGenerator
 from contextlib import suppress
 
 from mesh.base.errors import MeshError
-from mesh.keepers.archive import Archive
 from mesh.keepers.chunks import unpack
 from mesh.keepers.errors import BlobDamaged, KeepersUnreachable
 from mesh.keepers.log import FIRST, chained
 from mesh.keepers.lookup import PAUSES_S, locate
 from mesh.keepers.questions import Outcome
+from mesh.keepers.shard import Shard
 from mesh.keepers.wire import Header, Line, Read
 from mesh.transport.identity import NodeId
 from mesh.transport.tasks import start_later
@@ -24,13 +24,13 @@ AHEAD = 8  # parts of at most 160 KiB
 class Download:
     """One read of the blob with ``header``. Its record has an empty entry, followed by its parts."""
 
-    def __init__(self, archive: Archive, header: Header) -> None:
-        self._archive, self._id, self._size, self._copies = archive, header.id, header.seq, header.copies
+    def __init__(self, shard: Shard, header: Header) -> None:
+        self._shard, self._id, self._size, self._copies = shard, header.id, header.seq, header.copies
         self._members = self._candidates()
         self._coming: deque[asyncio.Task[Outcome]] = deque()  # from the first member, beginning with the next part
 
     def _candidates(self) -> list[NodeId]:
-        placement = self._archive.placement
+        placement = self._shard.placement
         return [*dict.fromkeys(placement.holders(self._id, self._copies) + placement.here)]
 
     async def parts(self) -> AsyncGenerator[bytes, None]:
@@ -50,7 +50,7 @@ class Download:
             for _ in range(len(self._members)):
                 member = self._members[0]
                 for each in range(after + len(self._coming), min(after + AHEAD, self._size)):
-                    asked = self._archive.questions.ask_unqueued(member, Read(self._id, each, is_single=True))
+                    asked = self._shard.questions.ask_unqueued(member, Read(self._id, each, is_single=True))
                     self._coming.append(start_later(asked, "part of a blob"))
                 answer = await self._coming[0]
                 if isinstance(answer, MeshError):
@@ -65,7 +65,7 @@ class Download:
             if damaged and not silent:
                 break
             if not silent:
-                await locate(self._archive, self._id)  # it raises if the blob was removed meanwhile
+                await locate(self._shard, self._id)  # it raises if the blob was removed meanwhile
             await asyncio.sleep(pause)
             self._members = self._candidates()
         if damaged:

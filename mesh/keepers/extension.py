@@ -12,23 +12,23 @@ from mesh.core.metrics import EMPTY, Fill
 from mesh.messaging.content.received import Request
 
 if TYPE_CHECKING:
-    from mesh.keepers.archives import Archives
+    from mesh.keepers.shards import Shards
 
-ARCHIVES = ("records", "blobs")
+SHARDS = ("records", "blobs")
 
 
 class KeepersExtension(Extension):
-    """Creates the archives at first use, at the first request, or at the start if this node has stored some."""
+    """Creates the shards at first use, at the first request, or at the start if this node has stored some."""
 
     control = ("mesh.keepers.control",)
 
     def __init__(self) -> None:
-        self._archives: Archives | None = None
+        self._shards: Shards | None = None
         self.on_task: Callable[[], None] = lambda: None  # this node has its first task of format 2
 
     def open(self, context: Context) -> None:
         super().open(context)
-        for name in ARCHIVES:
+        for name in SHARDS:
             context.serve(f"mesh/{name}", self._handler(name))
         context.metrics.queue(
             "blob_requests",
@@ -38,43 +38,43 @@ class KeepersExtension(Extension):
         )
 
     def _fill(self) -> Fill:
-        archives = self._archives.archives.values() if self._archives else ()
-        return max((each.questions.fill() for each in archives), default=EMPTY)
+        shards = self._shards.shards.values() if self._shards else ()
+        return max((each.questions.fill() for each in shards), default=EMPTY)
 
     def start(self) -> None:
-        for name in ARCHIVES:
+        for name in SHARDS:
             if not self.context.store(f"mesh.{name}").is_empty:
-                self.archives.archive(name)
+                self.shards.shard(name)
 
     @property
-    def archives(self) -> Archives:
+    def shards(self) -> Shards:
         """Raises ``Closed``."""
-        if self._archives is None:
-            from mesh.keepers.archives import Archives
+        if self._shards is None:
+            from mesh.keepers.shards import Shards
 
             context = self.context
-            self._archives = Archives(context.node, context, context.config.state.blob_bytes_max)
-            self._archives.records.on_first("task", self.on_task)
-        return self._archives
+            self._shards = Shards(context.node, context, context.config.state.blob_bytes_max)
+            self._shards.records.on_first("task", self.on_task)
+        return self._shards
 
     def _handler(self, name: str) -> Callable[[Request[bytes]], Awaitable[bytes]]:
         async def answer(request: Request[bytes]) -> bytes:
             with suppress(Closed):
-                return await self.archives.answer(name, request)
+                return await self.shards.answer(name, request)
             return b""  # this node ends, as the asker sees soon
 
         return answer
 
     async def drain(self, grace_s: float) -> None:
-        if self._archives is not None:
+        if self._shards is not None:
             self.context.announce("stopping")
 
     async def hand_over(self, deadline: float) -> None:
-        if self._archives is not None:
-            await self._archives.hand_over(deadline - self.context.clock())
+        if self._shards is not None:
+            await self._shards.hand_over(deadline - self.context.clock())
 
     def close(self) -> None:
-        archives, self._archives = self._archives, None
-        if archives is not None:
-            archives.close()
+        shards, self._shards = self._shards, None
+        if shards is not None:
+            shards.close()
         super().close()

@@ -6,10 +6,10 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from mesh.keepers.archive import Archive
 from mesh.keepers.base import COPIES
 from mesh.keepers.errors import BlobDamaged, KeepersUnreachable, UnknownBlob
 from mesh.keepers.log import is_complete, is_tombstone, supersedes
+from mesh.keepers.shard import Shard
 from mesh.keepers.wire import Answer, Header, Read
 from mesh.transport.identity import NodeId
 
@@ -24,9 +24,9 @@ class Lookup:
     silent: list[NodeId]
 
     @classmethod
-    async def ask(cls, archive: Archive, id: str, members: Sequence[NodeId]) -> Lookup:
+    async def ask(cls, shard: Shard, id: str, members: Sequence[NodeId]) -> Lookup:
         """Ask ``members`` for their headers."""
-        answers = await archive.questions.ask_all(members, Read(id, -1))
+        answers = await shard.questions.ask_all(members, Read(id, -1))
         return cls(answers, [each for each in members if each not in answers])
 
     @property
@@ -54,13 +54,13 @@ class Lookup:
         return best
 
 
-async def locate(archive: Archive, id: str) -> Header:
+async def locate(shard: Shard, id: str) -> Header:
     """The header of a complete copy. Raises ``UnknownBlob``, ``BlobDamaged`` and ``KeepersUnreachable``."""
-    placement = archive.placement
+    placement = shard.placement
     for pause in (*PAUSES_S, 0.0):
-        found = await Lookup.ask(archive, id, placement.holders(id, COPIES))
+        found = await Lookup.ask(shard, id, placement.holders(id, COPIES))
         if not is_complete(found.best):
-            found = await Lookup.ask(archive, id, placement.here)
+            found = await Lookup.ask(shard, id, placement.here)
         if (best := found.best) is not None and is_complete(best):
             return best
         if is_tombstone(best) and not found.damaged:  # a damaged copy may be of a later put

@@ -18,7 +18,7 @@ Outcome: TypeAlias = Answer | MeshError
 
 
 class QuestionBatcher(Batcher[Question, Answer]):
-    """Batches the questions of one archive. ``here`` answers for this node, and others answer the request ``name``."""
+    """Batches the questions of one shard. ``here`` answers for this node, and others answer the request ``name``."""
 
     def __init__(
         self, context: Context, name: str, here: Callable[[list[Question], NodeId], Awaitable[list[Answer]]]

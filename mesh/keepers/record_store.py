@@ -35,7 +35,7 @@ log = logging.getLogger("gossamer.keepers")
 
 
 class RecordStore:
-    """Stores the records of one archive.
+    """Stores the records of one shard.
 
     ``on_written`` is called after each commit with the changed headers, and with all written values by key. ``life``
     must differ at each start. ``on_damage`` is called with the id of a record that is found damaged.

@@ -71,7 +71,7 @@ class Sweep:
 
 
 class Repair:
-    """Repairs the copies of one archive. With ``is_periodic``, it also sweeps while the members stay the same."""
+    """Repairs the copies of one shard. With ``is_periodic``, it also sweeps while the members stay the same."""
 
     def __init__(
         self,

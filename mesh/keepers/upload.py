@@ -7,13 +7,13 @@ from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
 from functools import partial
 
-from mesh.keepers.archive import Archive
 from mesh.keepers.base import COPIES, UNOWNED
 from mesh.keepers.chunks import Fingerprint, pack
 from mesh.keepers.errors import BlobsFull, KeepersUnreachable
 from mesh.keepers.log import BLOB, FIRST, FOREVER_MS, is_complete, is_tombstone
 from mesh.keepers.lookup import PAUSES_S, Lookup
 from mesh.keepers.repair import renewal
+from mesh.keepers.shard import Shard
 from mesh.keepers.sources import Source
 from mesh.keepers.wire import DONE, FENCED, FULL, Answer, Append, Create, Extend, Header
 from mesh.transport.identity import NodeId
@@ -27,8 +27,8 @@ QUIET_POLLS = 4  # … and take over after this many polls without progress
 class Upload:
     """One ``put``. It makes attempts until enough members have the blob, or no other can take it."""
 
-    def __init__(self, archive: Archive, source: Source, name: Fingerprint, copies: int, keep_ms: int) -> None:
-        self._archive, self._context, self._placement = archive, archive.context, archive.placement
+    def __init__(self, shard: Shard, source: Source, name: Fingerprint, copies: int, keep_ms: int) -> None:
+        self._shard, self._context, self._placement = shard, shard.context, shard.placement
         self._source, self._name, self._id, self._copies, self._keep_ms = source, name, str(name), copies, keep_ms
         self._head = {"size": name.size}
         # The clock only matters where this put cannot reach the tombstone of an earlier delete.
@@ -61,7 +61,7 @@ class Upload:
 
     async def _look_up(self) -> Lookup:
         members = self._placement.holders(self._id, max(self._copies, COPIES)) + self._asked
-        return await Lookup.ask(self._archive, self._id, [each for each in self._placement.here if each in members])
+        return await Lookup.ask(self._shard, self._id, [each for each in self._placement.here if each in members])
 
     async def _attempt(self) -> None:
         found = await self._look_up()
@@ -90,7 +90,7 @@ class Upload:
             now, until = self._times()
             header = Header(BLOB, self._id, self._copies, self._epoch, seq=self._name.parts + 1)
             header.closed_ms, header.until_ms = now, until
-            await self._archive.questions.ask_all(members, Extend(header, header.seq, b"", [], now))
+            await self._shard.questions.ask_all(members, Extend(header, header.seq, b"", [], now))
 
     def _times(self) -> tuple[int, int]:
         now = max(1, self._context.now_ms())
@@ -101,7 +101,7 @@ class Upload:
         now, until = self._times()
         mine = Header(BLOB, self._id, self._copies, self._epoch, closed_ms=now, until_ms=until)
         asked = {
-            member: self._archive.questions.ask(member, renewal(each.header, mine, now))
+            member: self._shard.questions.ask(member, renewal(each.header, mine, now))
             for member, each in answers.items()
             if each.header is not None and _is_sound(each) and member in self._placement.pool
         }
@@ -128,7 +128,7 @@ class Upload:
 
     async def _create(self, members: list[NodeId]) -> dict[NodeId, Answer]:
         question = Create(BLOB, self._id, self._copies, b"", self._head, self._size)
-        return await self._archive.questions.ask_all(members, question)
+        return await self._shard.questions.ask_all(members, question)
 
     async def _bodies(self) -> AsyncGenerator[bytes, None]:
         """Yield the parts as they are stored."""
@@ -163,12 +163,12 @@ class Upload:
 
     async def _append(self, targets: list[NodeId], question: Append) -> dict[NodeId, Answer]:
         """A slow target is asked again while it is a member, which costs less than to send it all again."""
-        answers = await self._archive.questions.ask_all(targets, question)
+        answers = await self._shard.questions.ask_all(targets, question)
         for pause in (0.0, *PAUSES_S):
             if not (silent := [each for each in targets if each not in answers and self._placement.accepts(each)]):
                 break
             await asyncio.sleep(pause)
-            answers |= await self._archive.questions.ask_all(silent, question)
+            answers |= await self._shard.questions.ask_all(silent, question)
         return answers
 
     async def _wait_for_other_upload(self) -> None:

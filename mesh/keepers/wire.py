@@ -18,15 +18,15 @@ from mesh.keepers.base import UNOWNED, Epoch
 
 
 class Names:
-    """The names of an archive's requests and of its store on disk.
+    """The names of a shard's requests and of its store on disk.
 
     ``ask`` carries questions, which are answered one by one. ``push`` makes a member send its copy to others. ``list``
     streams all headers of a kind.
     """
 
-    def __init__(self, archive: str) -> None:
-        self.ask, self.push, self.list = f"mesh/{archive}", f"mesh/{archive}/push", f"mesh/{archive}/list"
-        self.store = f"mesh.{archive}"
+    def __init__(self, shard: str) -> None:
+        self.ask, self.push, self.list = f"mesh/{shard}", f"mesh/{shard}/push", f"mesh/{shard}/list"
+        self.store = f"mesh.{shard}"
 
 
 Word: TypeAlias = Annotated[str, Meta(min_length=1, max_length=128)]

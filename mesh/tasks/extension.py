@@ -40,7 +40,7 @@ class TasksExtension(Extension):
             context, node = self.context, self.context.node
             directory, records = AgentsExtension.of(node).host.directory, RecordsExtension.of(node).records
             self._engine = Engine(
-                node, context, records, directory, lambda: KeepersExtension.of(node).archives.records, self._metrics
+                node, context, records, directory, lambda: KeepersExtension.of(node).shards.records, self._metrics
             )
         return self._engine
 

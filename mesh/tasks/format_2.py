@@ -135,7 +135,7 @@ async def store_entry(node: CoreNode, write: Write) -> tuple[AnyEntry, Raw]:
     if (large := large_of(stored)) is not None:
         name = large.blob
     elif not write.body or bytes(memoryview(stored)[: len(MARK)]) == MARK:
-        name = str(await KeepersExtension.of(node).archives.blobs.put(bytes(stored), COPIES, keep=BLOB_KEEP_S))
+        name = str(await KeepersExtension.of(node).shards.blobs.put(bytes(stored), COPIES, keep=BLOB_KEEP_S))
     else:
         return entry, Raw(write.body)
     line = encode(with_stored(entry, Raw(encode({"$blob": name}))))
@@ -145,7 +145,7 @@ async def store_entry(node: CoreNode, write: Write) -> tuple[AnyEntry, Raw]:
 async def load_value(node: CoreNode, stored: Raw) -> bytes:
     """The encoded value. Raises ``UnknownBlob`` and ``KeepersUnreachable``."""
     large = large_of(stored)
-    return bytes(stored) if large is None else await KeepersExtension.of(node).archives.blobs.get(large.blob)
+    return bytes(stored) if large is None else await KeepersExtension.of(node).shards.blobs.get(large.blob)
 
 
 async def send_command(records: Records, id: str, command: Command) -> None:

@@ -140,7 +140,7 @@ class TaskStore:
         return RecordSource(self.records, self.records.reader(header), self._get_blob)
 
     async def _get_blob(self, name: str) -> bytes:
-        return await KeepersExtension.of(self._node).archives.blobs.get(name)
+        return await KeepersExtension.of(self._node).shards.blobs.get(name)
 
     async def find(self, id: str) -> Source:
         """The journal of a task. Raises ``UnknownRecord`` and ``KeepersUnreachable``."""

@@ -21,13 +21,13 @@ SETTLED_WITHIN_S = 30.0
 
 def records(node: SimNode[Any]) -> Records:
     """The kept records as this node sees them."""
-    found: Records = KeepersExtension.of(node.node).archives.records
+    found: Records = KeepersExtension.of(node.node).shards.records
     return found
 
 
 def store_of(node: SimNode[Any]) -> Any:
     """What this node keeps."""
-    return KeepersExtension.of(node.node).archives.archive("records").store
+    return KeepersExtension.of(node.node).shards.shard("records").store
 
 
 class Owner:

@@ -228,7 +228,7 @@ def test_a_temporary_file_of_another_process_with_the_same_id_is_left_alone(tmp_
 @pytest.mark.usefixtures("version_1")
 def test_members_of_a_release_without_keepers_are_not_chosen(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr("mesh.keepers.extension.ARCHIVES", ())
+        patch.setattr("mesh.keepers.extension.SHARDS", ())
         oldest = world.spawn(names=[f"oldest{each}" for each in range(4)])
     old, new = world.spawn(names=["old", "new"])
     world.run_for(1.0)

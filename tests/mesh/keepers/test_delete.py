@@ -175,7 +175,7 @@ def test_a_tombstone_stops_a_stale_copy_unless_an_older_member_sends_it(world: W
     """The older member may have acknowledged a put of it since."""
     (only,) = world.spawn(1)
     ref = world.run(only.node.blobs.put(DATA))
-    keeper = keeping(only.node).archive("blobs").keeper
+    keeper = keeping(only.node).shard("blobs").keeper
     (copy,) = world.run(keeper.ask([Read(str(ref), 0)], only.node.id))
     world.run(only.node.blobs.delete(ref))
     world.run(keeper.ask([Extend(copy.header, 0, b"", copy.lines, 0 if is_older else copy.now_ms)], only.node.id))

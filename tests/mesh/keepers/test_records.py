@@ -117,7 +117,7 @@ def test_a_closed_record_is_forgotten_after_its_time_and_an_open_one_never(world
 
 
 def test_there_are_only_so_many_closed_records(world: World, mesh, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.keepers.archive.CLOSED_MAX", 10)
+    monkeypatch.setattr("mesh.keepers.shard.CLOSED_MAX", 10)
     one = records(mesh[0].node)
     for number in range(30):
         world.run(one.create("task", f"t{number:02}", 1, head={}))

@@ -9,49 +9,49 @@ from contextlib import suppress
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
-from mesh.keepers.archive import Archive
 from mesh.keepers.base import Records
-from mesh.keepers.blob_archive import BlobArchive
+from mesh.keepers.blob_shard import BlobShard
 from mesh.keepers.blobs import Blobs
 from mesh.keepers.placement import Placement
+from mesh.keepers.shard import Shard
 from mesh.messaging.content.received import Request
 
 log = logging.getLogger("gossamer.keepers")
 
 
-class Archives:
-    """The archives of one node. ``blob_bytes_max`` limits the size of its blobs."""
+class Shards:
+    """The shards of one node. ``blob_bytes_max`` limits the size of its blobs."""
 
     def __init__(self, node: CoreNode, context: Context, blob_bytes_max: int) -> None:
         self._node, self._context, self._blob_bytes_max = node, context, blob_bytes_max
         self._placement = Placement(node, context)
-        self.archives: dict[str, Archive] = {}
+        self.shards: dict[str, Shard] = {}
         self._blobs: Blobs | None = None
 
-    def archive(self, name: str) -> Archive:
-        """Return the archive "records" or "blobs", and create it at first use."""
-        if name not in self.archives:
-            self.archives[name] = (
-                BlobArchive(self._node, self._context, self._placement, self._blob_bytes_max)
+    def shard(self, name: str) -> Shard:
+        """Return the shard "records" or "blobs", and create it at first use."""
+        if name not in self.shards:
+            self.shards[name] = (
+                BlobShard(self._node, self._context, self._placement, self._blob_bytes_max)
                 if name == "blobs"
-                else Archive(self._node, name, self._context, self._placement)
+                else Shard(self._node, name, self._context, self._placement)
             )
-        return self.archives[name]
+        return self.shards[name]
 
     async def answer(self, name: str, request: Request[bytes]) -> bytes:
-        """Answer another node's request to the archive ``name``."""
-        return await self.archive(name).answer(request)
+        """Answer another node's request to the shard ``name``."""
+        return await self.shard(name).answer(request)
 
     @property
     def records(self) -> Records:
         """The replicated records, each with one writer at a time."""
-        return self.archive("records").records
+        return self.shard("records").records
 
     @property
     def blobs(self) -> Blobs:
         """The store for large values."""
         if self._blobs is None:
-            self._blobs = Blobs(self._node, self.archive("blobs"))
+            self._blobs = Blobs(self._node, self.shard("blobs"))
         return self._blobs
 
     async def hand_over(self, timeout_s: float) -> None:
@@ -63,14 +63,14 @@ class Archives:
         copies also stay on this node. A warning counts those that no other member has confirmed.
         """
         self._context.announce("stopping")
-        placement, archives = self._placement, {**self.archives}
+        placement, shards = self._placement, {**self.shards}
         if not placement.is_leaving and not placement.away:
             return
-        left = {name: await each.begin_hand_over() for name, each in archives.items()}
+        left = {name: await each.begin_hand_over() for name, each in shards.items()}
         with suppress(TimeoutError, MeshError):
             async with asyncio.timeout(timeout_s):
-                await asyncio.gather(*(each.repair.hand_over(left[name]) for name, each in archives.items()))
-                await asyncio.gather(*(each.repair.replicate() for each in archives.values()))
+                await asyncio.gather(*(each.repair.hand_over(left[name]) for name, each in shards.items()))
+                await asyncio.gather(*(each.repair.replicate() for each in shards.values()))
         if not placement.is_leaving and not placement.away:
             return  # the others have begun to stop too
         has_disk = self._context.peers[self._context.id].has_disk
@@ -81,7 +81,7 @@ class Archives:
                 log.warning(text, len(sizes), name, sum(sizes.values()), fate)
 
     def close(self) -> None:
-        """Close all archives."""
+        """Close all shards."""
         self._placement.end()
-        for each in self.archives.values():
+        for each in self.shards.values():
             each.close()

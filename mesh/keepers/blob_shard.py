@@ -1,4 +1,4 @@
-"""The archive of blobs. It scrubs its copies periodically, and repairs damaged ones part by part."""
+"""The shard of blobs. It scrubs its copies periodically, and repairs damaged ones part by part."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from itertools import count
 from mesh.base.errors import MeshError, StorageFault
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
-from mesh.keepers.archive import Archive
 from mesh.keepers.base import COPIES
 from mesh.keepers.blob_keeper import BlobKeeper
 from mesh.keepers.chunks import Fingerprint, unpack
 from mesh.keepers.log import BLOB, FIRST, FOREVER_MS, is_complete, is_tombstone, supersedes
 from mesh.keepers.lookup import Lookup
 from mesh.keepers.placement import Placement
+from mesh.keepers.shard import Shard
 from mesh.keepers.wire import DONE, Answer, Extend, Header, Line, Read
 
 SCRUB_AFTER_S = 60.0  # from the start
@@ -29,7 +29,7 @@ SETTLED_S = 0.2  # before a repair: members often arrive together
 log = logging.getLogger("gossamer.keepers")
 
 
-class BlobArchive(Archive):
+class BlobShard(Shard):
     """One node's share of all blobs, of at most ``bytes_max``."""
 
     keeper_type = BlobKeeper

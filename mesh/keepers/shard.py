@@ -34,7 +34,7 @@ LIST_BYTES = 64 << 10  # of headers in one page
 log = logging.getLogger("gossamer.keepers")
 
 
-class Archive:
+class Shard:
     """The records or the blobs on one node.
 
     ``name`` is part of the names of its requests and its store. ``bytes_max`` limits its size; None means no limit.
