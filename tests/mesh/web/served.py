@@ -37,13 +37,14 @@ class Served:
 
 @asynccontextmanager
 async def served(
-    folder: Path, agents: Iterable[Agent] = (), names: Iterable[str] = ("ann",), **options: Any
+    folder: Path, agents: Iterable[Agent] = (), names: Iterable[str] = ("ann",), archive: bool = False, **options: Any
 ) -> AsyncIterator[Served]:
     """The last node has the ``agents``. ``options`` are those of ``WebOptions``."""
     async with AsyncExitStack() as opened:
         nodes: list[Node] = []
         for name in names:
-            node = Node(name, listen="127.0.0.1:0", discovery=False, bootstrap=nodes[0].addresses if nodes else ())
+            others = nodes[0].addresses if nodes else ()
+            node = Node(name, listen="127.0.0.1:0", discovery=False, bootstrap=others, archive=archive)
             await node.start()
             opened.push_async_callback(node.stop, 0)
             nodes.append(node)

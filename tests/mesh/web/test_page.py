@@ -13,7 +13,7 @@ from typing import Annotated, Any, Literal
 import pytest
 from msgspec import Meta
 
-from mesh import Agent, Fatal, TaskContext
+from mesh import Agent, Fatal, TaskContext, TaskFailed
 from mesh.cli.demo_nodes import Cluster
 from mesh.cli.demo_web import Playground
 from mesh.cli.web import WebOptions, open_page
@@ -304,3 +304,28 @@ async def test_the_voters_appear_with_their_leader(tab: Tab, tmp_path: Path) -> 
         await tab.open(nodes.ready["ann"]["web"])
         await tab.shows("[id^=voters]", "ann leads, term")
         await tab.shows("#doctor", "lag: ann 0")
+
+
+async def test_the_history_has_forgotten_tasks_as_text(tab: Tab, tmp_path: Path) -> None:
+    agent = Agent("worker")
+
+    @agent.task(marked("name"), keep=0.001)
+    async def work(ctx: TaskContext, fails: bool) -> Any:
+        await ctx.step(marked("step"), lambda: LARGE)
+        if fails:
+            raise Fatal(marked("error"))
+        return {marked("key"): LARGE}
+
+    async with served(tmp_path, [agent], archive=True) as site:
+        for fails in (False, True):
+            with suppress(TaskFailed):
+                await (await site.nodes[0].submit(marked("name"), {"fails": fails}))
+        await tab.open(f"{site.url}#/history?state=failed")
+        await tab.shows("#archive .error", marked("error"))
+        await tab.counts("#archive tbody tr", 1)
+        await tab.open(f"{site.url}#/history?state=completed&since=1h")
+        await tab.shows("#archive .badge", "completed")
+        await tab.use("#archive a", marked("name"))
+        await tab.shows("#result", str(LARGE))
+        await tab.shows("#events", f"{marked('step')} {LARGE}")
+        await tab.counts("main img", 0)
