@@ -168,7 +168,7 @@ def _cells(row: dict[str, Any]) -> dict[str, Any]:
 
     is_terminal = sys.stdout.isatty()
     try:
-        moment = datetime.fromtimestamp(row.get("ended_ms", row.get("at_ms")) // 1000)
+        moment = datetime.fromtimestamp(row["ended_ms" if "ended_ms" in row else "at_ms"] // 1000)
         time = f"{moment:%b %d %H:%M:%S}" if is_terminal else moment.isoformat()
     except (ValueError, OverflowError, OSError):  # a clock was far off
         time = "?"

@@ -116,9 +116,11 @@ class Archiver:
         is_done = asyncio.Event()
 
         async def write() -> None:
-            for each in (*filter(None, [self.forwarder]), *self._mirrors):
+            if self.forwarder is not None:
                 with suppress(StorageFault):
-                    await each.flush()
+                    await self.forwarder.flush()
+            for each in self._mirrors:
+                await each.flush()
             is_done.set()
 
         self._tasks.append(self._context.spawn(write(), "archive"))

@@ -67,7 +67,7 @@ class Collector:
         self._records = deque[Row]()
         self._items: list[Item] = []
         self._waiting_bytes = 0
-        self._has_work, self._turn = asyncio.Event(), asyncio.Lock()
+        self._has_work, self._has_batch, self._turn = asyncio.Event(), asyncio.Event(), asyncio.Lock()
         self._wants_sweep, self._is_swept = asyncio.Event(), asyncio.Event()
         self._is_swept.set()
         self._is_failing = False
@@ -99,6 +99,8 @@ class Collector:
             self._items.append(item)
             self._waiting_bytes += ITEM_OVERHEAD_BYTES + len(item.body)
             self._has_work.set()
+            if self._waiting_bytes > BATCH_BYTES:
+                self._has_batch.set()
 
     def fill(self) -> tuple[int, int]:
         """The bytes that wait, and their limit."""
@@ -119,11 +121,18 @@ class Collector:
         """Write batches for as long as the node runs."""
         while True:
             await self._has_work.wait()
-            await asyncio.sleep(WRITE_AFTER_S)
-            with suppress(StorageFault):
+            await self._gather(WRITE_AFTER_S)
+            try:
                 await self.flush()
+            except StorageFault:
+                await asyncio.sleep(WRITE_AFTER_S)
             if self.on_written is None:
-                await asyncio.sleep(WRITE_EVERY_S - WRITE_AFTER_S)
+                await self._gather(WRITE_EVERY_S - WRITE_AFTER_S)
+
+    async def _gather(self, seconds: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._has_batch.wait()
 
     async def flush(self) -> None:
         """Write all that has ended so far. Raises ``StorageFault``; it is then tried again."""
@@ -158,6 +167,8 @@ class Collector:
             self._sweep_soon()
         del self._items[: len(items)]
         self._waiting_bytes -= size
+        if self._waiting_bytes <= BATCH_BYTES:
+            self._has_batch.clear()
 
     async def put(self, items: Sequence[Item]) -> None:
         """Write these now. Raises ``StorageFault``."""
@@ -262,6 +273,7 @@ class Collector:
         assert self._keeper is not None
         await self._keeper.loaded.wait()
         store, after = self._keeper.store, FIRST
+        await self.flush()  # while that fails, nothing is queued twice
         self._records += [row for row in store.open.values() if row.header.committed >= row.header.seq]
         await self.flush()
         while after != END:

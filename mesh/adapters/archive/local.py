@@ -72,6 +72,7 @@ class LocalArchive:
         self._path, self._sent_mark = path, target and f"sent to {target}"
         self._worker = None if is_simulated else Worker("archive")
         self._db: sqlite3.Connection | None = None
+        self._read_from: sqlite3.Connection | None = None  # by the last ``unsent``
         self._holders = set[bytes]()
         self.last_seq = self.sent_seq = self.size = 0
         self.pruned_ms = 0  # items up to this time were removed to stay within the size
@@ -189,7 +190,7 @@ class LocalArchive:
 
         def work(db: sqlite3.Connection) -> tuple[list[ArchiveRow], int, int]:
             select = f"SELECT seq, {COLUMNS} FROM {TABLE} WHERE seq > ? ORDER BY seq LIMIT ?"
-            rows, damaged, last_seq = list[ArchiveRow](), 0, self.last_seq
+            rows, damaged, last_seq, self._read_from = list[ArchiveRow](), 0, self.last_seq, db
             for last_seq, item in _batch(db.execute(select, (self.sent_seq, count))):  # noqa: B007 - as above
                 try:
                     rows += [row_of(item), *events_of(item)]
@@ -203,7 +204,7 @@ class LocalArchive:
         """The target has all items up to this number."""
 
         def work(db: sqlite3.Connection) -> None:
-            if self.sent_seq < seq <= self.last_seq:  # else the file was begun anew meanwhile
+            if db is self._read_from and seq > self.sent_seq:  # else the file was begun anew meanwhile
                 _mark(db, self._sent_mark, seq)
                 self.sent_seq = seq
 
@@ -224,7 +225,7 @@ class LocalArchive:
         """Those of these items that are here."""
 
         def work(db: sqlite3.Connection) -> dict[str, Known]:
-            found = {}
+            found: dict[str, Known] = {}
             for some in _pages(row_ids, STATEMENT_IDS):
                 select = f"SELECT row_id, version, at_ms FROM {TABLE} WHERE row_id IN ({_marks(some)})"
                 found |= {row_id: Known(*rest) for row_id, *rest in db.execute(select, some).fetchall()}

@@ -48,7 +48,7 @@ class SqliteArchive:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await self._worker.close(lambda: self._db and self._db.close())
+        await self._worker.close(lambda: None if self._db is None else self._db.close())
 
     async def put(self, rows: Sequence[ArchiveRow]) -> None:
         await self._worker.run(self._put, rows)

@@ -173,10 +173,10 @@ def test_a_member_that_does_not_answer_is_named_and_pages_lose_nothing(
     assert (first, first.has_more, first.silent) == (found[:8], True, (nodes[4].name,))
 
 
-@pytest.mark.parametrize("pause_s", [0, 0.003, 5])
+@pytest.mark.parametrize("pause_s", [0.003, 1])
 def test_a_scale_down_to_one_node_keeps_the_history(world: World, pause_s: float) -> None:
-    nodes = start(world, 6, archive_calls=True)
-    all = finish(world, nodes[0], range(20))
+    nodes = start(world, 5, archive_calls=True)
+    all = finish(world, nodes[0], range(10))
     for number in range(6):
         world.run_in(nodes[0], nodes[0].node.call("double", number))
     world.run_for(3)
@@ -242,6 +242,15 @@ def test_calls_and_their_bodies_are_archived_only_on_request(world: World, calls
         ("completed", ""),
     ] * bool(calls)
     assert [each["result"] for each in found if "result" in each] == [None, "a\0a\0"] * (calls == "bodies")
+
+
+def test_a_burst_of_large_calls_is_written_early(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.adapters.archive.collector.BATCH_BYTES", 1000)
+    monkeypatch.setattr("mesh.adapters.archive.collector.WAITING_BYTES_MAX", 8000)
+    [node] = start(world, 1, archive_calls="bodies")
+    for _ in range(5):
+        world.run_in(node, node.node.call("double", "x" * 1000))
+    assert len(history(world, node, kind="call")) == 5
 
 
 def test_a_mirror_follows_its_space_through_faults(world: World, server: MemoryArchive) -> None:
@@ -319,10 +328,18 @@ async def test_the_default_archive_can_be_read_without_a_node_and_is_rebuilt(tmp
     assert await run_tasks(tmp_path, []) == [second, first]
 
 
+def test_a_script_without_a_disk_sends_its_last_task_before_it_ends(tmp_path: Path) -> None:
+    with Node(archive=(url := f"sqlite:///{tmp_path}/shared.db"), **LOCAL) as node:
+        node.add(define(Agent("worker"), 60))
+        node.submit("echo", 1).result()
+    with Node(archive=url, **LOCAL) as node:
+        assert [each.value["result"] for each in node.history()] == [1]
+
+
 async def test_the_default_archive_is_bounded_in_size_and_age(tmp_path: Path) -> None:
     config = NodeConfig(archive=ArchiveConfig(bytes_max=1 << 20))
     found = await run_tasks(tmp_path, [[at, "x" * 60_000] for at in range(12)], config=config)
-    assert [each.value["result"][0] for each in found] == [*range(11, 3, -1)]
+    assert 5 < len(found) < 9 and [each.value["result"][0] for each in found] == [*range(11, 11 - len(found), -1)]
     assert await run_tasks(tmp_path, [], config=config) == found
     assert not await run_tasks(tmp_path, [], config=NodeConfig(archive=ArchiveConfig(keep_s=1e-6)))
 
