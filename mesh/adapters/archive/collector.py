@@ -110,7 +110,7 @@ class Collector:
     def _oldest_ms(self) -> int:
         """What has ended before this time would be removed again at once."""
         now_ms = self._context.now_ms()
-        return max(self._expired_ms(), min(self._local.pruned_ms, now_ms))
+        return max(self._expired_ms(), min(self._local.pruned_ms + 1, now_ms))
 
     def _expired_ms(self) -> int:
         return int(max(0, self._context.now_ms() - 1000 * self._config.keep_s))

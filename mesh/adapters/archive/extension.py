@@ -16,8 +16,8 @@ from mesh.records.extension import RecordsExtension
 
 if TYPE_CHECKING:
     from mesh.adapters.archive.archiver import Archiver
-    from mesh.adapters.archive.history import ArchiveList, Question, Reply
     from mesh.adapters.archive.drivers import Target
+    from mesh.adapters.archive.history import ArchiveList, Question, Reply
 
 OFF = "off"
 

@@ -121,4 +121,4 @@ _decode = msgspec.msgpack.Decoder(ArchiveRow).decode
 
 def valid_time(ms: int) -> int:
     """The nearest time that a row may have. A clock may be wrong by any amount."""
-    return 0 if ms < 0 else ms if ms < TIME_MS_MAX else TIME_MS_MAX  # noqa: FURB136 - three times as fast
+    return 0 if ms < 0 else ms if ms < TIME_MS_MAX else TIME_MS_MAX

@@ -293,10 +293,11 @@ def test_a_new_node_that_is_alone_does_not_empty_a_mirror(world: World, server: 
 def test_a_simulated_node_has_no_archive_unless_asked(world: World) -> None:
     [node] = start(world, 1, archive=None)
     finish(world, node, [1])
-    assert (found := history(world, node), found.archives) == ([], 0)
+    found = history(world, node)
+    assert (found, found.archives) == ([], 0)
 
 
-# -- on a real disk ------------------------------------------------------------------------------------------------------
+# -- on a real disk ----------------------------------------------------------------------------------------------------
 
 
 async def run_tasks(data: Path, values: Sequence[Any], keep: float = 60, **options: Any) -> ArchiveList:
