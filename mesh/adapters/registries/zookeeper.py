@@ -130,4 +130,7 @@ class _LastWarning(logging.Logger):
         self.text = ""
 
     def handle(self, record: logging.LogRecord) -> None:
-        self.text = record.getMessage()
+        if record.exc_info:
+            self.text = str(record.exc_info[1])
+        elif record.args:  # the other lines only name a change of state
+            self.text = record.getMessage()

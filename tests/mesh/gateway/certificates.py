@@ -36,7 +36,8 @@ class Authority:
             .not_valid_after(now + timedelta(days=days[1]))
             .add_extension(x509.BasicConstraints(ca=is_authority, path_length=None), critical=True)
             .add_extension(
-                x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)] if uri else names), critical=False
+                x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)] if uri else names),
+                critical=bool(uri),  # RFC 5280 requires this without a subject, and Java checks it
             )
             .add_extension(_usage(is_authority), critical=True)  # clients on Python 3.13 and later insist on it
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
