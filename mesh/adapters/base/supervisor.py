@@ -158,6 +158,8 @@ class Supervisor(Generic[T]):
 
     def _explain(self, failed: Exception, timed_out_s: float | None) -> AdapterError:
         """One printable line without a password. The library's error is not kept as its cause, for the same reason."""
+        while isinstance(failed, ExceptionGroup):
+            failed = failed.exceptions[0]
         if timed_out_s is not None:
             reason, remedy = f"no answer within {timed_out_s:g} s", CHECK_SERVER
         elif isinstance(failed, AdapterError):

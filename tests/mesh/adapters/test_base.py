@@ -7,7 +7,7 @@ import subprocess
 import sys
 import traceback
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from itertools import pairwise
 from pathlib import Path
 from urllib.parse import quote
@@ -160,8 +160,8 @@ async def test_users_share_one_attempt_and_one_failure() -> None:
     assert {each.reason for each in errors} == {"no answer within 10 s"} and now() - began == pytest.approx(OPEN_S)
     server.fault = ""
     late = asyncio.ensure_future(server.use(OSError("of the old connection"), takes_s=3))
-    with suppress(AdapterError):
-        await server.use(OSError("reset"), takes_s=1)
+    with pytest.raises(AdapterError, match="OSError: reset"):
+        await server.use(ExceptionGroup("of a task group", [OSError("reset")]), takes_s=1)
     assert await server.use() == 3
     with pytest.raises(AdapterError):
         await late
