@@ -71,7 +71,7 @@ class Supervisor(Generic[T]):
         try:
             async with asyncio.timeout(timeout) as limit:
                 yield opened[0]
-        except Exception as failed:
+        except Exception as failed:  # noqa: BLE001 - each client library has its own errors
             if self.is_closed:
                 raise Closed(f"the connection to {self.url}") from None
             error = self._explain(failed, timeout if limit.expired() else None)
@@ -140,7 +140,7 @@ class Supervisor(Generic[T]):
                 try:
                     async with asyncio.timeout(OPEN_S) as limit:
                         driver = await stack.enter_async_context(self._create(self.url))
-                except Exception as failed:
+                except Exception as failed:  # noqa: BLE001 - as in ``use``
                     self.failed(error := self._explain(failed, OPEN_S if limit.expired() else None))
                     raise error from None
             if self.is_closed:
@@ -153,7 +153,7 @@ class Supervisor(Generic[T]):
         try:
             async with asyncio.timeout(CLOSE_S):
                 await stack.aclose()
-        except Exception as failed:  # usual for a connection that has failed
+        except Exception as failed:  # noqa: BLE001 - usual for a connection that has failed
             log.debug("closing %s failed: %s", self.url, self._explain(failed, None).reason)
 
     def _explain(self, failed: Exception, timed_out_s: float | None) -> AdapterError:

@@ -80,7 +80,7 @@ def test_a_missing_extra_and_an_unknown_scheme_name_the_remedy() -> None:
     drivers = Drivers[object]("broker", {"x": "no_such_module:X[ex]"})
     with pytest.raises(MissingExtra, match=r"pip install 'gossamer\[ex\]'"):
         drivers.parse("x://a")
-    with pytest.raises(InvalidUrl, match="no broker has the scheme y://. Use one of x://"):
+    with pytest.raises(InvalidUrl, match=r"no broker has the scheme y://\. Use one of x://"):
         drivers.parse("y://a")
 
 
@@ -180,7 +180,7 @@ async def test_a_use_and_a_close_that_hang_are_abandoned() -> None:
 async def test_a_connection_that_opens_during_the_close_is_closed_too() -> None:
     server = Server()
     opening = asyncio.ensure_future(server.use())
-    while not server.attempts:
+    while not server.attempts:  # noqa: ASYNC110 - the next turn of the loop
         await asyncio.sleep(0)
     await server.supervisor.aclose()
     await asyncio.gather(opening, return_exceptions=True)

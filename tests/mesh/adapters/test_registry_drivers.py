@@ -73,7 +73,7 @@ async def opened(place: str | Registry) -> AsyncIterator[Registry]:
 
 async def until(probe: Callable[[], Awaitable[object]]) -> None:
     async with asyncio.timeout(NEVER_S):
-        while not await probe():
+        while not await probe():  # noqa: ASYNC110 - a server has no event
             await asyncio.sleep(0.05)
 
 
