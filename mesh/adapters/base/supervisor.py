@@ -71,7 +71,7 @@ class Supervisor(Generic[T]):
         try:
             async with asyncio.timeout(timeout) as limit:
                 yield opened[0]
-        except Exception as failed:
+        except Exception as failed:  # noqa: BLE001 - each client library has its own errors
             if self.is_closed:
                 raise Closed(f"the connection to {self.url}") from None
             error = self._explain(failed, timeout if limit.expired() else None)
@@ -140,7 +140,7 @@ class Supervisor(Generic[T]):
                 try:
                     async with asyncio.timeout(OPEN_S) as limit:
                         driver = await stack.enter_async_context(self._create(self.url))
-                except Exception as failed:
+                except Exception as failed:  # noqa: BLE001 - as in ``use``
                     self.failed(error := self._explain(failed, OPEN_S if limit.expired() else None))
                     raise error from None
             if self.is_closed:
@@ -153,11 +153,13 @@ class Supervisor(Generic[T]):
         try:
             async with asyncio.timeout(CLOSE_S):
                 await stack.aclose()
-        except Exception as failed:  # usual for a connection that has failed
+        except Exception as failed:  # noqa: BLE001 - usual for a connection that has failed
             log.debug("closing %s failed: %s", self.url, self._explain(failed, None).reason)
 
     def _explain(self, failed: Exception, timed_out_s: float | None) -> AdapterError:
         """One printable line without a password. The library's error is not kept as its cause, for the same reason."""
+        while isinstance(failed, ExceptionGroup):
+            failed = failed.exceptions[0]
         if timed_out_s is not None:
             reason, remedy = f"no answer within {timed_out_s:g} s", CHECK_SERVER
         elif isinstance(failed, AdapterError):
