@@ -84,6 +84,7 @@ def reading(node: Any, opened: ExitStack, reader: Any, topic: str) -> Any:
 OBJECTS: dict[str, Callable[[Any, ExitStack], Any]] = {
     "Node": lambda node, _: node,
     "Client": lambda node, opened: opened.enter_context(gossamer.Client(node.addresses)),
+    "Route": lambda node, opened: opened.enter_context(node.bridge(gossamer.MemoryBroker(fresh()), "call:echo")),
     "Space": lambda node, _: node.space(fresh()),
     "Transaction": lambda node, _: node.space().transaction(),
     "Watch": lambda node, _: watching(node),
@@ -137,6 +138,8 @@ def first_place(thing: Any, name: str) -> Any:
 # Calls for which those values do not fit. Each gets the object and the node.
 CALLS: dict[str, Callable[[Any, Any], Any]] = {
     "Node.add": lambda it, _: it.add(Agent(fresh())),
+    "Node.bridge": lambda it, _: it.bridge(gossamer.MemoryBroker(fresh()), "call:echo"),
+    "Route.wait": lambda it, _: it.stop() or it.wait(),
     "Node.call_each": lambda it, _: it.call_each("echo", [{"text": "a"}]),
     "Node.observe": lambda it, _: it.observe(lambda event: None)(),
     "Node.redeliver": lambda it, _: it.redeliver("none"),

@@ -108,6 +108,8 @@ def test_the_short_way_decides_as_the_long_one_does(value: Any, at: int, byte: i
         bytearray(b"x"),
         b"x" * VALUE_BYTES_MAX,
         [[]] * (CONTAINERS_MAX + 1),
+        [{}] * CONTAINERS_MAX,
+        [{"a": 1}, {1: 1}],
     ],
 )
 def test_what_is_no_value_is_refused(value: Any) -> None:

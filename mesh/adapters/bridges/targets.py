@@ -210,7 +210,8 @@ class TopicTarget(Target):
         except (ValueError, ValueRefused) as wrong:
             raise Unusable(wrong) from None
         marks = via.with_mark(headers.get(via.VIA, ""), self._mark)
-        return Publication(topic, body, Forwarded(headers.get("traceparent", ""), headers.get("tracestate", ""), marks))
+        cause = Forwarded(self._context.id, headers.get("traceparent", ""), headers.get("tracestate", ""), marks)
+        return Publication(topic, body, cause)
 
 
 TARGETS: dict[str, type[TaskTarget | CallTarget | TopicTarget]] = {

@@ -62,8 +62,9 @@ at_work: ContextVar[asyncio.Task[Any] | None] = ContextVar("gossamer.at_work", d
 
 @dataclass(frozen=True, slots=True)
 class Forwarded:
-    """The ``cause`` of a message that a bridge has received from a broker, with these headers."""
+    """The ``cause`` of a message that the node ``sender`` has received from a broker, with these headers."""
 
+    sender: NodeId
     traceparent: str
     tracestate: str
     via: str

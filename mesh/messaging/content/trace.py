@@ -21,7 +21,7 @@ class Arrived(Protocol):
     def context(self) -> Context: ...
 
 
-Cause: TypeAlias = Arrived | Forwarded | Trace | str | None
+Cause: TypeAlias = Arrived | Trace | str | None
 
 
 class TraceContexts:
