@@ -26,6 +26,7 @@ BENCHES = {
     "task_release": "short and three-step tasks, beside the release 457a18f",
     "consensus": "linearizable puts, and a killed leader, beside etcd",
     "gateways": "processor time of an A2A call, beside a2a-sdk's own server",
+    "bridges": "100,000 records into batched calls, beside the brokers' clients",
     "metrics": "processor time that metrics add to a message and a call",
     "takeover": "a new agent is found; a kill with calls under way",
     "letters": "durable messages, and a flood to a slow reader",

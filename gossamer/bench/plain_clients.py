@@ -4,11 +4,12 @@ and the oracle of their tests."""
 from __future__ import annotations
 
 import asyncio
+import itertools
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from typing import Any, Self
 
-GROUP = "routes"  # of the bridges; the plain client reads in another one
+GROUP = "routes"  # of the bridges
 BATCH = 1000  # records that are read, and acknowledged, at once
 
 Handle = Callable[[list[bytes]], object]
@@ -21,6 +22,7 @@ class PlainClient(ABC):
 
     def __init__(self, address: str, name: str) -> None:
         self.address, self.name = address, name
+        self._groups = (f"plain-{name}-{each}" for each in itertools.count())
 
     @abstractmethod
     async def __aenter__(self) -> Self: ...
@@ -34,7 +36,7 @@ class PlainClient(ABC):
 
     @abstractmethod
     async def read(self, count: int, handle: Handle) -> None:
-        """Pass the next ``count`` bodies to ``handle`` in batches, and acknowledge each batch after that."""
+        """Pass the first ``count`` bodies to ``handle`` in batches, and acknowledge each batch after that."""
 
     @abstractmethod
     async def unacknowledged(self) -> int:
@@ -47,8 +49,8 @@ class PlainRedis(PlainClient):
 
         self.url = f"redis://{self.address}?stream={self.name}&group={GROUP}"
         self.redis = redis.asyncio.from_url(f"redis://{self.address}", protocol=2)
-        for group in GROUP, "plain":
-            await self.redis.execute_command("XGROUP", "CREATE", self.name, group, 0, "MKSTREAM")
+        if not await self.redis.exists(self.name):
+            await self.redis.xgroup_create(self.name, GROUP, 0, mkstream=True)
         return self
 
     async def __aexit__(self, *error: object) -> None:
@@ -62,10 +64,11 @@ class PlainRedis(PlainClient):
             await pipeline.execute()
 
     async def read(self, count: int, handle: Handle) -> None:
+        await self.redis.xgroup_create(self.name, group := next(self._groups), 0)
         while count > 0:
-            for _, entries in await self.redis.xreadgroup("plain", "one", {self.name: ">"}, min(count, BATCH), 1000):
+            for _, entries in await self.redis.xreadgroup(group, "one", {self.name: ">"}, min(count, BATCH), 1000):
                 handle([fields[b"body"] for _, fields in entries])
-                await self.redis.xack(self.name, "plain", *(id for id, _ in entries))
+                await self.redis.xack(self.name, group, *(id for id, _ in entries))
                 count -= len(entries)
 
     async def unacknowledged(self) -> int:
@@ -76,7 +79,7 @@ class PlainRedis(PlainClient):
 class PlainRabbit(PlainClient):
     """A queue has no groups, so the routes and this client share its messages."""
 
-    count = 0  # of the messages that were put
+    _ids = itertools.count()
 
     async def __aenter__(self) -> Self:
         import aio_pika
@@ -96,8 +99,7 @@ class PlainRabbit(PlainClient):
         channel = await self.channel.get_underlay_channel()
 
         def publish(body: bytes) -> Any:
-            self.count += 1
-            properties = spec.Basic.Properties(delivery_mode=2, message_id=str(self.count))
+            properties = spec.Basic.Properties(delivery_mode=2, message_id=str(next(self._ids)))
             return channel.basic_publish(body, routing_key=self.name, properties=properties, wait=False)
 
         for at in range(0, len(bodies), BATCH):
@@ -148,7 +150,7 @@ class PlainKafka(PlainClient):
     def read_messages(self, count: int, handle: Callable[[list[Any]], object]) -> None:
         from confluent_kafka import Consumer
 
-        group = {"group.id": f"plain-{self.name}", "auto.offset.reset": "earliest", "enable.auto.commit": False}
+        group = {"group.id": next(self._groups), "auto.offset.reset": "earliest", "enable.auto.commit": False}
         consumer = Consumer({**self._shared, **group, "fetch.queue.backoff.ms": 10})
         try:
             consumer.subscribe([self.name])

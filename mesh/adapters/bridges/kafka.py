@@ -199,7 +199,8 @@ class KafkaBroker(Broker):
                 failures[at] = error
 
         for at, each in records.items():
-            headers = {"message.id": each.id, **each.headers} if each.id else dict(each.headers)
+            texts = {"message.id": each.id, **each.headers} if each.id else each.headers
+            headers = [(name, text.encode()) for name, text in texts.items()]  # the client cuts a str at NUL
             key = each.key if each.key is not None else each.subject.encode() or None
             try:
                 self._client.produce(self._topic, each.body, key, headers=headers, on_delivery=partial(on_delivery, at))

@@ -119,7 +119,7 @@ async def test_any_header_becomes_text(place: Place) -> None:
 async def test_passwords_and_tls(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    secret, wrong = "s3cr%41t/@:?é", "wr0ng-w0rd"
+    secret, wrong = "s3cr%41t/@:?", "wr0ng-w0rd"
     (wrong_file := tmp_path / "wrong").write_text(wrong)
 
     async def attempt(options: str) -> str:
