@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Mapping, Sequence
+from itertools import chain
 from typing import Any, TypeAlias, Union, cast
 
 import msgpack
@@ -26,6 +27,8 @@ Value: TypeAlias = Union[bool, int, float, str, bytes, "Sequence[Value]", "Mappi
 
 _PLAIN = frozenset((bool, type(None), bytes, str, int))  # nothing to check that the encoder does not
 _TEXT = frozenset((str,))
+_CONTAINERS = frozenset((dict, list, tuple))
+_MANY = 16  # from so many members on, a list is checked faster by levels than by members
 _CONTAINER_HEADS = bytes((*range(0x80, 0xA0), *range(0xDC, 0xE0)))
 # Of what msgpack and the encoder let pass: what may be a byte string (as a key it is no value), or a NaN's first bytes.
 _NEEDS_A_LOOK = re.compile(rb"[\xc4-\xc6]|\xcb[\x7f\xff]")
@@ -107,12 +110,36 @@ def _check(value: Any, depth: int, containers: int, path: str) -> int:
     members = value.values() if kind is dict else value
     if _PLAIN.issuperset(map(type, members)):
         return containers
+    if len(members) >= _MANY and (left := _check_levels(members, depth + 1, containers)) is not None:
+        return left
     for at, each in value.items() if kind is dict else enumerate(value):
         kind_of_each = type(each)
         if kind_of_each in _PLAIN or (kind_of_each is float and each == each):
             continue
         place = f".{str(at)[:40]}" if kind is dict else f"[{at}]"
         containers = _check(each, depth + 1, containers, path + place if depth < 3 else path)
+    return containers
+
+
+def _check_levels(level: Any, depth: int, containers: int) -> int | None:
+    """The same for many values at ``depth``, without Python code for each. None: ``_check`` must find the fault."""
+    while kinds := set(map(type, level)) - _PLAIN:
+        if not kinds - {float} <= _CONTAINERS:
+            return None
+        if float in kinds and any(map(math.isnan, filter(float.__instancecheck__, level))):
+            return None
+        dicts, lists, tuples = (
+            [*filter(kind.__instancecheck__, level)] if kind in kinds else [] for kind in (dict, list, tuple)
+        )
+        if not (found := dicts + lists + tuples):
+            break
+        depth, containers = depth + 1, containers - len(found)
+        # One long list may be there many times, so the next level has a bound too.
+        if depth > DEPTH_MAX or containers < 0 or sum(map(len, found)) > VALUE_BYTES_MAX:
+            return None
+        if not _TEXT.issuperset(map(type, chain.from_iterable(dicts))):
+            return None
+        level = [*chain.from_iterable(chain(map(dict.values, dicts), lists, tuples))]
     return containers
 
 

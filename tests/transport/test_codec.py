@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import tracemalloc
+from collections import Counter
 from typing import Any
 
 import msgpack
@@ -113,6 +114,32 @@ def test_the_short_way_decides_as_the_long_one_does(value: Any, at: int, byte: i
 def test_what_is_no_value_is_refused(value: Any) -> None:
     with pytest.raises(ValueRefused):
         encode_value(value)
+
+
+def nested(depth: int) -> Any:
+    return [nested(depth - 1)] if depth else 0
+
+
+@pytest.mark.parametrize("wrap", [lambda it: it, lambda it: {"a": it}, lambda it: (1.5, [it], {})])
+@pytest.mark.parametrize(
+    "member",
+    [
+        0, 1.5, math.nan, {1: 2}, {b"a": 2}, {2}, bytearray(), Counter(), [[]] * (CONTAINERS_MAX - 10),
+        [[]] * CONTAINERS_MAX, *map(nested, range(DEPTH_MAX - 3, DEPTH_MAX + 1)),
+    ],
+    ids=lambda each: repr(each)[:12],
+)  # fmt: skip
+def test_a_long_list_is_checked_as_a_short_one(member: Any, wrap: Any) -> None:
+    """A long one is checked by levels."""
+
+    def verdict(padding: int) -> str:
+        try:
+            encode_value([wrap(member), *[0] * padding])
+        except ValueRefused as refused:
+            return str(refused)
+        return ""
+
+    assert verdict(100) == verdict(0)
 
 
 def test_the_error_says_where() -> None:
