@@ -1,8 +1,7 @@
 """100,000 records of a broker into batched calls, in turns with a program that uses the broker's client alone.
 
-Both acknowledge each batch after their function has got it. The plain client is measured twice: with the bytes of the
-bodies, and with the values in their JSON, as the route's function gets them. The agent is on the node of the route, or
-in another process, as it is with ``gossamer bridge``. A turn lasts from its first batch to its last one.
+Both acknowledge each batch after their function has got it. The function takes the bytes of the bodies, or the values
+in their JSON. The route's agent is in another process, as it is with ``gossamer bridge``. A turn lasts from its first batch to its last one.
 
 ``python -m gossamer.bench.bridges [redis] [kafka] [rabbitmq] [--json]``. It starts the servers as the tests do, so it
 needs a checkout and ``.ci/install-services``. Kafka is the mock cluster of its client, or ``GOSSAMER_TEST_KAFKA``.
@@ -28,8 +27,8 @@ from mesh import Agent, Node
 RECORDS, TURNS = 100_000, 5
 TIMES = 0.5  # of the plain client's rate, at least
 TURN_S = 120.0  # then something hangs
-PLAIN, DECODING, HERE, THERE = "plain client", "with json.loads", "here", "there"
-TITLES = {HERE: "agent on the route's node", THERE: "agent in another process"}
+PLAIN, DECODING, BYTES, VALUES = "plain client", "with json.loads", "bytes", "values"
+REFERENCE = {BYTES: PLAIN, VALUES: DECODING}  # what does the same work
 BROKERS: dict[str, tuple[str, type[PlainClient]]] = {
     "redis": ("Redis", PlainRedis),
     "kafka": ("Kafka", PlainKafka),
@@ -54,21 +53,25 @@ class Tally:
             self._loop.call_soon_threadsafe(self.ended.set)
 
 
-def counter(side: str) -> Agent:
-    """Its functions end in ``side``."""
-    agent, tally = Agent(side), Tally(0)
+def counter() -> Agent:
+    """``begin`` and ``end`` of a turn return the processor time of its process."""
+    agent, tally = Agent("counter"), Tally(0)
 
-    @agent.capability(f"begin-{side}")
+    @agent.capability("begin")
     async def begin(count: int) -> float:
         nonlocal tally
         tally = Tally(count)
         return time.process_time()
 
-    @agent.capability(f"count-{side}")
-    async def count(orders: list[Any]) -> None:
+    @agent.capability(BYTES)
+    async def count_bytes(orders: list[bytes]) -> None:
         tally.add(orders)
 
-    @agent.capability(f"end-{side}")
+    @agent.capability(VALUES)
+    async def count_values(orders: list[Any]) -> None:
+        tally.add(orders)
+
+    @agent.capability("end")
     async def end() -> tuple[float, float]:
         await tally.ended.wait()
         if tally.missing:
@@ -84,8 +87,8 @@ def new_node(name: str, *bootstrap: str) -> Node:
 
 async def serve(address: str) -> None:
     """The other process, until its input ends."""
-    async with new_node(THERE, address) as node:
-        node.add(counter(THERE))
+    async with new_node("agent", address) as node:
+        node.add(counter())
         await asyncio.to_thread(sys.stdin.read)
 
 
@@ -97,18 +100,18 @@ async def turn(node: Node, plain: PlainClient, side: str, count: int) -> tuple[f
         await plain.read(count, tally.add if side == PLAIN else lambda some: tally.add([*map(json.loads, some)]))
         rate = tally.rate
     else:
-        before_s = await node.call(f"begin-{side}", count)
+        before_s = await node.call("begin", count)
         source = plain.url.replace(f"group={GROUP}", f"group={secrets.token_hex(4)}")
-        async with node.bridge(source, f"call:count-{side}?batch={BATCH}"):
-            rate, after_s = await node.call(f"end-{side}", timeout=TURN_S)
-        there_s = after_s - before_s if side == THERE else 0.0
+        async with node.bridge(source, f"call:{side}?batch={BATCH}"):
+            rate, after_s = await node.call("end", timeout=TURN_S)
+        there_s = after_s - before_s
     return rate, (time.process_time() - began_s + there_s) * 1e6 / count
 
 
 async def compare(node: Node, title: str, plain: PlainClient) -> list[Line]:
     # A queue must be filled again for each turn. That is slow, so its turns share the records, and it has two sides.
     is_queue = isinstance(plain, PlainRabbit)
-    count, sides = (RECORDS // TURNS, (PLAIN, THERE)) if is_queue else (RECORDS, (PLAIN, DECODING, HERE, THERE))
+    count, sides = (RECORDS // TURNS, (PLAIN, VALUES)) if is_queue else (RECORDS, (PLAIN, BYTES, DECODING, VALUES))
     bodies = [json.dumps({"order": each, "note": "x" * 72}).encode() for each in range(count)]  # about 100 bytes
     rates: dict[str, list[float]] = {side: [] for side in sides}
     costs: dict[str, list[float]] = {side: [] for side in sides}
@@ -120,29 +123,23 @@ async def compare(node: Node, title: str, plain: PlainClient) -> list[Line]:
         rates[side].append(rate)
         costs[side].append(cost)
 
-    def beside(figures: dict[str, list[float]]) -> dict[str, float]:
-        return {side: median(figures[side]) for side in sides if side not in TITLES}
-
-    return [
-        line
-        for side in sides
-        if side in TITLES
-        for line in (
-            Line(f"{title}, {TITLES[side]}", rates[side], "/s", beside=beside(rates), times={PLAIN: TIMES}),
-            Line("… processor time for a record", costs[side], "µs", beside=beside(costs)),
-        )
-    ]
+    lines = []
+    for side in filter(REFERENCE.__contains__, sides):
+        same = REFERENCE[side] if REFERENCE[side] in sides else PLAIN
+        rate_of, cost_of = ({each: median(figures[each]) for each in (same, PLAIN)} for figures in (rates, costs))
+        lines.append(Line(f"{title}, as {side}", rates[side], "/s", beside=rate_of, times={same: TIMES}))
+        lines.append(Line("… processor time for a record", costs[side], "µs", beside=cost_of))
+    return lines
 
 
 async def measure(kinds: list[str], services: Any) -> tuple[list[Line], list[str]]:
     lines, notes = list[Line](), list[str]()
-    async with new_node(HERE) as node:
-        node.add(counter(HERE))
+    async with new_node("route") as node:
         command = sys.executable, "-m", "gossamer.bench.bridges", "serve", node.addresses[0]
         other = await asyncio.create_subprocess_exec(*command, stdin=asyncio.subprocess.PIPE)
         try:
             async with asyncio.timeout(TURN_S):
-                while not node.agents(f"count-{THERE}"):  # noqa: ASYNC110
+                while not node.agents(VALUES):  # noqa: ASYNC110
                     await asyncio.sleep(0.01)
             for title, client in map(BROKERS.__getitem__, kinds):
                 with ExitStack() as stack:
