@@ -165,6 +165,9 @@ class Server:
 
     def _answers(self) -> bool:
         """Whether the server serves. It may raise ``OSError`` instead of returning False."""
+        return self._is_listening()
+
+    def _is_listening(self) -> bool:
         socket.create_connection((self.host, self.port), timeout=30).close()
         return True
 
@@ -196,7 +199,7 @@ class Server:
                 if is_done():
                     return
             time.sleep(0.05)
-        raise RuntimeError(f"{type(self).__name__} has ended, or did not answer in {START_S} s:\n{self.log()[-3000:]}")
+        raise RuntimeError(f"{type(self).__name__} has ended, or did not answer within {START_S:g} s:\n{self.log()[-3000:]}")
 
 
 def _end(process: subprocess.Popen[bytes], how: signal.Signals = signal.SIGKILL) -> None:
@@ -401,7 +404,7 @@ class ZooKeeper(Server):
     def _answers(self) -> bool:
         with socket.create_connection((HOST, self._plain_port), timeout=2) as connection:
             connection.sendall(b"srvr")
-            return b"Mode: standalone" in connection.makefile("rb").read() and super()._answers()
+            return b"Mode: standalone" in connection.makefile("rb").read() and self._is_listening()
 
     def _create_user(self) -> None:
         from kazoo.client import KazooClient

@@ -55,11 +55,13 @@ async def wait_for_members(pods: Pods) -> None:
 
 
 class Load:
-    """Calls and tasks. Every other task stays open until ``check``."""
+    """Calls and tasks. While ``wait_for_tasks`` waits, every other task stays open until ``check``. So a slow machine
+    has no more open tasks to hand over than a fast one."""
 
     def __init__(self, pods: Pods, ledger: Path) -> None:
         self.calls, self.tasks = 0, dict[int, str]()
         self._pods, self._ledger, self._numbers = pods, ledger, count()
+        self._held, self._wanted = set[int](), 0
         self._progress, self._is_over = asyncio.Event(), False
 
     @asynccontextmanager
@@ -72,12 +74,12 @@ class Load:
 
     async def add_client(self, ordinal: int) -> None:
         client = await self._clients.enter_async_context(client_of(self._pods, ordinal))
-        for work in [self._call] * 8 + [self._submit] * 2:
+        for work in [self._call] * 4 + [self._submit] * 2:
             self._group.create_task(work(client))
 
     async def wait_for_tasks(self, more: int) -> None:
-        wanted = len(self.tasks) + more
-        while len(self.tasks) < wanted:
+        self._wanted = len(self.tasks) + more
+        while len(self.tasks) < self._wanted:
             self._progress.clear()
             await self._progress.wait()
 
@@ -87,9 +89,9 @@ class Load:
         async def finish(number: int) -> None:
             async with turns:
                 task = client.task(self.tasks[number])
-                if number % 2:
-                    while not (await task.refresh(), task.questions)[1]:  # noqa: ASYNC110
-                        await asyncio.sleep(0.1)
+                if number in self._held:
+                    while not task.questions:
+                        await task.refresh()
                     await task.answer(True)
                 assert await task == number
 
@@ -107,10 +109,12 @@ class Load:
     async def _submit(self, client: Client) -> None:
         while not self._is_over:
             number = next(self._numbers)
-            task = await client.submit("pay", {"number": number, "is_held": bool(number % 2)})
+            if is_held := number % 2 == 1 and len(self.tasks) < self._wanted:
+                self._held.add(number)
+            task = await client.submit("pay", {"number": number, "is_held": is_held})
             self.tasks[number] = task.id
             self._progress.set()
-            if not number % 2:
+            if not is_held:
                 await task.result(timeout=LONG_S)
 
 
