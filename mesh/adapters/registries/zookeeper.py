@@ -49,7 +49,7 @@ class ZooKeeperRegistry(Registry):
     async def __aenter__(self) -> Self:
         url, settings = self._url, dict[str, Any]()
         if url.tls():  # this checks the files, which kazoo takes by name
-            files = {"ca": url.cacert, "certfile": url.cert, "keyfile": url.key}
+            files = {"ca": url.cacert, "certfile": url.cert, "keyfile": url.key or url.cert}
             settings |= {"use_ssl": True, "check_hostname": True, **{k: str(v) for k, v in files.items() if v}}
         if url.user:
             password = url.required_password()
@@ -130,4 +130,7 @@ class _LastWarning(logging.Logger):
         self.text = ""
 
     def handle(self, record: logging.LogRecord) -> None:
-        self.text = record.getMessage()
+        if record.exc_info:
+            self.text = str(record.exc_info[1])
+        elif record.args:  # the other lines only name a change of state
+            self.text = record.getMessage()
