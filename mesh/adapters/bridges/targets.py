@@ -195,6 +195,8 @@ class TopicTarget(Target):
         return via.has_left_topic(record.headers.get(via.VIA, ""), self._context.mesh.id, self._topic(record))
 
     async def deliver(self, records: Sequence[Record]) -> Sequence[Publication]:
+        if self._ends.broker.is_durable and not self._context.has_audience:
+            raise NotNow("this node reaches no other member, and has no subscriber itself")
         return [*map(self._prepare, records, bodies.decode(records, bodies.ANYTHING))]
 
     def _prepare(self, record: Record, value: Any) -> Publication:
@@ -208,7 +210,8 @@ class TopicTarget(Target):
         except (ValueError, ValueRefused) as wrong:
             raise Unusable(wrong) from None
         marks = via.with_mark(headers.get(via.VIA, ""), self._mark)
-        return Publication(topic, body, Forwarded(headers.get("traceparent", ""), headers.get("tracestate", ""), marks))
+        cause = Forwarded(self._context.id, headers.get("traceparent", ""), headers.get("tracestate", ""), marks)
+        return Publication(topic, body, cause)
 
 
 TARGETS: dict[str, type[TaskTarget | CallTarget | TopicTarget]] = {

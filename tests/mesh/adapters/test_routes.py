@@ -58,7 +58,7 @@ def subscriber(world: World, machine: Machine, pattern: str) -> list[Any]:
     async def read() -> None:
         async with machine.node.subscribe(pattern) as messages:
             async for each in messages:
-                got.append(each)  # noqa: PERF401 - it is read while it grows
+                got.append(each)
 
     world.start_in(machine, read())
     return got
@@ -118,7 +118,7 @@ def test_a_key_names_the_source_the_body_and_the_target(world: World) -> None:
     for name, n in (("a", 1), ("b", 1), ("a", 2), ("a", 1)):
         (queue := MemoryBroker(name)).put({"n": n})
         route = bridge(world, one, queue, "task:order")
-        world.run_until(lambda: not queue.records)  # noqa: B023
+        world.run_until(lambda: not queue.records)
         world.run_in(one, route.stop())
     world.run_for(1)
     assert handled == [1, 1, 2] and events[0].name == "route.not_durable"
@@ -189,6 +189,29 @@ def test_what_a_slow_broker_loses_of_a_topic_is_counted(world: World) -> None:
     world.run_in(one, publish())
     world.run_in(one, route.stop(1))
     assert route.counts == RouteCounts(lost=350)
+
+
+def test_a_node_that_restarts_without_its_route_leaves_it_to_the_next(world: World) -> None:
+    first, second = world.spawn(2)
+    queue = MemoryBroker()
+    for each in (first, second):
+        bridge(world, each, "topic:a", queue)
+        world.run_for(3)
+    first.crash()
+    first.restart()
+    world.run_for(3)
+    world.run_in(second, second.node.publish("a", 1))
+    world.run_until(lambda: queue.records)
+
+
+def test_a_queue_is_not_emptied_into_a_topic_that_no_node_can_read(world: World) -> None:
+    (one,), queue = world.spawn(1, data=None), MemoryBroker()
+    queue.put(1)
+    route = bridge(world, one, queue, "topic:a")
+    world.run_for(8)
+    assert queue.records and "no subscriber" in route.problem
+    got = subscriber(world, one, "a")
+    world.run_until(lambda: got and not queue.records)
 
 
 class Order(msgspec.Struct):
