@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import re
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Mapping, Sequence
 from functools import partial
+from itertools import groupby, repeat
 from typing import Any, Self
 
-from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 
 from mesh.adapters.base.errors import AdapterError
 from mesh.adapters.base.url import Url
@@ -66,7 +68,9 @@ class KafkaBroker(Broker):
         self._mechanism = _choice(url, "mechanism", MECHANISMS)
         self._compression = _choice(url, "compression", COMPRESSIONS)
         self._bytes_max = url.integer("bytes_max", 1_000_000, least=1000, most=10**9)
-        if not url.user and ("mechanism" in url.options or url.has_inline_password or url.password_file):
+        if not url.user and (
+            "mechanism" in url.options or url.has_inline_password or url.password_file or url.password_env
+        ):
             raise url.invalid("has no user to log in", "Write kafka://USER@HOST/TOPIC")
         self._worker = Worker("kafka")
         self._client: Any = None
@@ -220,32 +224,40 @@ class KafkaBroker(Broker):
                     client.resume([TopicPartition(self._topic, each) for each in self._paused])
                     self._paused.clear()
                 self._keep(client.consume(limit, 0) or client.consume(1, POLL_S))  # it would wait until it has all
-        except KafkaException as failed:
-            self._failure = ConnectionError(failed.args[0].str())
+        except Exception as failed:
+            self._failure = ConnectionError(failed.args[0].str()) if isinstance(failed, KafkaException) else failed
+            raise self._failure from None
 
     def _keep(self, messages: Sequence[Any]) -> None:
-        origin, topic, expected, records = self._origin, self._topic, self._next, []
-        for each in messages:
-            if (error := each.error()) is not None:
-                raise KafkaException(error)
-            partition, offset = each.partition(), each.offset()
-            if expected.get(partition) != offset:
-                self._count_deleted(partition, offset)
-            expected[partition] = offset + 1
-            # The time tells a record from that of an earlier topic with the same name.
-            id = f"{origin}/{partition}/{offset}/{each.timestamp()[1]}"
-            headers = _as_text(found) if (found := each.headers()) else NO_HEADERS
-            records.append(Record(each.value() or b"", id, partition, topic, each.key(), headers, offset))
+        if error := next(filter(None, map(Message.error, messages)), None):
+            raise KafkaException(error)
+        records: list[Record] = []
+        for partition, group in groupby(messages, Message.partition):  # by columns, which takes half the time
+            offsets = [*map(Message.offset, some := [*group])]
+            self._count_deleted(partition, offsets)
+            # The time distinguishes a record from that of an earlier topic with the same name.
+            prefix, times = f"{self._origin}/{partition}/", map(Message.timestamp, some)
+            records += map(
+                Record,
+                [each or b"" for each in map(Message.value, some)],
+                [f"{prefix}{offset}/{time}" for offset, (_, time) in zip(offsets, times, strict=True)],
+                repeat(partition),
+                repeat(self._topic),
+                map(Message.key, some),
+                [_as_text(each) if each else NO_HEADERS for each in map(Message.headers, some)],
+                offsets,
+            )
         self._fetched += records
 
-    def _count_deleted(self, partition: int, offset: int) -> None:
+    def _count_deleted(self, partition: int, offsets: Sequence[int]) -> None:
         """Count what retention has deleted unread. Compaction and transactions leave gaps too, but not at the start."""
-        place = TopicPartition(self._topic, partition)
+        place, end = TopicPartition(self._topic, partition), offsets[-1] + 1
         if (expected := self._next.get(partition)) is None:
             expected = self._client.committed([place], ASK_S[-1])[0].offset
-        if 0 <= expected < offset:
+        self._next[partition] = end
+        if 0 <= expected < end - len(offsets):
             first, _ = self._client.get_watermark_offsets(place, cached=True)
-            self.lost += max(0, min(first, offset) - expected)
+            self.lost += max(0, min(first, end) - expected - bisect_left(offsets, first))
 
     def _on_assign(self, _: Any, partitions: Sequence[Any]) -> None:
         self._assigned = {each.partition for each in partitions}
@@ -271,10 +283,7 @@ def security_settings(url: Url, mechanism: str) -> dict[str, str]:
         settings |= {f"ssl.{name}.location": str(path) for name, path in files.items() if path}
         settings["ssl.endpoint.identification.algorithm"] = "https"
     if url.user:
-        if (password := url.password()) is None:
-            raise AdapterError(
-                f"the user {url.user!r} has no password", f"Add password_file= to the URL, or set {url.password_variable}"
-            )
+        password = url.required_password()
         settings |= {"sasl.mechanism": mechanism, "sasl.username": url.user, "sasl.password": password}
     return settings
 

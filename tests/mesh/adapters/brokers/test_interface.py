@@ -37,7 +37,7 @@ async def test_records_arrive_in_order_and_within_the_limit(place: Place, kind: 
 
 @every
 async def test_bodies_and_headers_arrive_unchanged(place: Place) -> None:
-    headers = {"content-type": "text/plain", "via": "a,b", "traceparent": "00-1", "é $.": "\0 \"€\n", "n": str(2**64)}
+    headers = {"content-type": "text/plain", "via": "a,b", "traceparent": "00-1", "é $.": '\0 "€\n', "n": str(2**64)}
     sent = [Record(each, subject="a.b", headers=headers) for each in (b"", bytes(range(256)), b"\0" * 300_000, b"{}")]
     async with place.receiver() as receiver:
         await place.send(sent)

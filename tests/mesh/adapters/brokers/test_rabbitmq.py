@@ -15,7 +15,7 @@ from mesh.adapters.base.supervisor import Supervisor
 from mesh.adapters.base.url import Url
 from mesh.adapters.bridges.broker import Record, RecordsRefused
 from mesh.adapters.bridges.ends import DRIVERS
-from tests.mesh.adapters.brokers.support import Place, bodies, driver, numbered, take
+from tests.mesh.adapters.brokers.support import Place, bodies, driver, numbered, open_place, take, until
 from tests.services import RabbitMQ, free_port, need_client
 
 pytestmark = pytest.mark.services
@@ -83,7 +83,10 @@ async def test_what_no_queue_gets_or_amqp_cannot_carry_is_refused(place: Place, 
             with pytest.raises(RecordsRefused) as refused:
                 await sender.send([*refusable, *good])
         assert sorted(refused.value.reasons) == [*range(len(refusable))]
-        assert [(each.body, each.subject) for each in await take(receiver, 2)] == [(b"1", "orders.a"), (b"2", "orders.#")]
+        assert [(each.body, each.subject) for each in await take(receiver, 2)] == [
+            (b"1", "orders.a"),
+            (b"2", "orders.#"),
+        ]
 
 
 async def test_a_full_mesh_leaves_messages_in_the_queue_and_requeues_none(place: Place) -> None:
@@ -146,3 +149,22 @@ async def test_passwords_and_tls(
         assert await attempt(f"{cacert}&{cert}") == ""
         failure = await attempt(f"{cacert}&{cert}&password_file={wrong_file}")
     assert caplog.text and not any(each in caplog.text + failure for each in ("s3cr", wrong))
+
+
+@pytest.mark.soak
+async def test_a_message_that_is_held_beyond_the_consumer_timeout_comes_again() -> None:
+    """The server looks once a minute."""
+
+    async def has_failed() -> bool:
+        return "timed out" in str(await asyncio.gather(receiver.receive(0), return_exceptions=True))
+
+    with RabbitMQ(flags=["consumer_timeout = 1000"]) as server:
+        async with open_place("rabbitmq", server) as place:
+            await place.send(numbered(range(1)))
+            async with place.receiver() as receiver:
+                held = await take(receiver, 1)
+                await until(has_failed)
+                with pytest.raises(ConnectionError):
+                    await receiver.acknowledge(held)
+            async with place.receiver() as receiver:
+                assert (await take(receiver, 1))[0].id == held[0].id
