@@ -1,7 +1,8 @@
 """100,000 records of a broker into batched calls, in turns with a program that uses the broker's client alone.
 
 Both acknowledge each batch after their function has got it. The function takes the bytes of the bodies, or the values
-in their JSON. The route's agent is in another process, as it is with ``gossamer bridge``. A turn lasts from its first batch to its last one.
+in their JSON. The route's agent is in another process, as it is with ``gossamer bridge``. A turn lasts from its first
+batch to its last one.
 
 ``python -m gossamer.bench.bridges [redis] [kafka] [rabbitmq] [--json]``. It starts the servers as the tests do, so it
 needs a checkout and ``.ci/install-services``. Kafka is the mock cluster of its client, or ``GOSSAMER_TEST_KAFKA``.

@@ -226,7 +226,7 @@ class KafkaBroker(Broker):
                 self._keep(client.consume(limit, 0) or client.consume(1, POLL_S))  # it would wait until it has all
         except Exception as failed:
             self._failure = ConnectionError(failed.args[0].str()) if isinstance(failed, KafkaException) else failed
-            raise self._failure from None
+            raise self._failure from failed
 
     def _keep(self, messages: Sequence[Any]) -> None:
         if error := next(filter(None, map(Message.error, messages)), None):
