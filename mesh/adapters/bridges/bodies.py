@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from operator import attrgetter
 from typing import Any
 
@@ -16,6 +17,7 @@ JSON, TEXT, BYTES = "application/json", "text/plain; charset=utf-8", "applicatio
 ANY_KIND = frozenset(("string", "object", "array", "integer", "number", "boolean", "null"))
 SCHEMA_OPTIONS_MAX = 64  # a peer wrote the schema, and it may refer to itself
 
+_RAW_KINDS = frozenset(("string", "bytes", "null"))
 _NOT_JSON = (ValueError, RecursionError)
 _headers = attrgetter("headers")
 _parse = msgspec.json.Decoder().decode
@@ -121,40 +123,45 @@ def decode(records: Sequence[Record], shape: Shape | None) -> list[Any]:
     ``shape`` is what takes such a value. It is None if no agent is known yet: a field such as ``42`` may then be a text
     or a number, which raises ``NotNow``.
     """
-    whole = shape and (shape.only_parameter() or shape)
-    if (whole is None or _takes_json(whole)) and not any(map(_headers, records)):
+    only = shape and shape.only_parameter()
+    if shape is not None and (only or shape).kinds <= _RAW_KINDS:
+        return [_as_it_is(each, shape, only) for each in records]
+    if not any(map(_headers, records)):
         try:
             return [_parse(each.body) for each in records]  # type: ignore[arg-type]
         except (*_NOT_JSON, TypeError):
             pass  # not all of them are JSON
     return [
-        _of_bytes(each.body, each.headers.get(CONTENT_TYPE, ""), whole or ANYTHING)
+        _of_bytes(each.body, each.headers.get(CONTENT_TYPE, ""))
         if isinstance(each.body, bytes)
         else _of_fields(each.body, shape)
         for each in records
     ]
 
 
-def _takes_json(shape: Shape) -> bool:
-    return not shape.kinds <= {"string", "bytes", "null"}
+def _as_it_is(record: Record, shape: Shape, only: Shape | None) -> Any:
+    """For a function that takes only text or bytes. An object that names its parameter is still its arguments."""
+    if only is not None:
+        with suppress(*_NOT_JSON):
+            named = _parse(record.body) if isinstance(record.body, bytes) else _of_fields(record.body, shape)
+            if isinstance(named, dict) and any(shape.field(each) is only for each in named):
+                return named
+    return _plain(as_bytes(record.body), only or shape)
 
 
-def _of_bytes(raw: bytes, content_type: str, shape: Shape) -> Any:
+def _of_bytes(raw: bytes, content_type: str) -> Any:
     kind = content_type.partition(";")[0].strip().lower()
     try:
         if kind.endswith(("/json", "+json")):
             return _parse(raw)
-        if kind.startswith("text/") and "bytes" not in shape.kinds:
+        if kind.startswith("text/"):
             return raw.decode()
     except _NOT_JSON as wrong:
         raise Unusable(f"its body is not valid {kind[:80]}: {wrong}") from None
-    if kind:
-        return raw
     try:
-        value = _parse(raw)
+        return raw if kind else _parse(raw)
     except _NOT_JSON:
-        return _plain(raw, shape) if raw or not _takes_json(shape) else None
-    return value if _takes_json(shape) or isinstance(value, dict | str) else _plain(raw, shape)
+        return _text(raw) if raw else None
 
 
 def _of_fields(fields: dict[bytes, bytes], shape: Shape | None) -> dict[str, Any]:

@@ -63,18 +63,28 @@ def producer(broker: MemoryBroker, sent: list[int], partitions: int = 1) -> Call
 
 @scenario(nodes=3, seeds=[1])
 def test_each_record_becomes_one_task(world: World) -> None:
-    """Two bridges without a disk share a queue. A paused one still submits what the other has been given since."""
+    """Two bridges without a disk share a queue. First both get the same records, as when a broker delivers them again
+    while they are being submitted."""
     keepers, bridges = [*world.nodes], world.spawn(2, data=None)
-    queue, sent, done = MemoryBroker(), list[int](), set[int]()
-    agent = Agent("shop")
+    queue, done, agent = MemoryBroker(), set[int](), Agent("shop")
+
+    async def forward(node: Any, source: MemoryBroker) -> None:
+        node.bridge(source, "task:order")
 
     @agent.task("order")
     async def order(n: int) -> None:
         done.add(n)
 
     at_each_start(world, keepers[:2], lambda node: node.add(agent))
+    twins = [MemoryBroker("twin") for _ in bridges]
+    for each, twin in zip(bridges, twins, strict=True):
+        world.run_in(each, forward(each.node, twin))
     at_each_start(world, bridges, lambda node: node.bridge(queue, "task:order"))
     world.run_for(2.5)
+    with world.latency(0.03):
+        for twin in twins:
+            producer(twin, sent := list[int]())()
+        world.run_until(lambda: not any(each.records for each in twins))
     victims = [*bridges, *bridges, *keepers]
     disturb(world, queue, victims, producer(queue, sent, 4), kinds="kill crash pause cut outage")
     world.run_until(lambda: not queue.records, within=60.0)

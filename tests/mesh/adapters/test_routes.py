@@ -222,6 +222,7 @@ class Order(msgspec.Struct):
 def fields(id: str, n: int, tags: list[str], blob: bytes, other: Any) -> None: ...
 def model(order: Order) -> None: ...
 def text(line: str) -> None: ...
+def batch(items: list[bytes]) -> None: ...
 def binary(data: bytes) -> None: ...
 
 
@@ -246,12 +247,17 @@ def binary(data: bytes) -> None: ...
         (None, b"1", "application/cloudevents+json", 1),
         (text, b"1", "", "1"),
         (text, b'{"line":"a"}', "", {"line": "a"}),
+        (text, b'{"a":1}', "application/json", '{"a":1}'),
+        (text, {b"line": b"1"}, "", {"line": "1"}),
+        (binary, b'{"a":1}', "", b'{"a":1}'),
+        (batch, b'{"items":1}', "", b'{"items":1}'),
         (binary, b"abcd", "", b"abcd"),
     ],
     ids=lambda each: repr(each)[:20] if not callable(each) else each.__name__,
 )  # fmt: skip
 def test_a_body_becomes_what_the_function_takes(function: Any, body: Any, content_type: str, value: Any) -> None:
     shape = function and bodies.Shape.of([Parameters(function).schema])
+    shape = shape.item() if function is batch else shape
     records = [Record(body, headers={"content-type": content_type} if content_type else {})]
     if value in (Unusable, NotNow):
         with pytest.raises(value):
