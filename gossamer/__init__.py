@@ -269,9 +269,10 @@ if TYPE_CHECKING:
         TypeClash,
     )
     from mesh.adapters.archive.drivers import register_archive
+    from mesh.adapters.archive.errors import RowRefused
     from mesh.adapters.archive.events import ArchiveRowsLost
     from mesh.adapters.archive.history import ArchiveList
-    from mesh.adapters.archive.interface import Archive, ArchiveQuery, ArchiveRow, RowRefused
+    from mesh.adapters.archive.interface import Archive, ArchiveQuery, ArchiveRow
     from mesh.adapters.archive.memory import MemoryArchive
     from mesh.adapters.base.errors import AdapterError, InvalidUrl, MissingExtra
     from mesh.adapters.base.events import AdapterDown, AdapterUp
@@ -574,7 +575,7 @@ else:
         "Archive": "mesh.adapters.archive.interface.Archive",
         "ArchiveQuery": "mesh.adapters.archive.interface.ArchiveQuery",
         "ArchiveRow": "mesh.adapters.archive.interface.ArchiveRow",
-        "RowRefused": "mesh.adapters.archive.interface.RowRefused",
+        "RowRefused": "mesh.adapters.archive.errors.RowRefused",
         "ArchiveList": "mesh.adapters.archive.history.ArchiveList",
         "ArchiveRowsLost": "mesh.adapters.archive.events.ArchiveRowsLost",
         "MemoryArchive": "mesh.adapters.archive.memory.MemoryArchive",

@@ -44,7 +44,7 @@ CORES = (
     "mesh/messaging/calls/idempotency.py", "mesh/messaging/content/metadata.py",
     *(f"mesh/tasks/{each}.py" for each in ("entries", "status", "decisions", "replay", "queue", "wire", "errors")),
     "mesh/tasks/failures.py", "mesh/tasks/timeline.py", "mesh/tasks/child_records.py",
-    *(f"mesh/adapters/archive/{each}.py" for each in ("interface", "items", "columns", "sql")),
+    *(f"mesh/adapters/archive/{each}.py" for each in ("errors", "interface", "items", "columns", "sql")),
     "mesh/adapters/base/errors.py", "mesh/base/archive_config.py",
     "mesh/agents/cron.py", "mesh/tracing/tree.py", "mesh/records/log.py", "mesh/records/wire.py",
     *(f"mesh/keepers/{each}.py" for each in ("base", "wire", "log", "chunks")),

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from functools import partial
 
 from mesh.adapters.archive.drivers import Target
-from mesh.adapters.archive.interface import KINDS, Archive, ArchiveQuery, ArchiveRow, RowRefused
+from mesh.adapters.archive.errors import RowRefused
+from mesh.adapters.archive.interface import KINDS, Archive, ArchiveQuery, ArchiveRow
 from mesh.adapters.archive.losses import Losses
 from mesh.adapters.base.extension import AdaptersExtension
 from mesh.core.extension import Context

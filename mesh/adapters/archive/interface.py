@@ -8,7 +8,7 @@ from typing import Annotated, Any, Literal, Protocol, TypeAlias
 import msgspec
 from msgspec import Meta, Struct
 
-from mesh.adapters.base.errors import AdapterError
+from mesh.adapters.archive.errors import RowRefused
 
 Kind: TypeAlias = Literal["task", "event", "call", "key"]
 KINDS: tuple[Kind, ...] = ("task", "event", "call", "key")
@@ -17,10 +17,6 @@ TIME_MS_MAX = 253_402_300_799_000  # the end of the year 9999, which every datab
 
 Time: TypeAlias = Annotated[int, Meta(ge=0, le=TIME_MS_MAX)]
 Position: TypeAlias = tuple[Time, str]
-
-
-class RowRefused(AdapterError):
-    """The database works, but cannot store one of the rows, and never will. The others may have been stored."""
 
 
 class ArchiveRow(Struct, array_like=True, frozen=True):

@@ -15,7 +15,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from mesh.adapters.archive.database import PUT_ROWS, Database
-from mesh.adapters.archive.interface import Archive, ArchiveQuery, ArchiveRow, RowRefused, valid_time
+from mesh.adapters.archive.errors import RowRefused
+from mesh.adapters.archive.interface import Archive, ArchiveQuery, ArchiveRow, valid_time
 from mesh.adapters.archive.items import encode
 from mesh.adapters.archive.wire import OPERATIONS
 from mesh.base.errors import MeshError

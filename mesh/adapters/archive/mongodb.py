@@ -12,7 +12,8 @@ from pymongo.errors import BulkWriteError, InvalidDocument, OperationFailure
 
 from mesh.adapters.archive.columns import TABLES, as_text, converted
 from mesh.adapters.archive.drivers import checked_prefix
-from mesh.adapters.archive.interface import ArchiveQuery, ArchiveRow, Kind, RowRefused
+from mesh.adapters.archive.errors import RowRefused
+from mesh.adapters.archive.interface import ArchiveQuery, ArchiveRow, Kind
 from mesh.adapters.base.errors import AdapterError
 from mesh.adapters.base.url import Url
 from mesh.transport.address import join_address

@@ -10,7 +10,8 @@ from typing import Self
 import asyncpg
 
 from mesh.adapters.archive.drivers import checked_prefix
-from mesh.adapters.archive.interface import ArchiveQuery, ArchiveRow, Kind, RowRefused
+from mesh.adapters.archive.errors import RowRefused
+from mesh.adapters.archive.interface import ArchiveQuery, ArchiveRow, Kind
 from mesh.adapters.archive.sql import Statements, parameters
 from mesh.adapters.base.url import Url
 

@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Self
 
 from mesh.adapters.archive.drivers import checked_prefix
-from mesh.adapters.archive.interface import ArchiveQuery, ArchiveRow, Kind, RowRefused
+from mesh.adapters.archive.errors import RowRefused
+from mesh.adapters.archive.interface import ArchiveQuery, ArchiveRow, Kind
 from mesh.adapters.archive.sql import Statements, parameters
 from mesh.adapters.archive.sqlite_file import connect, has_table, transaction
 from mesh.adapters.base.errors import AdapterError
