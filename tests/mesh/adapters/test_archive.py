@@ -314,7 +314,8 @@ def command(*words: str) -> Any:
 
 async def test_the_default_archive_can_be_read_without_a_node_and_is_rebuilt(tmp_path: Path) -> None:
     await run_tasks(tmp_path, [VALUE], archive=False)
-    assert not (file := tmp_path / "archive.db").exists()
+    file = tmp_path / "archive.db"
+    assert not file.exists()
     [second, first] = await run_tasks(tmp_path, [2], mirror="main")
     assert (first.value["result"], file.stat().st_mode & 0o777) == (VALUE, 0o600)
     done = await asyncio.to_thread(command, first.id[:8], "--archive", f"sqlite:///{file}", "--json", "--since", "7d")
