@@ -9,6 +9,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -28,12 +29,15 @@ WORKER = "tests.mesh.adapters.archive_worker"
 
 def finish(nodes: Nodes, name: str, count: int = 20) -> list[str]:
     """The ids of tasks that have completed."""
-    with Client(join=nodes.ready[name]["addresses"][0]) as client:
-        tasks = [client.submit("echo", {"value": VALUE}) for _ in range(count)]
-        for each in tasks:
-            with suppress(UnknownTask):  # it is forgotten already
-                each.result(timeout=NEVER_S)
-        return [each.id for each in tasks]
+
+    def one(_: int) -> str:
+        task = client.submit("echo", {"value": VALUE})
+        with suppress(UnknownTask):  # it is forgotten already
+            task.result(timeout=NEVER_S)
+        return task.id
+
+    with Client(join=nodes.ready[name]["addresses"][0]) as client, ThreadPoolExecutor(20) as threads:
+        return [*threads.map(one, range(count))]
 
 
 @contextmanager
