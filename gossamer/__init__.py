@@ -23,6 +23,12 @@ __all__ = [
     "AnswerLost",
     "Answers",
     "AntiEntropyConfig",
+    "Archive",
+    "ArchiveConfig",
+    "ArchiveList",
+    "ArchiveQuery",
+    "ArchiveRow",
+    "ArchiveRowsLost",
     "Asked",
     "Attempt",
     "Backend",
@@ -37,6 +43,7 @@ __all__ = [
     "BodyInvalid",
     "BoundExceeded",
     "Bounded",
+    "Broker",
     "Busy",
     "Call",
     "CallInfo",
@@ -107,6 +114,8 @@ __all__ = [
     "MemberSuspect",
     "MemberUp",
     "MembersMissing",
+    "MemoryArchive",
+    "MemoryBroker",
     "MemoryRegistry",
     "MeshBackend",
     "MeshError",
@@ -156,7 +165,9 @@ __all__ = [
     "QuotaOverdrawn",
     "QuotaReclaimed",
     "QuotaRevoked",
+    "Record",
     "RecordFenced",
+    "RecordsRefused",
     "Register",
     "Registry",
     "RegistryEntry",
@@ -164,6 +175,16 @@ __all__ = [
     "Reply",
     "Request",
     "RequestTimeout",
+    "Route",
+    "RouteCounts",
+    "RouteEnded",
+    "RouteLost",
+    "RouteNotDurable",
+    "RouteRejected",
+    "RouteResumed",
+    "RouteStopped",
+    "RouteWaiting",
+    "RowRefused",
     "Scan",
     "Set",
     "Space",
@@ -230,6 +251,8 @@ __all__ = [
     "Watch",
     "WritesLost",
     "WritesRefused",
+    "register_archive",
+    "register_broker",
     "register_registry",
     "register_type",
 ]
@@ -245,9 +268,28 @@ if TYPE_CHECKING:
         TransactionOpen,
         TypeClash,
     )
+    from mesh.adapters.archive.drivers import register_archive
+    from mesh.adapters.archive.events import ArchiveRowsLost
+    from mesh.adapters.archive.history import ArchiveList
+    from mesh.adapters.archive.interface import Archive, ArchiveQuery, ArchiveRow, RowRefused
+    from mesh.adapters.archive.memory import MemoryArchive
     from mesh.adapters.base.errors import AdapterError, InvalidUrl, MissingExtra
     from mesh.adapters.base.events import AdapterDown, AdapterUp
     from mesh.adapters.base.url import Url
+    from mesh.adapters.bridges.broker import Broker, Record, RecordsRefused
+    from mesh.adapters.bridges.ends import register_broker
+    from mesh.adapters.bridges.errors import RouteStopped
+    from mesh.adapters.bridges.events import (
+        RouteEnded,
+        RouteLost,
+        RouteNotDurable,
+        RouteRejected,
+        RouteResumed,
+        RouteWaiting,
+    )
+    from mesh.adapters.bridges.flow import RouteCounts
+    from mesh.adapters.bridges.memory import MemoryBroker
+    from mesh.adapters.bridges.route import Route
     from mesh.adapters.registries.memory import MemoryRegistry
     from mesh.adapters.registries.registry import Registry, RegistryEntry, register_registry
     from mesh.agent_types import Agent
@@ -261,6 +303,7 @@ if TYPE_CHECKING:
     from mesh.agents.quota import Quota
     from mesh.agents.records import AgentRecord, Capability
     from mesh.agents.values.registration import register_type
+    from mesh.base.archive_config import ArchiveConfig
     from mesh.base.errors import (
         AmbiguousName,
         AnotherLoop,
@@ -505,6 +548,20 @@ else:
         "Transaction": "mesh.state.space.Transaction",
         "Turn": "mesh.gateway.backends.base.Turn",
         "Watch": "mesh.state.replica.watch.Watch",
+        "Broker": "mesh.adapters.bridges.broker.Broker",
+        "Record": "mesh.adapters.bridges.broker.Record",
+        "RecordsRefused": "mesh.adapters.bridges.broker.RecordsRefused",
+        "MemoryBroker": "mesh.adapters.bridges.memory.MemoryBroker",
+        "Route": "mesh.adapters.bridges.route.Route",
+        "RouteCounts": "mesh.adapters.bridges.flow.RouteCounts",
+        "RouteStopped": "mesh.adapters.bridges.errors.RouteStopped",
+        "register_broker": "mesh.adapters.bridges.ends.register_broker",
+        "RouteEnded": "mesh.adapters.bridges.events.RouteEnded",
+        "RouteLost": "mesh.adapters.bridges.events.RouteLost",
+        "RouteNotDurable": "mesh.adapters.bridges.events.RouteNotDurable",
+        "RouteRejected": "mesh.adapters.bridges.events.RouteRejected",
+        "RouteResumed": "mesh.adapters.bridges.events.RouteResumed",
+        "RouteWaiting": "mesh.adapters.bridges.events.RouteWaiting",
         "AdapterDown": "mesh.adapters.base.events.AdapterDown",
         "AdapterUp": "mesh.adapters.base.events.AdapterUp",
         "AdapterError": "mesh.adapters.base.errors.AdapterError",
@@ -514,6 +571,15 @@ else:
         "Registry": "mesh.adapters.registries.registry.Registry",
         "RegistryEntry": "mesh.adapters.registries.registry.RegistryEntry",
         "register_registry": "mesh.adapters.registries.registry.register_registry",
+        "Archive": "mesh.adapters.archive.interface.Archive",
+        "ArchiveQuery": "mesh.adapters.archive.interface.ArchiveQuery",
+        "ArchiveRow": "mesh.adapters.archive.interface.ArchiveRow",
+        "RowRefused": "mesh.adapters.archive.interface.RowRefused",
+        "ArchiveList": "mesh.adapters.archive.history.ArchiveList",
+        "ArchiveRowsLost": "mesh.adapters.archive.events.ArchiveRowsLost",
+        "MemoryArchive": "mesh.adapters.archive.memory.MemoryArchive",
+        "register_archive": "mesh.adapters.archive.drivers.register_archive",
+        "ArchiveConfig": "mesh.base.archive_config.ArchiveConfig",
         "MemoryRegistry": "mesh.adapters.registries.memory.MemoryRegistry",
         "Discovery": "mesh.transport.base.Discovery",
         "Hint": "mesh.transport.base.Hint",

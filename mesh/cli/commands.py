@@ -6,6 +6,7 @@ import click
 
 from mesh.cli import agent_commands, blob_commands, message_commands, node_commands, state_commands, task_commands
 from mesh.cli.group import Group, Lazy
+from mesh.cli.history_command import history
 from mesh.cli.kv_commands import kv
 from mesh.cli.lock_commands import leader, lock
 from mesh.cli.options import ANY_MEMBER, join_options
@@ -27,6 +28,7 @@ gossamer = Group(
         "gateway": Lazy(
             "mesh.cli.gateway_commands", "gateway", "Offer all agents to A2A and MCP clients, beside a running node."
         ),
+        "bridge": Lazy("mesh.cli.bridge_command", "bridge", "Forward messages between a broker and the mesh."),
         "mcp": Lazy("mesh.cli.gateway_commands", "mcp", "Offer all agents as tools to an editor or assistant."),
         "sim": Lazy("sim.tools.cli", "group", "Run the same nodes in a simulated world that obeys a seed."),
     },
@@ -36,10 +38,10 @@ gossamer = Group(
         "Shared state": (
             "get", "put", "incr", "decr", "add", "remove", "edit", "delete", "dump", "digest", "watch", "drop-space"
         ),
-        "Messages": ("send", "request", "publish", "subscribe", "pending-letters", "dead-letters"),
+        "Messages": ("send", "request", "publish", "subscribe", "pending-letters", "dead-letters", "bridge"),
         "Consensus": ("voters", "lock", "leader", "kv"),
         "Files": ("blob",),
-        "Agents": ("run", "agents", "pool", "call", "task", "trace", "top", "drain", "gateway", "mcp"),
+        "Agents": ("run", "agents", "pool", "call", "task", "history", "trace", "top", "drain", "gateway", "mcp"),
         "Try it": ("demo", "sim", "bench", "completion"),
     },
 )  # fmt: skip
@@ -76,7 +78,7 @@ for _module in (node_commands, state_commands, message_commands, agent_commands)
             gossamer.add_command(_each)
 gossamer.add_command(task_commands.task)  # groups: their commands are below them
 gossamer.add_command(blob_commands.blob)
-for _each in (trace, voters, lock, leader, kv):
+for _each in (history, trace, voters, lock, leader, kv):
     gossamer.add_command(_each)
 for _name in ANY_MEMBER & gossamer.commands.keys():
     _each = gossamer.commands[_name]

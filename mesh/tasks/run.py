@@ -26,7 +26,17 @@ from mesh.tasks.children import Children
 from mesh.tasks.context import TaskContext
 from mesh.tasks.decisions import canceled
 from mesh.tasks.end_log import log_end
-from mesh.tasks.entries import NOTHING, AnyEntry, AttemptFailed, Ended, Filled, Released, Started, StateChanged
+from mesh.tasks.entries import (
+    NOTHING,
+    AnyEntry,
+    AttemptFailed,
+    Ended,
+    Filled,
+    Released,
+    Started,
+    StateChanged,
+    large_of,
+)
 from mesh.tasks.errors import Fatal, UnfitValue
 from mesh.tasks.format_2 import NEWER_FORM
 from mesh.tasks.ownership import Ownership
@@ -144,7 +154,7 @@ class Run:
             return
         journal.is_exclusive = function.exclusive
         try:
-            given = arguments = await self._unhurried(own.load(self.status.filled.get("", self.status.task.stored)))
+            given = arguments = await self._load(self.status.filled.get("", self.status.task.stored))
             if function.parameters.has_structures and not journal.is_format_2:
                 given = b"\x80" if given == bytes(NOTHING) else given  # no arguments are an empty dict
                 arguments = values.with_defaults(given, lambda raw: function.parameters.build(values.decode(raw)))
@@ -158,13 +168,13 @@ class Run:
         own.epoch = journal.next_epoch()
         started = Started(self._context.now_ms(), cause, function.version, own.epoch, self._me, function.offer.keep_ms)
         if must_record_start or function.exclusive:
-            written = journal.write(started)
-            self._watching = asyncio.get_running_loop().call_later(WATCH_AFTER_S, journal.watch)
-            await self._unhurried(written)
+            self._watch_after(SLOW_WRITE_S)  # until then the write itself shows what others have written
+            await self._unhurried(journal.write(started))
+            self._watch_after(WATCH_AFTER_S)
             await self._unhurried(own.preload())
         else:
             journal.add(started)
-            self._watching = asyncio.get_running_loop().call_later(WATCH_AFTER_S, journal.watch)
+            self._watch_after(WATCH_AFTER_S)
         if arguments is not given:
             await self._unhurried(journal.write(Filled("", Raw(arguments))))
         if self.status.child_records:
@@ -174,6 +184,14 @@ class Run:
                 await self._finish(last)
                 return
         await self._finish(entry)
+
+    def _watch_after(self, seconds: float) -> None:
+        if self._watching is not None:
+            self._watching.cancel()
+        self._watching = asyncio.get_running_loop().call_later(seconds, self._journal.watch)
+
+    async def _load(self, stored: Raw) -> bytes:
+        return bytes(stored) if large_of(stored) is None else await self._unhurried(self.own.load(stored))
 
     async def _unhurried(self, work: Awaitable[T]) -> T:
         """Wait for the keepers, without the slot if that takes long."""
@@ -214,7 +232,7 @@ class Run:
         """Call the function once, and return what that means for the task."""
         own, stored = self.own, self.status.checkpoint
         try:
-            restored = None if stored is None else values.decode(await self._unhurried(own.load(stored)))
+            restored = None if stored is None else values.decode(await self._load(stored))
         except Fatal as gone:
             return self._failed(gone)
         own.request_slot()
