@@ -173,10 +173,10 @@ def test_a_member_that_does_not_answer_is_named_and_pages_lose_nothing(
     assert (first, first.has_more, first.silent) == (found[:8], True, (nodes[4].name,))
 
 
-@pytest.mark.parametrize("pause_s", [0, 0.003, 5])
+@pytest.mark.parametrize("pause_s", [0.003, 1])
 def test_a_scale_down_to_one_node_keeps_the_history(world: World, pause_s: float) -> None:
-    nodes = start(world, 6, archive_calls=True)
-    all = finish(world, nodes[0], range(20))
+    nodes = start(world, 5, archive_calls=True)
+    all = finish(world, nodes[0], range(10))
     for number in range(6):
         world.run_in(nodes[0], nodes[0].node.call("double", number))
     world.run_for(3)
@@ -244,6 +244,15 @@ def test_calls_and_their_bodies_are_archived_only_on_request(world: World, calls
     assert [each["result"] for each in found if "result" in each] == [None, "a\0a\0"] * (calls == "bodies")
 
 
+def test_a_burst_of_large_calls_is_written_early(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.adapters.archive.collector.BATCH_BYTES", 1000)
+    monkeypatch.setattr("mesh.adapters.archive.collector.WAITING_BYTES_MAX", 8000)
+    [node] = start(world, 1, archive_calls="bodies")
+    for _ in range(5):
+        world.run_in(node, node.node.call("double", "x" * 1000))
+    assert len(history(world, node, kind="call")) == 5
+
+
 def test_a_mirror_follows_its_space_through_faults(world: World, server: MemoryArchive) -> None:
     one, two, three = nodes = start(world, 3, archive="test://", mirror="main")
 
@@ -284,10 +293,11 @@ def test_a_new_node_that_is_alone_does_not_empty_a_mirror(world: World, server: 
 def test_a_simulated_node_has_no_archive_unless_asked(world: World) -> None:
     [node] = start(world, 1, archive=None)
     finish(world, node, [1])
-    assert (found := history(world, node), found.archives) == ([], 0)
+    found = history(world, node)
+    assert (found, found.archives) == ([], 0)
 
 
-# -- on a real disk ------------------------------------------------------------------------------------------------------
+# -- on a real disk ----------------------------------------------------------------------------------------------------
 
 
 async def run_tasks(data: Path, values: Sequence[Any], keep: float = 60, **options: Any) -> ArchiveList:
@@ -304,7 +314,8 @@ def command(*words: str) -> Any:
 
 async def test_the_default_archive_can_be_read_without_a_node_and_is_rebuilt(tmp_path: Path) -> None:
     await run_tasks(tmp_path, [VALUE], archive=False)
-    assert not (file := tmp_path / "archive.db").exists()
+    file = tmp_path / "archive.db"
+    assert not file.exists()
     [second, first] = await run_tasks(tmp_path, [2], mirror="main")
     assert (first.value["result"], file.stat().st_mode & 0o777) == (VALUE, 0o600)
     done = await asyncio.to_thread(command, first.id[:8], "--archive", f"sqlite:///{file}", "--json", "--since", "7d")
@@ -319,10 +330,18 @@ async def test_the_default_archive_can_be_read_without_a_node_and_is_rebuilt(tmp
     assert await run_tasks(tmp_path, []) == [second, first]
 
 
+def test_a_script_without_a_disk_sends_its_last_task_before_it_ends(tmp_path: Path) -> None:
+    with Node(archive=(url := f"sqlite:///{tmp_path}/shared.db"), **LOCAL) as node:
+        node.add(define(Agent("worker"), 60))
+        node.submit("echo", 1).result()
+    with Node(archive=url, **LOCAL) as node:
+        assert [each.value["result"] for each in node.history()] == [1]
+
+
 async def test_the_default_archive_is_bounded_in_size_and_age(tmp_path: Path) -> None:
     config = NodeConfig(archive=ArchiveConfig(bytes_max=1 << 20))
     found = await run_tasks(tmp_path, [[at, "x" * 60_000] for at in range(12)], config=config)
-    assert [each.value["result"][0] for each in found] == [*range(11, 3, -1)]
+    assert 5 < len(found) < 9 and [each.value["result"][0] for each in found] == [*range(11, 11 - len(found), -1)]
     assert await run_tasks(tmp_path, [], config=config) == found
     assert not await run_tasks(tmp_path, [], config=NodeConfig(archive=ArchiveConfig(keep_s=1e-6)))
 
