@@ -277,9 +277,9 @@ if TYPE_CHECKING:
     from mesh.adapters.base.errors import AdapterError, InvalidUrl, MissingExtra
     from mesh.adapters.base.events import AdapterDown, AdapterUp
     from mesh.adapters.base.url import Url
-    from mesh.adapters.bridges.broker import Broker, Record, RecordsRefused
+    from mesh.adapters.bridges.broker import Broker, Record
     from mesh.adapters.bridges.ends import register_broker
-    from mesh.adapters.bridges.errors import RouteStopped
+    from mesh.adapters.bridges.errors import RecordsRefused, RouteStopped
     from mesh.adapters.bridges.events import (
         RouteEnded,
         RouteLost,
@@ -551,7 +551,7 @@ else:
         "Watch": "mesh.state.replica.watch.Watch",
         "Broker": "mesh.adapters.bridges.broker.Broker",
         "Record": "mesh.adapters.bridges.broker.Record",
-        "RecordsRefused": "mesh.adapters.bridges.broker.RecordsRefused",
+        "RecordsRefused": "mesh.adapters.bridges.errors.RecordsRefused",
         "MemoryBroker": "mesh.adapters.bridges.memory.MemoryBroker",
         "Route": "mesh.adapters.bridges.route.Route",
         "RouteCounts": "mesh.adapters.bridges.flow.RouteCounts",

@@ -14,6 +14,7 @@ MODULES = (  # the only ones in which a name from a member is looked up
     "gossamer.root", "crdt.core.errors", "mesh.transport.base", "mesh.transport.errors", "mesh.base.errors",
     "mesh.core.control_request", "mesh.agents.errors", "mesh.keepers.errors", "mesh.records.errors",
     "mesh.tasks.errors", "mesh.consensus.base.errors", "mesh.adapters.base.errors", "mesh.adapters.archive.errors",
+    "mesh.adapters.bridges.errors",
 )  # fmt: skip
 BUILT_IN = (TimeoutError, OSError, ValueError, TypeError, LookupError)
 EXPECTED = (MeshError, *BUILT_IN)

@@ -9,7 +9,9 @@ from typing import Any, Self
 
 import msgspec
 
-from gossamer.root import MeshError
+from mesh.adapters.bridges.errors import RecordsRefused
+
+__all__ = ["NO_HEADERS", "RECEIVE_S", "Broker", "Record", "RecordsRefused"]
 
 NO_HEADERS: Mapping[str, str] = MappingProxyType({})
 RECEIVE_S = 1.0  # how long ``receive`` waits for a record; well below the socket timeouts of the clients
@@ -36,15 +38,6 @@ class Record(msgspec.Struct, gc=False):
     key: bytes | None = None
     headers: Mapping[str, str] = NO_HEADERS
     receipt: Any = None
-
-
-class RecordsRefused(MeshError):
-    """The broker will never take some of the records, for example because they are too large. It has confirmed all
-    others. ``reasons`` has a sentence for each, by its index."""
-
-    def __init__(self, reasons: Mapping[int, str]) -> None:
-        super().__init__(f"the broker refused {len(reasons)} of the messages: {next(iter(reasons.values()))}")
-        self.reasons = dict(reasons)
 
 
 class Broker(ABC):

@@ -2,9 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from gossamer.root import MeshError
 
-__all__ = ["RouteStopped"]
+__all__ = ["RecordsRefused", "RouteStopped"]
+
+
+class RecordsRefused(MeshError):
+    """The broker will never take some of the records, for example because they are too large. It has confirmed all
+    others. ``reasons`` has a sentence for each, by its index."""
+
+    def __init__(self, reasons: Mapping[int, str]) -> None:
+        super().__init__(f"the broker refused {len(reasons)} of the messages: {next(iter(reasons.values()))}")
+        self.reasons = dict(reasons)
 
 
 class RouteStopped(MeshError):
