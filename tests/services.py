@@ -199,7 +199,9 @@ class Server:
                 if is_done():
                     return
             time.sleep(0.05)
-        raise RuntimeError(f"{type(self).__name__} has ended, or did not answer within {START_S:g} s:\n{self.log()[-3000:]}")
+        raise RuntimeError(
+            f"{type(self).__name__} has ended, or did not answer within {START_S:g} s:\n{self.log()[-3000:]}"
+        )
 
 
 def _end(process: subprocess.Popen[bytes], how: signal.Signals = signal.SIGKILL) -> None:
