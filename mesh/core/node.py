@@ -280,12 +280,11 @@ class CoreNode(SharedState, Messenger, Membership):
 
     async def _hand_over(self, grace_s: float) -> None:
         """The node is about to stop, and still answers: let running work finish, and give what it holds to the members
-        that stay. An extension drains before those that it was built on. All hand over at the same time, since the
-        slowest may need all of it."""
+        that stay. All extensions drain at the same time, and then all hand over: the slowest may need the whole period,
+        and a service manager waits for each period only once."""
         assert self._context is not None
-        for each in reversed([*self._extensions.values()]):
-            if not each.is_idle:
-                await _contained(each, each.drain, grace_s, within_s=grace_s + HAND_OVER_S)
+        busy = [each for each in reversed(self._extensions.values()) if not each.is_idle]
+        await asyncio.gather(*(_contained(each, each.drain, grace_s, within_s=grace_s + HAND_OVER_S) for each in busy))
         deadline = self._context.clock() + HAND_OVER_S
         limit_s = HAND_OVER_S + OVERDUE_S
         busy = [each for each in self._extensions.values() if not each.is_idle]

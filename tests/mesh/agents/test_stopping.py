@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from mesh import Agent, AnswerLost, ProvidersBusy
+from mesh.core.extension import Extension
 from sim import World
 from tests.mesh.agents.test_agents import outcome
 
@@ -83,3 +84,16 @@ def test_a_call_that_stops_its_node_is_not_waited_for(world: World, mesh) -> Non
     mesh[0].node.add(worker())
     world.run_for(0.5)
     assert isinstance(world.run_in(mesh[1], outcome(mesh[1].node.call("quit")), within=1.0), AnswerLost)
+
+
+def test_all_kinds_of_work_share_one_grace_period(world: World, mesh) -> None:
+    class Slow(Extension):
+        async def drain(self, grace_s: float) -> None:
+            await asyncio.sleep(grace_s)
+
+    Slow.of(mesh[0].node)
+    mesh[0].node.add(worker())
+    world.run_for(0.5)
+    world.start_in(mesh[1], outcome(mesh[1].node.call("work", 30)))
+    world.run_for(0.1)
+    world.run_in(mesh[0], mesh[0].node.stop(grace=2), within=2.5)
