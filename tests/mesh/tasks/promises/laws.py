@@ -24,6 +24,7 @@ REFUSALS = ("NotAsked", "AlreadyAnswered", "TaskOver", "UnknownTask")  # after a
 RETRIES = 2  # of a step without options
 MINORITY_S = 35.0  # a node may take this long to meet the others again after a fault
 AWAKE_S = 10.0  # and this long after time was skipped
+UNKNOWN_S = 10.0  # a node that has just started waits this long before it writes as a minority
 
 
 class Violation(NamedTuple):
@@ -98,9 +99,12 @@ class Task:
         return False
 
     def may_have_lost_three_owners(self) -> bool:
-        """An owner that is silent looks dead too, and each side of a cut can lose one."""
+        """An owner that is silent looks dead too, and each side of a cut can lose one. So does one that stops with
+        others just after its start: it may have no majority, and cannot write as a minority yet."""
         losses = self.history.during(-inf, inf, "Kill", "PowerCut", "Restore", "Freeze", "Cut")
-        return sum(max(len(each.nodes), 2 * (each.kind == "Cut")) for each in losses) >= 3
+        stops = [each for each in self.history.during(-inf, inf, "Stop") if len(each.nodes) > 1]
+        early = [each for each in stops if any(0 <= each.begin - before.end < UNKNOWN_S for before in stops)]
+        return sum(max(len(each.nodes), 2 * (each.kind == "Cut")) for each in losses) + len(early) >= 3
 
 
 def once_runs_at_most_once(task: Task) -> Iterator[str]:
