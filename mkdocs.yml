@@ -95,6 +95,12 @@ nav:
       - Logs: logs.md
       - Events and hooks: observing.md
       - A cluster on a LAN: lan-cluster.md
+      - Containers and Kubernetes: containers.md
+      - Registries: registries.md
+      - Bridges: bridges.md
+      - RabbitMQ, Kafka and Redis: brokers.md
+      - The archive: archive.md
+      - What all adapters share: adapters.md
       - A2A: a2a.md
       - MCP: mcp.md
       - Running a gateway: gateways.md

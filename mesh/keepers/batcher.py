@@ -86,7 +86,7 @@ class Batcher(Generic[Q, A]):
     def ask(self, member: NodeId, question: Q, raw: bytes = b"") -> asyncio.Future[A | MeshError]:
         """Like ``send``, but return a future for the answer or the error; it never raises."""
         answer: asyncio.Future[A | MeshError] = asyncio.get_running_loop().create_future()
-        self.send(member, question, raw, lambda outcome: answer.done() or answer.set_result(outcome))
+        self.send(member, question, raw, lambda outcome: None if answer.done() else answer.set_result(outcome))
         return answer
 
     def send(
