@@ -65,7 +65,7 @@ class Reconciler:
             for member in [member for member, each in copies.items() if rank(each) == rank(best) and member != me]:
                 if await self._fetch(key, member):
                     break
-            if row is None and not best.is_sealed and len(await self._store.find(best.id)) > 1:
+            if row is None and not best.is_sealed and sum(bool(it.head) for it in await self._store.find(best.id)) > 1:
                 self._context.emit(TaskDuplicated(best.id))
                 keeper.on_twin(best.id)
         return await self._conclude(key, answers)

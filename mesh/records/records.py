@@ -135,8 +135,9 @@ class Records:
     # -- finding -----------------------------------------------------------------------------------------------------
 
     async def find(self, id: str, *, everywhere: bool = False) -> Found:
-        """Look for a record where a new one would be placed, then on all members. Of several under one id an open one
-        is preferred, then the newest. ``everywhere``: ask all members at once."""
+        """Look for a record where a new one would be placed, then on all members. Of several under one id a whole one
+        is preferred, since a creation that was given up may have left its first pages. Then an open one, then the
+        newest. ``everywhere``: ask all members at once."""
         await self._context.wait_for_mesh()
         members, question = self.members, Find(id)
         answers: Answers = {}
@@ -151,7 +152,7 @@ class Records:
         silent = [each for each in members.present() if each not in answers or answers[each].code is not Code.DONE]
         heirs = self._absent_heirs(answers)
         return Found(
-            max(best.values(), key=lambda each: (not each.is_sealed, birth_of(each.key)), default=None),
+            max(best.values(), key=_preference, default=None),
             any(each.has_old for each in answers.values()),
             [*dict.fromkeys([*silent, *members.away(), *heirs])],
             heirs or members.last_disks() or members.ended_keepers(id) or _damaged(members.place(id), answers),
@@ -329,4 +330,8 @@ def _damaged(keepers: Sequence[bytes], answers: Answers) -> list[bytes]:
 
 
 def _has_found(answers: Answers) -> bool:
-    return any(each.found for each in answers.values())
+    return any(header.head for each in answers.values() for header in each.found)
+
+
+def _preference(header: Header) -> tuple[bool, bool, int]:
+    return bool(header.head), not header.is_sealed, birth_of(header.key)

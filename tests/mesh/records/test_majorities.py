@@ -7,6 +7,8 @@ from contextlib import suppress
 import pytest
 
 from mesh import KeepersUnreachable, NoQuorum, UnknownTask
+from mesh.records.extension import RecordsExtension
+from mesh.records.wire import Kind
 from sim import World
 from tests import inside
 from tests.mesh.tasks.support import (
@@ -255,3 +257,17 @@ def test_an_old_copy_does_not_swallow_a_new_task_under_its_key(world: World) -> 
     with suppress(KeepersUnreachable):
         submit(world, a, key="k", steps=1, asks=True)
         world.run_until(lambda: shop.ran["step 0"] == 2, within=45.0)
+
+
+@pytest.mark.parametrize("size", [3, 6])
+def test_the_first_pages_of_a_creation_that_was_given_up_hide_no_task(world: World, size: int) -> None:
+    nodes = start(world, size, Shop())
+    task = submit(world, nodes[0])
+    assert result_of(world, nodes[0], task) == "pay"
+    duplicated = events_named(nodes, "task.duplicated")
+    for each in nodes:
+        records = RecordsExtension.of(each.node).records
+        world.run(records.create(task.id, [(Kind.PART, b"first page")], b"", keepers=(bytes(each.node.id),)))
+        world.run_for(5.0)
+        assert [result_of(world, reader, task) for reader in nodes] == size * ["pay"]
+    assert not duplicated
