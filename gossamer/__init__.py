@@ -269,16 +269,17 @@ if TYPE_CHECKING:
         TypeClash,
     )
     from mesh.adapters.archive.drivers import register_archive
+    from mesh.adapters.archive.errors import RowRefused
     from mesh.adapters.archive.events import ArchiveRowsLost
     from mesh.adapters.archive.history import ArchiveList
-    from mesh.adapters.archive.interface import Archive, ArchiveQuery, ArchiveRow, RowRefused
+    from mesh.adapters.archive.interface import Archive, ArchiveQuery, ArchiveRow
     from mesh.adapters.archive.memory import MemoryArchive
     from mesh.adapters.base.errors import AdapterError, InvalidUrl, MissingExtra
     from mesh.adapters.base.events import AdapterDown, AdapterUp
     from mesh.adapters.base.url import Url
-    from mesh.adapters.bridges.broker import Broker, Record, RecordsRefused
+    from mesh.adapters.bridges.broker import Broker, Record
     from mesh.adapters.bridges.ends import register_broker
-    from mesh.adapters.bridges.errors import RouteStopped
+    from mesh.adapters.bridges.errors import RecordsRefused, RouteStopped
     from mesh.adapters.bridges.events import (
         RouteEnded,
         RouteLost,
@@ -550,7 +551,7 @@ else:
         "Watch": "mesh.state.replica.watch.Watch",
         "Broker": "mesh.adapters.bridges.broker.Broker",
         "Record": "mesh.adapters.bridges.broker.Record",
-        "RecordsRefused": "mesh.adapters.bridges.broker.RecordsRefused",
+        "RecordsRefused": "mesh.adapters.bridges.errors.RecordsRefused",
         "MemoryBroker": "mesh.adapters.bridges.memory.MemoryBroker",
         "Route": "mesh.adapters.bridges.route.Route",
         "RouteCounts": "mesh.adapters.bridges.flow.RouteCounts",
@@ -574,7 +575,7 @@ else:
         "Archive": "mesh.adapters.archive.interface.Archive",
         "ArchiveQuery": "mesh.adapters.archive.interface.ArchiveQuery",
         "ArchiveRow": "mesh.adapters.archive.interface.ArchiveRow",
-        "RowRefused": "mesh.adapters.archive.interface.RowRefused",
+        "RowRefused": "mesh.adapters.archive.errors.RowRefused",
         "ArchiveList": "mesh.adapters.archive.history.ArchiveList",
         "ArchiveRowsLost": "mesh.adapters.archive.events.ArchiveRowsLost",
         "MemoryArchive": "mesh.adapters.archive.memory.MemoryArchive",
