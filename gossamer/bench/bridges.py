@@ -18,6 +18,7 @@ import time
 from collections.abc import Sized
 from contextlib import ExitStack
 from importlib import import_module
+from math import ceil
 from statistics import median
 from typing import Any
 
@@ -25,7 +26,7 @@ from gossamer.bench.plain_clients import BATCH, GROUP, PlainClient, PlainKafka, 
 from gossamer.bench.table import Line, show
 from mesh import Agent, Node
 
-RECORDS, TURNS = 100_000, 5
+RECORDS, TURNS = 100_000, 3
 TIMES = 0.5  # of the plain client's rate, at least
 TURN_S = 120.0  # then something hangs
 PLAIN, DECODING, BYTES, VALUES = "plain client", "with json.loads", "bytes", "values"
@@ -112,7 +113,7 @@ async def turn(node: Node, plain: PlainClient, side: str, count: int) -> tuple[f
 async def compare(node: Node, title: str, plain: PlainClient) -> list[Line]:
     # A queue must be filled again for each turn. That is slow, so its turns share the records, and it has two sides.
     is_queue = isinstance(plain, PlainRabbit)
-    count, sides = (RECORDS // TURNS, (PLAIN, VALUES)) if is_queue else (RECORDS, (PLAIN, BYTES, DECODING, VALUES))
+    count, sides = (ceil(RECORDS / TURNS), (PLAIN, VALUES)) if is_queue else (RECORDS, (PLAIN, BYTES, DECODING, VALUES))
     bodies = [json.dumps({"order": each, "note": "x" * 72}).encode() for each in range(count)]  # about 100 bytes
     rates: dict[str, list[float]] = {side: [] for side in sides}
     costs: dict[str, list[float]] = {side: [] for side in sides}

@@ -29,6 +29,7 @@ HEADER_BYTES_MAX = 64 * 1024  # all headers share one frame, which has 128 KiB b
 PREFETCH_MAX = 65_535
 ALONE_BYTES = 64 * 1024  # a larger body is sent alone, since one that is too large closes the channel for all
 HEARTBEAT_S = 15  # the client gives up on a silent server after three of them
+BURST_LOOKS, BURST_LOOK_S = 20, 0.001  # messages come one by one; while more arrive, they are returned together
 PERSISTENT = 2
 NOT_HEADERS = ("content-type", "CC", "BCC")  # a property, and more routing keys
 
@@ -120,6 +121,12 @@ class RabbitBroker(Broker):
             with suppress(TimeoutError):
                 async with asyncio.timeout(RECEIVE_S):
                     await self._has_news.wait()
+        for _ in range(BURST_LOOKS):
+            if not 0 < (count := len(self._delivered)) < limit:
+                break
+            await asyncio.sleep(BURST_LOOK_S)
+            if len(self._delivered) == count:
+                break
         self._check_channel()
         if not self._channel.consumers:
             raise AdapterError("RabbitMQ has cancelled the consumer", "Check that the queue still exists")
