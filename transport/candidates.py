@@ -40,6 +40,7 @@ class Candidate:
     sources: dict[str, None] = field(default_factory=dict)
     addresses: dict[str, AddressRecord] = field(default_factory=dict)
     is_wanted: bool = False  # the overlay wishes for a link: tried for ever
+    is_demanded: bool = False  # a message waits for a link: tried once
     is_lasting: bool = False  # from the bootstrap list or last-known peers: tried for ever too
     is_proven: bool = False  # a link was made once
     insist: bool = False  # it said "crossed", and still there is no link
@@ -61,7 +62,7 @@ class Candidate:
     @property
     def is_mere_hint(self) -> bool:
         """Whether a node is said to be there, and no link to it is wished for."""
-        return self.node is not None and not self.is_wanted
+        return self.node is not None and not (self.is_wanted or self.is_demanded)
 
     def add(self, addresses: tuple[str, ...]) -> list[str]:
         """Remember these, best first; which of them are new. Past ``ADDRESSES_MAX`` one that failed goes, else the one

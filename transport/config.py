@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from math import inf
 
 from .lanes import DEFAULT, LanesConfig
 
@@ -65,11 +66,21 @@ class DialerConfig:
     reports_max: int = 512
     # Seconds after which the same failure is reported again.
     report_again_s: float = 600.0
+    # Links on demand that are kept open, beside those of the overlay. Beyond that, the idle ones that were unused for
+    # longest are closed.
+    cached_links: int = 128
+    # Seconds after which an unused link on demand is closed.
+    cached_idle_s: float = 60.0
+    # With this many links, busy ones included, a node opens and accepts no further link on demand, and messages are
+    # relayed. Each link takes a file descriptor, of which a process usually has 1,024.
+    open_links_max: int = 512
     # The limits of each link.
     lanes: LanesConfig = DEFAULT
 
     def __post_init__(self) -> None:
         if not 0 < self.hinted_dials_max <= self.dials_max or not 0 < self.backoff_min_s <= self.backoff_max_s:
             raise ValueError(f"need 0 < hinted_dials_max <= dials_max, 0 < backoff_min_s <= backoff_max_s, got {self}")
+        if min(self.cached_links, self.open_links_max) < 0 or not 0 < self.cached_idle_s < inf:
+            raise ValueError(f"need cached_links and open_links_max >= 0, and a finite cached_idle_s > 0, got {self}")
         if min(self.candidates_max, self.half_open_max, self.half_open_per_host_max, self.reports_max) < 1:
             raise ValueError(f"bounds are at least 1, got {self}")

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from functools import partial
 from types import MappingProxyType
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from .address import host_of
 from .base import SECOND, Conduit, DialFault, Env, Hint
@@ -22,7 +22,7 @@ from .config import DialerConfig
 from .dial_attempts import Attempt, Round, Rounds
 from .errors import HandshakeCut, KeyCopied, Selfie, WrongMesh, WrongSecret, WrongVersion
 from .halfopen import HalfOpen
-from .handshake import BOOT_BYTES, CLIENT_VERSION, Proven
+from .handshake import BOOT_BYTES, CLIENT_VERSION, ON_DEMAND_VERSION, Proven
 from .identity import Identity, Mesh, NodeId
 from .link import EstablishedLink, Traffic
 from .opening import Opening, Refusal
@@ -91,7 +91,12 @@ class Dialer:
         return node in self._denied
 
     def _is_moot(self, candidate: Candidate) -> bool:
-        return candidate.is_mere_hint and candidate.node is not None and self._is_served(candidate.node)
+        if candidate.node is None:
+            return candidate.resolved is not None and self._is_served(candidate.resolved)
+        return candidate.is_mere_hint and self._is_served(candidate.node)
+
+    def _is_full(self) -> bool:
+        return len(self._links) >= self._config.open_links_max
 
     # -- what others ask ---------------------------------------------------------------------------------------------
 
@@ -154,11 +159,37 @@ class Dialer:
         else:  # we disagree on something that a new link does not settle: no storm of links (``_lost`` has set when)
             self._schedule.start_at(candidate, self._env.mono() + self._schedule.pause_ns(candidate), sooner=True)
 
+    def demand(self, member: NodeId, addresses: tuple[str, ...]) -> bool:
+        """Dial ``member`` once, for a link outside the overlay. False: there is no room for one."""
+        if self._is_closed or self._is_full() or not (candidate := self._schedule.enter(member, member, addresses)):
+            return False
+        candidate.is_demanded, candidate.second_looks = True, self._config.second_looks_max
+        self._schedule.start(candidate)
+        return True
+
+    def stage(self, member: NodeId) -> Literal["", "queued", "dial", "handshake"]:
+        """How far the attempt to reach ``member`` has come; empty without one."""
+        if (round := self._rounds.get(member)) is None:
+            return ""
+        if any(each.opening is not None for each in round.attempts.values()):
+            return "handshake"
+        return "dial" if round.attempts else "queued"
+
+    def is_wanted(self, member: NodeId) -> bool:
+        """Whether ``connect`` holds for ``member``."""
+        return (candidate := self._candidates.get(member)) is not None and candidate.is_wanted
+
+    @property
+    def config(self) -> DialerConfig:
+        return self._config
+
     def forget(self, member: NodeId) -> None:
         """No longer try to reach ``member``. A link that is there stays; a later hint may find it again."""
         candidate = self._candidates.get(member)
         if candidate is not None:
-            candidate.is_wanted = candidate.is_lasting = False
+            candidate.is_wanted = candidate.is_lasting = candidate.is_proven = False
+            if candidate.is_demanded:
+                return
             self._schedule.rest(candidate)
             if (round := self._rounds.get(member)) and not round.is_committed:
                 self._rounds.stop(member)
@@ -234,6 +265,7 @@ class Dialer:
         candidate = attempt.round.candidate
         attempt.opening = self._open(
             conduit, dialed=True, expected=candidate.node, insist=candidate.insist,
+            on_demand=candidate.is_demanded and not candidate.is_wanted,
             on_link=lambda link: self._up(link, attempt), on_refused=lambda refusal: self._declined(attempt, refusal),
             admit=lambda proven: self._admit_outbound(attempt, proven),
         )  # fmt: skip
@@ -273,7 +305,8 @@ class Dialer:
         candidate.failures += 1
         candidate.insist = False
         lasts = candidate.is_wanted or candidate.is_lasting or candidate.is_proven
-        if not lasts and candidate.failures >= self._config.hint_tries_max:
+        was_demanded, candidate.is_demanded = candidate.is_demanded, False
+        if not lasts and (was_demanded or candidate.failures >= self._config.hint_tries_max):
             self._candidates.remove(candidate)
         else:
             self._schedule.start_at(candidate, self._env.mono() + self._schedule.backoff_ns(candidate.failures))
@@ -295,10 +328,13 @@ class Dialer:
             return ""
         if self._is_moot(candidate):  # by now: others told of it while the handshake went on
             self._rounds.stop(candidate.key)
+            self._schedule.start(candidate)
             return ""
         link = self._links.get(peer)
         if (link is not None and link.boot == proven.boot) or peer in self._committed:
             return "crossed"
+        if proven.version == ON_DEMAND_VERSION and self._is_full():
+            return "busy"
         self._committed[peer] = attempt
         return None
 
@@ -312,6 +348,8 @@ class Dialer:
         if proven.version == CLIENT_VERSION:
             return "busy" if self.on_client is None else None
         link = self._links.get(peer)
+        if proven.version == ON_DEMAND_VERSION and link is None and self._is_full():
+            return "busy"
         ours_wins = self._id < peer and not proven.insist
         if link is not None:
             is_newer = proven.boot != link.boot or not link.dialed
@@ -342,7 +380,7 @@ class Dialer:
                 self._schedule.enter(peer, peer, (attempt.address,))
         candidate = self._candidates.get(peer)
         if candidate is not None:
-            candidate.insist, candidate.is_proven = False, True
+            candidate.insist, candidate.is_demanded, candidate.is_proven = False, False, not link.is_on_demand
             self._schedule.rest(candidate)
             # It came from this host, so what is said of its doors there is true of it, whoever dialled.
             host = host_of(link.remote)
@@ -357,7 +395,7 @@ class Dialer:
             del self._links[peer]
             lived = now - self._since.pop(peer) >= _ns(self._config.lived_s)
             for candidate in self._candidates:
-                if candidate.node == peer:
+                if candidate.node == peer and (candidate.is_wanted or not link.is_on_demand):
                     self._lost(candidate, cause, lived)
                 elif candidate.node is None and candidate.resolved == peer:
                     # The node's own entry goes first; this one is for the case that another node lives there now.

@@ -46,6 +46,7 @@ from .identity import Identity, Mesh, NodeId, verify
 
 VERSIONS: tuple[int, ...] = (1, 2)  # of the link protocol, that this code speaks
 CLIENT_VERSION = 1001  # a client offers only this one: its link carries requests, and does not make it a member
+ON_DEMAND_VERSION = 1002  # offered beside the others: version 2, for a link between members outside the overlay
 PACKED_SINCE = 2  # the version that knows compressed frames
 MESSAGE_BYTES_MAX = 1024  # of one handshake message; checked before anything is decoded
 NONCE_BYTES = 32
@@ -239,6 +240,8 @@ class Handshake:
         self._hello, self.claimed = raw, NodeId(hello.key)
         if hello.versions == [CLIENT_VERSION]:
             self._versions = hello.versions
+        elif ON_DEMAND_VERSION in hello.versions:
+            self._versions.append(ON_DEMAND_VERSION)
         common = set(hello.versions) & set(self._versions)
         if not common:
             raise WrongVersion(self.claimed, f"it supports {_list(hello.versions)}, this node {_list(self._versions)}")

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from .base import MILLISECOND, Conduit, Env, Lane, Timer
 from .errors import PeerFault
-from .handshake import CLIENT_VERSION, PACKED_SINCE, Proven
+from .handshake import CLIENT_VERSION, ON_DEMAND_VERSION, PACKED_SINCE, Proven
 from .lanes import Lanes, LanesConfig
 
 CONDUIT_BYTES_MAX = 64 << 10  # kept in the conduit at most, that control cannot overtake: 64 ms on a poor radio link
@@ -37,8 +37,8 @@ class EstablishedLink:
     """``transport.base.Link`` over a conduit. Made by an ``Opening`` only."""
 
     __slots__ = ("_closing", "_conduit", "_env", "_flush_timer", "_is_blocked", "_is_open", "_lanes", "_on_end",
-                 "_quiet_at", "boot", "dialed", "fault", "is_client", "on_close", "on_frame", "on_writable", "peer",
-                 "remote", "rtt_ns", "traffic")  # fmt: skip
+                 "_quiet_at", "boot", "dialed", "fault", "is_client", "is_on_demand", "on_close", "on_frame",
+                 "on_writable", "peer", "remote", "rtt_ns", "traffic")  # fmt: skip
 
     def __init__(
         self, env: Env, conduit: Conduit, proven: Proven, *, dialed: bool, rtt_ns: int, lanes: LanesConfig,
@@ -51,6 +51,7 @@ class EstablishedLink:
         self.is_client = proven.version == CLIENT_VERSION  # one of its ends is no member
         if self.is_client:
             conduit.is_client = True
+        self.is_on_demand = proven.version == ON_DEMAND_VERSION  # outside the overlay; its owner may change that
         self.remote, self.rtt_ns = conduit.remote, rtt_ns
         self.on_frame: Callable[[Lane, bytes], None] = ignore
         self.on_writable: Callable[[Lane], None] = ignore

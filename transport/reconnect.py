@@ -12,6 +12,7 @@ from .identity import NodeId
 
 # With all dials busy a mere hint waits so long: as a large mesh starts, most are members by then and need no dial.
 CROWD_NS = 50 * MILLISECOND
+SERVED_NS = 2 * SECOND  # how often it is checked that the member at a given address is still present
 _LIVE = ("scout", "mdns")  # a hint from these was spoken just now
 _LASTING = ("bootstrap", "known")
 
@@ -101,6 +102,8 @@ class Schedule:
             candidate.insist = False
             return
         if self._is_moot(candidate):
+            if candidate.node is None:  # another node may come to live at this address
+                self.start_at(candidate, self._env.mono() + SERVED_NS)
             return
         key = candidate.key
         if not self._is_closed and self._rounds.get(key) is None and self._candidates.get(key) is candidate:

@@ -38,6 +38,7 @@ from mesh.messaging.content.received import Encoded
 from mesh.transport.identity import NodeId
 
 ASKED_MAX = 8  # providers that one call asks, refusals included
+SUBSET_ABOVE = 64  # of more providers, a node prefers a subset of its own
 COMPARED_MAX = 16  # providers whose scores one call compares, so that it costs the same however many there are
 WAIT_S, WAIT_MAX_S = 0.05, 1.0  # before providers that were full are retried; doubled each time
 DIRECTORY_S, DIRECTORY_LOOK_S = 2.0, 0.01  # the list of agents arrives within this time after the first member
@@ -200,7 +201,8 @@ class Caller:
 
     def _next(self, selector: Selector, tries: _Attempts) -> Offer:
         """Choose the next provider. Raises an error if none is left."""
-        left = {key: each for each in self._usable(selector) if (key := _key(each)) not in tries.asked}
+        usable = (not tries.asked and self._subset(selector)) or self._usable(selector)
+        left = {key: each for each in usable if (key := _key(each)) not in tries.asked}
         if len(left) > 1:
             left = {key: each for key, each in left.items() if not self._is_stopping(key[0])} or left
         if not left or len(tries.asked) >= ASKED_MAX:
@@ -228,10 +230,27 @@ class Caller:
     def _is_stopping(self, node: NodeId) -> bool:
         return (peer := self._context.peers.get(node)) is not None and peer.status == "stopping"
 
-    def _usable(self, selector: Selector) -> list[Offer]:
+    def _subset(self, selector: Selector) -> list[Offer]:
+        """Of very many equal providers, the first few in this node's own order that it is not calling now; else none.
+
+        So a call does not look at all, and its link is mostly open already. Concurrent calls reach further.
+        """
+        offers = self._directory.offers(selector.namespace, selector.capability, selector.agent)
+        if len(offers) <= SUBSET_ABOVE or selector.tags or selector.conversation is not None:
+            return []
+        peers, found = self._context.peers, list[Offer]()
+        for each in offers:
+            peer = peers.get(each[0])
+            if peer and peer.state == "alive" and not peer.status and not self.scheduler.is_in_use(_key(each)):
+                found += self._usable(selector, [each])
+                if len(found) == COMPARED_MAX:
+                    return found
+        return []
+
+    def _usable(self, selector: Selector, among: list[Offer] | None = None) -> list[Offer]:
         """Return the matching offers of agents that accept calls: on live nodes, or else on suspected ones."""
         offers: dict[str, list[Offer]] = {"alive": [], "suspect": []}
-        for each in self._directory.offers(selector.namespace, selector.capability, selector.agent):
+        for each in among or self._directory.offers(selector.namespace, selector.capability, selector.agent):
             node, entry, _ = each
             member = self._directory.member(node)
             is_open = entry.is_ready and entry.state == "active" and may_call(self._own(selector), entry)

@@ -9,18 +9,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import lru_cache
 
 import msgspec
 
 from mesh.agents.records import AgentRecord, Capability, Entry, State, decode, encode
 from mesh.base.callbacks import Callbacks
 from mesh.base.errors import MeshError
-from mesh.core.membership import Member
-from mesh.protocol.facts import Fact
-from mesh.state.space import Space
+from mesh.core.extension import Context, Peer
 from mesh.transport.identity import NodeId
 
 SPACE = "mesh.agents"
@@ -33,20 +33,20 @@ log = logging.getLogger("gossamer.agents")
 
 Offer = tuple[NodeId, Entry, Capability]
 
+_node_of = lru_cache(4096)(NodeId.parse)
+
 
 class Directory:
-    """What one node knows of all agents. ``members`` lists the members, ``clock`` is the event loop's time."""
+    """What one node knows of all agents."""
 
-    def __init__(
-        self, me: NodeId, space: Space, members: Callable[[], list[Member]], clock: Callable[[], float]
-    ) -> None:
-        self._me, self._space, self._list_members, self._clock = me, space, members, clock
+    def __init__(self, context: Context) -> None:
+        self._context, self._me, self._clock = context, context.id, context.clock
+        self._space = space = context.space(SPACE)
         self._own: list[Entry] = []
         self._entries: dict[NodeId, list[Entry]] = {}
         self._offers: dict[tuple[str, str], list[Offer]] | None = None  # by namespace and capability
         self._named: dict[tuple[str, str], list[tuple[NodeId, Entry]]] = {}  # by namespace and name, as of ``_offers``
-        self._members: dict[NodeId, Member] | None = None
-        self._alive_at: dict[NodeId, float] = {}  # when each unresponsive node was last known to be alive
+        self._unknown_since: dict[NodeId, float] = {}  # of nodes with a record that are in no member table
         self.on_change: Callable[[], object] = lambda: None  # an agent was added, removed or changed
         self.watchers = Callbacks[Callable[[], object]]()  # the same, for clients
         self._changes = space.watch()
@@ -84,25 +84,20 @@ class Directory:
         """Remove the records of nodes that have long been unresponsive. Only the first live member does this."""
         while True:
             await asyncio.sleep(PRUNE_EVERY_S)
-            now, alive = self._clock(), [each.id for each in self._list_members() if each.state == "alive"]
-            if self._me != min(alive, default=None):
+            now, peers = self._clock(), self._context.peers
+            if any(each.id < self._me and each.state == "alive" for each in peers.values()):
                 continue
-            for node in list(self._entries):
-                if self.member(node) is None:
-                    self._alive_at.setdefault(node, now)
-                if now - self._alive_at.get(node, now) > RETENTION_S:
+            unknown = {node: self._unknown_since.get(node, now) for node in self._entries if node not in peers}
+            self._unknown_since = unknown
+            for node in [each for each in self._entries if not self._context.is_present(each)]:
+                if now - (unknown[node] if node in unknown else peers[node].since) > RETENTION_S:
                     with suppress(MeshError):  # writing to disk failed: retry in the next round
                         self._space.delete(str(node))
-
-    def on_fact(self, fact: Fact) -> None:
-        """Invalidate the cached members after a membership event."""
-        if fact.name.startswith("member."):
-            self._members = None
 
     def _read(self, key: str) -> None:
         """Load the record under ``key``. It is ignored if another node wrote it, or if it cannot be decoded."""
         try:
-            node = NodeId.parse(key)
+            node = _node_of(key)
         except ValueError:
             return
         self._entries.pop(node, None)
@@ -117,34 +112,27 @@ class Directory:
         except msgspec.ValidationError as wrong:
             log.warning("the agents of %s are not listed: %s", node.short, wrong)
 
-    def member(self, node: NodeId) -> Member | None:
+    def member(self, node: NodeId) -> Peer | None:
         """``node`` as the membership sees it."""
-        if self._members is None:
-            self._members = {each.id: each for each in self._list_members()}
-            now = self._clock()
-            for each in self._members.values():
-                if each.state in ("alive", "suspect"):
-                    self._alive_at.pop(each.id, None)
-                else:
-                    self._alive_at.setdefault(each.id, now)
-            for removed in self._alive_at.keys() - self._members.keys() - self._entries.keys():
-                del self._alive_at[removed]
-        return self._members.get(node)
+        return self._context.peers.get(node)
 
     def on_node(self, node: NodeId) -> list[Entry]:
         """The agents of one node."""
         return self._entries.get(node, [])
 
     def offers(self, namespace: str, function: str, agent: str | None = None) -> list[Offer]:
-        """Return the providers of a capability, whether or not they can be called now.
+        """Return the providers of a capability, whether or not they can be called now. They are in the order of
+        their nodes' keys, beginning at this node's: so each node has other ones first.
 
         With ``agent``, return the agents of that name. They are assumed to have the function, since the directory lists
         only capabilities.
         """
         if self._offers is None:
             offers, named = defaultdict(list), defaultdict(list)
-            for node, entries in self._entries.items():
-                for entry in entries:
+            nodes = sorted(self._entries)
+            at = bisect_left(nodes, self._me)
+            for node in nodes[at:] + nodes[:at]:
+                for entry in self._entries[node]:
                     named[entry.namespace, entry.name].append((node, entry))
                     for each in entry.capabilities:
                         offers[entry.namespace, each.name].append((node, entry, each))
@@ -161,9 +149,9 @@ class Directory:
         ``LISTED_S``, are left out."""
         found = ((node, entry) for node, entries in self._entries.items() for entry in entries)
         for node, entry in sorted(found, key=lambda each: (each[1].namespace, each[1].name, each[0])):
-            if (member := self.member(node)) is None or member.state == "left":
+            if (member := self._context.member(node)) is None or member.state == "left":
                 continue
-            since = self._alive_at.get(node)
+            since = None if self._context.is_present(node) else self._context.peers[node].since
             age = 0.0 if since is None else self._clock() - since
             if age > LISTED_S:
                 continue

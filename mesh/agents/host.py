@@ -15,7 +15,7 @@ from crdt.core.value import VALUE_BYTES_MAX
 from mesh.agents.agent import Agent, Function
 from mesh.agents.call import Observers
 from mesh.agents.caller import Caller
-from mesh.agents.directory import SPACE, Directory
+from mesh.agents.directory import Directory
 from mesh.agents.metrics import AgentMetrics
 from mesh.agents.open_calls import OpenCalls
 from mesh.agents.records import check_listable
@@ -47,14 +47,13 @@ class Host:
     ) -> None:
         self._context, self._on_answered = context, on_answered
         spawn = self._spawn = context.spawn
-        node = self._node = context.node
+        self._node = context.node
         self._task_runner, self._metrics = tasks, metrics
-        self.directory = Directory(node.id, context.space(SPACE), node.members, context.clock)
+        self.directory = Directory(context)
         self.caller = Caller(context, self.directory, metrics)
         self.calls = OpenCalls(context)
         self.runners: dict[Agent, Runner] = {}
         self._handlers: dict[Agent, list[Callable[..., Any]]] = {}
-        node.observe(self.directory.on_fact)
         context.serve(DRAIN, self._drain, timeout=DRAIN_S)
         context.serve(LOAD, self._load)
         self._tasks = [spawn(self.directory.follow(), "agents"), spawn(self.directory.prune(), "agents tidy")]

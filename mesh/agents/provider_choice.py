@@ -97,6 +97,10 @@ class Scheduler(Generic[K]):
         if running is not None:
             seen.running, seen.reported_ns = running, now
 
+    def is_in_use(self, key: K) -> bool:
+        """Whether a call from this node to ``key`` is under way."""
+        return (seen := self._seen.get(key)) is not None and seen.in_flight > 0
+
     def scores(self, providers: Sequence[Provider[K]], now: int) -> list[Score[K]]:
         """Each provider's score, the best first; a fixed order decides ties."""
         known = [seen for each in providers if (seen := self._seen.get(each.key)) and seen.called_ns]

@@ -135,6 +135,20 @@ class Disconnect(LinkMessage, frozen=True, tag=12):
     cause: Annotated[str, Meta(max_length=16)]
 
 
+class Neighbour(LinkMessage, frozen=True, tag=13):
+    """Make this link on demand one of the overlay. ``answer``: I have done so."""
+
+    answer: bool
+
+
+class Release(LinkMessage, frozen=True, tag=14):
+    """I do not need this link on demand, and send nothing more: close it, or answer ``Retain``."""
+
+
+class Retain(LinkMessage, frozen=True, tag=15):
+    """I still need this link."""
+
+
 # -- broadcast and repair (plumtree, antientropy) --------------------------------------------------------------------
 
 
@@ -420,6 +434,24 @@ class Relayed(LinkMessage, frozen=True, tag=51):
     low: bool = False
     ttl_ms: NUMBER = 0
     flood: bool = False
+
+
+class ArrivalsAsk(ApplicationMessage, frozen=True, tag=53):
+    """Which of my ``Relayed`` with these numbers have you received? Refuse the others from now on."""
+
+    purpose = "upkeep"
+
+    numbers: Annotated[list[NUMBER], Meta(max_length=ENTRIES_MAX)]
+
+
+class Arrivals(ApplicationMessage, frozen=True, tag=54):
+    """Answer to ``ArrivalsAsk``. ``missing``: they did not arrive in the last ``memory_ms``; I know no more."""
+
+    purpose = "upkeep"
+
+    arrived: Annotated[list[NUMBER], Meta(max_length=ENTRIES_MAX)]
+    missing: Annotated[list[NUMBER], Meta(max_length=ENTRIES_MAX)]
+    memory_ms: NUMBER
 
 
 class Note(ApplicationMessage, frozen=True, tag=52):

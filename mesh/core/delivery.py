@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 
 from mesh.base.dispatch import Handler, join
-from mesh.base.messages import Note
+from mesh.base.messages import Note, Reply, Request
 from mesh.messaging.calls.answers import Answers
 from mesh.messaging.calls.handlers import BYTES_LEAST, BYTES_MAX, Handlers
 from mesh.messaging.calls.registry import Registry
@@ -30,6 +30,7 @@ from mesh.protocol.facts import Fact
 from mesh.protocol.reasons import DropReason
 from mesh.state.spaces import Spaces
 from mesh.transport.base import Env, Lane, Storage
+from mesh.transport.dialer import Dialer
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
 
@@ -43,16 +44,16 @@ class Delivery:
 
     def __init__(
         self, env: Env, identity: Identity, mesh: Mesh, storage: Storage, config: MessagingConfig, *, durable: bool,
-        links: Mapping[NodeId, EstablishedLink], spaces: Spaces, registry: Registry,
+        dialer: Dialer, neighbours: Mapping[NodeId, EstablishedLink], spaces: Spaces, registry: Registry,
+        is_current: Callable[[NodeId], bool],
         is_present: Callable[[NodeId], bool], called: Callable[[str], list[NodeId]], dial: Callable[[NodeId], bool],
         deliver: Handler, tell: Callable[[Fact], None], on_fault: Callable[[NodeId, str], None], drop: Drops,
     ) -> None:  # fmt: skip
-        self._me = identity.id
         first = env.rng("questions").getrandbits(31)
         self.causes = TraceContexts(env.rng("causes"))
         self.out = Outgoing(
-            env, identity, mesh, links=links, is_present=is_present, dial=dial, deliver=deliver,
-            on_space=self._has_space_here, drop=drop,
+            env, identity, mesh, dialer=dialer, neighbours=neighbours, is_present=is_present, is_current=is_current,
+            dial=dial, deliver=deliver, on_space=self._has_space, drop=drop,
         )  # fmt: skip
         self.relay = self.out.relay
         self.direct = Direct(self.out, first=first)
@@ -74,7 +75,10 @@ class Delivery:
             drop=drop,
         )  # fmt: skip
         self.inbox = Inbox(env, storage, self.out, take=self.handlers.take, commit=spaces.commit)
-        parts = (self.handlers, self.direct, self.streams, self.feeds, self.outbox, self.inbox)
+        users = (self.handlers, self.direct, self.streams, self.feeds, self.outbox)
+        self.out.link_soon.users += [each.peers for each in users]
+        self.out.retransmission.on_lost = self._on_given_up
+        parts = (*users, self.inbox, self.out.link_soon, self.out.retransmission)
         self.handles = join(*(each.handles for each in parts), {Note: self._on_note})
         self.listeners: dict[str, Callable[[NodeId, bytes], object]] = {}  # of extensions, by the name of a ``Note``
         self._drop = drop
@@ -84,6 +88,12 @@ class Delivery:
             listener(sender, note.body)
         elif self.begun.is_set():
             self._drop(DropReason.NO_HANDLER)
+
+    def _on_given_up(self, peer: NodeId, message: Request | Reply) -> None:
+        if isinstance(message, Request):
+            self.direct.fail(message.number)
+        else:
+            self._drop(DropReason.ANSWER_LOST)
 
     def load(self) -> None:
         """Take up what the disk holds. Raises ``StorageFault``."""
@@ -102,6 +112,7 @@ class Delivery:
     def lost(self, link: EstablishedLink, *, is_well: bool) -> None:
         """``link`` ended. ``is_well``: its peer is there all the same, and so is the way over others."""
         peer = link.peer
+        self.out.link_soon.remove(peer)
         for lane in LANES:
             self.relay.take_over(peer, lane, link.unsent(lane), is_well=is_well)
         if not is_well:
@@ -114,7 +125,9 @@ class Delivery:
 
     def gone(self, peer: NodeId) -> None:
         """``peer`` is down: what was asked of it over others has no link whose end would tell."""
+        self.out.retransmission.forget(peer)
         if not self.out.is_near(peer):
+            self.out.link_soon.forget(peer)
             self.direct.lost(peer)
 
     def writable(self, peer: NodeId, lane: Lane) -> None:
@@ -123,10 +136,9 @@ class Delivery:
             self.outbox.writable(peer)
         self.out.writable(peer, lane)
 
-    def _has_space_here(self) -> None:
-        """For what this node tells itself: one way, whatever lane it was meant for."""
+    def _has_space(self, peer: NodeId) -> None:
         for lane in LANES:
-            self.writable(self._me, lane)
+            self.writable(peer, lane)
 
     # -- the end -----------------------------------------------------------------------------------------------------
 

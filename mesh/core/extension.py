@@ -16,6 +16,7 @@ from mesh.base.errors import Closed, RequestTimeout
 from mesh.base.messages import Note
 from mesh.core.config import NodeConfig
 from mesh.core.handles import OWN_SPACES
+from mesh.core.membership import Member, member_of
 from mesh.core.metrics import Metrics
 from mesh.core.node_metrics import declare_metrics, declare_queues
 from mesh.core.runtime import Runtime
@@ -149,6 +150,8 @@ class Context:
         self.joins = joins
         self._alone_at = self.began + (JOIN_S if joins else DISCOVERY_S if discovers or remembers else 0.0)
         self._peers: dict[NodeId, Peer] | None = None
+        self._last_peers: dict[NodeId, Peer] = {}  # only the members that have changed are made anew
+        self._last_refusing: set[NodeId] = set()
         self._has_older: bool | None = None
         self._met_at: float | None = None
         runtime.on_members.add(self._forget_peers)
@@ -257,12 +260,15 @@ class Context:
     def peers(self) -> Mapping[NodeId, Peer]:
         """All known members. It is the same object until one of them changes."""
         if self._peers is None:
-            refusing, self._peers = self._runtime.refusing, {}
-            for each in self._runtime.stack.swim.table.by_name():
+            table, refusing, peers = self._runtime.stack.swim.table, self._runtime.refusing, {**self._last_peers}
+            is_sorted = len(peers) == len(table)
+            for id in table.changed | (refusing ^ self._last_refusing):
+                if (each := table.get(id)) is None:
+                    continue
                 record, state = each.record, each.state.word
-                has_ended = state == "left" or (state == "down" and each.cause == "closed" and record.node in refusing)
-                self._peers[record.node] = Peer(
-                    id=record.node,
+                is_sorted = is_sorted and id in peers and peers[id].name == record.name
+                peers[id] = Peer(
+                    id=id,
                     name=record.name,
                     state=state,
                     cause=each.cause,
@@ -271,9 +277,18 @@ class Context:
                     has_disk=record.durable,
                     version=record.version,
                     status=record.status,
-                    has_ended=has_ended,
+                    has_ended=state == "left" or (state == "down" and each.cause == "closed" and id in refusing),
                 )
+            table.changed.clear()
+            if not is_sorted:
+                peers = {each.record.node: peers[each.record.node] for each in table.by_name()}
+            self._peers, self._last_peers, self._last_refusing = peers, peers, {*refusing}
         return self._peers
+
+    def member(self, id: NodeId) -> Member | None:
+        """One of ``node.members()``."""
+        swim = self._runtime.stack.swim
+        return None if (each := swim.table.get(id)) is None else member_of(swim.view(each))
 
     @property
     def has_older_members(self) -> bool:

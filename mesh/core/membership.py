@@ -17,7 +17,7 @@ from mesh.base.errors import MembersMissing, UnknownMember
 from mesh.base.reader import Reader, Readers
 from mesh.core.runtime import Runtime
 from mesh.protocol.facts import Dropped, Fact
-from mesh.protocol.members import MemberState
+from mesh.protocol.members import MemberState, MemberView
 from mesh.protocol.reasons import DropReason
 from mesh.protocol.record import PROTOCOL_VERSION
 from mesh.transport.base import Discovery
@@ -42,6 +42,10 @@ class Member:
         """The member as plain values, for JSON."""
         plain = {each.name: getattr(self, each.name) for each in fields(self) if each.name != "has_disk"}
         return plain | {"id": str(self.id), "addresses": list(self.addresses)}
+
+
+def member_of(view: MemberView) -> Member:
+    return Member(view.id, view.name, view.state, view.addresses, view.incarnation, view.rtt_ms, view.durable)
 
 
 def _limited_members(runtime: Runtime) -> Iterator[dict[str, Any]]:
@@ -116,10 +120,7 @@ class Membership:
 
     def members(self) -> list[Member]:
         """All known members, including this node and those that are down or have left."""
-        return [
-            Member(each.id, each.name, each.state, each.addresses, each.incarnation, each.rtt_ms, each.durable)
-            for each in self._running("node.members()").stack.members()
-        ]
+        return [*map(member_of, self._running("node.members()").stack.members())]
 
     async def wait_for_members(self, count: int, timeout: float | timedelta | None = None) -> list[Member]:
         """Wait until ``count`` members are alive, including this node, and return all members. Raises

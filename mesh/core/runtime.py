@@ -17,7 +17,19 @@ from typing import assert_never
 
 from mesh.base.callbacks import Callbacks, write
 from mesh.base.dispatch import Handled, check_complete, join
-from mesh.base.messages import Digest, Evidence, IHave, LinkMessage, Relayed, UnknownKind, Vector
+from mesh.base.messages import (
+    Digest,
+    Disconnect,
+    Evidence,
+    IHave,
+    LinkMessage,
+    Neighbour,
+    Probe,
+    ProbeAck,
+    Relayed,
+    UnknownKind,
+    Vector,
+)
 from mesh.base.wire import KindUnknown, decode, encode
 from mesh.core.config import NodeConfig
 from mesh.core.delivery import Delivery
@@ -32,12 +44,13 @@ from mesh.protocol.antientropy import SWEEP
 from mesh.protocol.facts import Dropped, EventLoopBlocked, Fact, MemberDown, PeerMisbehaved, PeerRefused
 from mesh.protocol.members import MEMBERS_FEW
 from mesh.protocol.reasons import DropReason
+from mesh.protocol.record import PROTOCOL_VERSION
 from mesh.protocol.stack import Stack
 from mesh.state.base.services import Services
 from mesh.state.replica.fork_proof import hear
 from mesh.state.spaces import Spaces
 from mesh.transport.address import for_others
-from mesh.transport.base import MILLISECOND, SECOND, Env, Hint, Lane, Link, Storage, Thread, Timer
+from mesh.transport.base import MILLISECOND, SECOND, Env, Hint, Lane, Storage, Thread, Timer
 from mesh.transport.dialer import Dialer
 from mesh.transport.errors import KeyCopied, PeerFault
 from mesh.transport.frame import KIND_TOPIC, is_signed_frame, kind_of
@@ -97,6 +110,7 @@ class Runtime:
         self.copies: tuple[str, ...] = ()  # where others with a copy of this node's key were met
         self.on_members = Callbacks[Callable[[], object]]()  # a member has another state or status, or was retired
         self.refusing: set[NodeId] = set()  # members whose host refused the last dial; bounded by the member table
+        self.neighbours: dict[NodeId, EstablishedLink] = {}  # the links of the overlay; the others are on demand
         self._closed = False
         self._queue: deque[do.Event] = deque()
         self._busy = False
@@ -117,15 +131,18 @@ class Runtime:
             )
         )  # fmt: skip
         self.delivery = Delivery(
-            env, identity, mesh, storage, config.messaging, durable=durable, links=self.dialer.links,
+            env, identity, mesh, storage, config.messaging, durable=durable, dialer=self.dialer,
+            neighbours=self.neighbours, is_current=self._is_current,
             spaces=self.spaces, registry=registry, is_present=self.stack.is_present, called=self.stack.called,
             dial=self._dial, deliver=self._deliver, tell=self.tell, on_fault=self._on_fault, drop=drop,
         )  # fmt: skip
+        self._on_demand = self.delivery.out.link_soon
+        self.delivery.out.retransmission.on_silent = lambda peer: self.feed(do.Unreachable(peer))
         self.groups = Groups(env, identity.id, self.spaces, is_present=self.stack.is_present)
         self.spaces.on_recount = self._recounted
         self.topics = Topics(
             env, identity, mesh, config.messaging, config.state, feed=self.feed, tell=self.tell,
-            on_fault=self._on_fault, send=self._send, outlets=self.dialer.links.values, is_asked=self._is_asked,
+            on_fault=self._on_fault, send=self._send, outlets=self.neighbours.values, is_asked=self._is_asked,
             forget=self.stack.forget, on_broadcast=self.delivery.handlers.on_send_of, drop=drop,
         )  # fmt: skip
         self.serving = Serving(
@@ -135,7 +152,7 @@ class Runtime:
         seen_by_others: Handled = {IHave: self._on_ihave, Vector: self._on_vector, Digest: self._on_digest}
         self._handlers: Handled = join(
             {**dict.fromkeys(self.stack.handles, self._receive), **seen_by_others}, self.spaces.handles,
-            self.topics.handles, self.serving.handles, self.delivery.handles,
+            self.topics.handles, self.serving.handles, self.delivery.handles, {Neighbour: self._on_neighbour},
             {Evidence: self._on_evidence, UnknownKind: lambda peer, message: drop(DropReason.UNKNOWN_TO_PEER)},
         )  # fmt: skip
         check_complete((Relayed, *self._handlers))
@@ -223,7 +240,7 @@ class Runtime:
                 self.serving.push(effect.held, effect.peers)
             case _ if type(effect) is do.Emit:
                 if isinstance(effect.fact, MemberDown):
-                    self.delivery.gone(effect.fact.member)
+                    self._on_down(effect.fact)
                 self.tell(effect.fact)
             case do.CancelTimer():
                 self._timers.cancel(effect.key)
@@ -231,11 +248,11 @@ class Runtime:
                 self.serving.serve(peer, slot, after)
             case do.Connect(member, addresses):
                 self.dialer.connect(member, addresses)
+                self._promote(member)
             case do.Forget(member):
                 self.dialer.forget(member)
             case do.CloseLink(peer, why):
-                if link := self.dialer.links.get(peer):
-                    link.close(why)
+                self._close_link(peer, why)
             case _:
                 assert_never(effect)
 
@@ -258,7 +275,7 @@ class Runtime:
         """Also for changes that are no fact: a member first heard of when it was down already still counts."""
         self._members_version = self.stack.members_version
         self.on_members()
-        if len(self.stack.swim.table) <= MEMBERS_FEW:
+        if self.stack.swim.table.size <= MEMBERS_FEW:
             self._tell_members()
         elif self._recount is None:
             self._recount = self.env.call_at(self.env.mono() + MEMBERS_NS, self._tell_members)
@@ -267,7 +284,7 @@ class Runtime:
         self._recount = None
         if self._closed:
             return
-        self._heard_ns = self._quiet_ns(len(self.stack.swim.table)) // 2
+        self._heard_ns = self._quiet_ns(self.stack.swim.table.size) // 2
         self.spaces.members(self.stack.swim.table.standings())
 
     def _recounted(self) -> None:
@@ -283,23 +300,74 @@ class Runtime:
         if not self._closed:
             self.dialer.hint(hint)
 
-    def _on_link(self, link: Link) -> None:
+    def _on_link(self, link: EstablishedLink) -> None:
         peer = link.peer
         self.refusing.discard(peer)
         link.on_frame = lambda lane, raw: self._on_frame(link, lane, raw)  # a ``partial`` would go through C
         link.on_writable = partial(self._on_writable, peer)
+        if not link.is_on_demand:
+            self._enter_overlay(link)
+        else:
+            self._on_demand.add(peer)
+            if self.dialer.is_wanted(peer):
+                self._promote(peer)
+        self.delivery.linked(peer)
+
+    def _enter_overlay(self, link: EstablishedLink) -> None:
+        peer, link.is_on_demand = link.peer, False
+        self.neighbours[peer] = link
         self._heard[peer] = self.env.mono() + self._heard_ns
         self.feed(do.LinkUp(peer, link.rtt_ns))
         self.spaces.linked(peer, True)
         self.topics.linked(peer)
-        self.delivery.linked(peer)
+        self._on_demand.remove(peer)
+
+    def _leave_overlay(self, peer: NodeId) -> None:
+        del self.neighbours[peer], self._heard[peer]
+        self.spaces.linked(peer, False)
+
+    def _promote(self, peer: NodeId) -> None:
+        """The overlay wants a link to ``peer``: it gets the one on demand, once an answer shows that it works."""
+        if (link := self.dialer.links.get(peer)) is not None and link.is_on_demand:
+            self.delivery.out.try_send(peer, Neighbour(answer=False))
+
+    def _on_neighbour(self, peer: NodeId, message: Neighbour) -> None:
+        if (link := self.dialer.links.get(peer)) is not None and link.is_on_demand:
+            if not message.answer:
+                self._send(peer, Neighbour(answer=True))
+            self._enter_overlay(link)
+
+    def _close_link(self, peer: NodeId, cause: str) -> None:
+        """An evicted link becomes one on demand, so that no message on it is lost."""
+        if (link := self.dialer.links.get(peer)) is None:
+            return
+        if cause != "evicted" or not self._is_current(peer):
+            link.close(cause)
+        elif not link.is_on_demand:
+            if self.stack.overlay.cause(peer, "closed") == "evicted":
+                self._send(peer, Disconnect(cause))  # both ends then agree, even if a ``Neighbour`` has crossed it
+            link.is_on_demand = True
+            self.serving.lost(peer)
+            self._leave_overlay(peer)
+            self._on_demand.add(peer, is_spare=True)
+            self.feed(do.LinkClosed(peer, cause))
+
+    def _on_down(self, down: MemberDown) -> None:
+        self.delivery.gone(down.member)
+        if down.cause != "left" and down.member not in self.neighbours:  # one that leaves may still be answering
+            self._close_link(down.member, "timeout")
+
+    def _is_current(self, peer: NodeId) -> bool:
+        return (member := self.stack.swim.table.get(peer)) is not None and member.record.version >= PROTOCOL_VERSION
 
     def _on_lost(self, link: EstablishedLink, cause: str) -> None:
         if link.fault is not None:
             self.tell(PeerMisbehaved(link.peer, link.fault.rule))
         self.serving.lost(link.peer)
-        self._heard.pop(link.peer, None)
-        self.spaces.linked(link.peer, False)
+        if link.is_on_demand:
+            self.delivery.lost(link, is_well=False)
+            return
+        self._leave_overlay(link.peer)
         is_well = self.stack.overlay.cause(link.peer, cause) == "evicted"  # that peer, and so the way over others
         self.delivery.lost(link, is_well=is_well)
         self.feed(do.LinkClosed(link.peer, cause))
@@ -315,6 +383,7 @@ class Runtime:
         self.tell(PeerRefused(refusal.address, refusal.reason, refusal.peer))
 
     def _on_unreached(self, member: NodeId, refused: bool) -> None:
+        self._on_demand.unreached(member)
         if not refused:
             self.refusing.discard(member)
         elif member not in self.refusing:
@@ -331,7 +400,7 @@ class Runtime:
         link = self.dialer.links.get(peer)
         return link is not None and link.try_send(message.lane, encode(message))
 
-    def _on_frame(self, link: Link, lane: Lane, raw: bytes) -> None:
+    def _on_frame(self, link: EstablishedLink, lane: Lane, raw: bytes) -> None:
         peer = link.peer
         if is_signed_frame(raw):
             self._lives(peer)
@@ -348,6 +417,8 @@ class Runtime:
             self._send(peer, UnknownKind(unknown.kind))
             link.consumed(lane, len(raw))
             return
+        if link.is_on_demand and message.relayed:
+            self._on_demand.heard(peer, is_use=True)
         if message.__class__ is Relayed:
             self.delivery.relay.on_message(peer, message, raw)  # goes on as it came, with all that is new in it
         else:
@@ -361,14 +432,19 @@ class Runtime:
 
     def _lives(self, peer: NodeId) -> None:
         """Something came from ``peer``: tell the stack, unless it saw that itself or was told just now."""
-        if (due := self._heard.get(peer)) is not None and (now := self.env.mono()) >= due:
+        if (due := self._heard.get(peer)) is None:
+            self._on_demand.heard(peer)
+        elif (now := self.env.mono()) >= due:
             self._heard[peer] = now + self._heard_ns
             self.feed(do.Heard(peer))
 
     def _receive(self, peer: NodeId, message: LinkMessage) -> None:
         """``message`` is the stack's."""
-        self._heard[peer] = self.env.mono() + self._heard_ns
-        self.feed(do.Received(peer, message))
+        if peer in self.neighbours:
+            self._heard[peer] = self.env.mono() + self._heard_ns
+            self.feed(do.Received(peer, message))
+        elif isinstance(message, Probe):
+            self._send(peer, ProbeAck(message.number))
 
     def _on_ihave(self, peer: NodeId, message: IHave) -> None:
         self.topics.on_ihave(peer, message)
@@ -397,7 +473,9 @@ class Runtime:
         return self.delivery.out.is_near(peer) or self.stack.swim.table.get(peer) is not None
 
     def _dial(self, peer: NodeId) -> bool:
-        """Whether a link to ``peer`` is dialled now."""
+        """Whether a link to ``peer`` is dialled now. An older member knows only links of the overlay."""
+        if self.stack.overlay.serves(peer) and self._is_current(peer) and (member := self.stack.swim.table.get(peer)):
+            return self.dialer.demand(peer, member.record.addresses)
         if not self.stack.overlay.may_dial(peer):
             return False
         self.feed(do.Wanted(peer))

@@ -72,6 +72,12 @@ class Wanted(Struct, frozen=True):
     member: NodeId
 
 
+class Unreachable(Struct, frozen=True):
+    """``member`` counts as present but does not answer, and may have no neighbour left that would notice."""
+
+    member: NodeId
+
+
 class DialRefused(Struct, frozen=True):
     """Every known address of ``member`` was dialled. ``refused``: all hosts answered that nobody listens there."""
 
@@ -197,7 +203,8 @@ class Leave(Struct, frozen=True):
 
 
 Event: TypeAlias = (
-    Started | LinkUp | LinkClosed | Wanted | DialRefused | Received | Heard | Arriving | Held | PushRefused | Served
+    Unreachable
+    | Started | LinkUp | LinkClosed | Wanted | DialRefused | Received | Heard | Arriving | Held | PushRefused | Served
     | Repeated | Gap | Implied | Spent | Forked | Ended | TimerFired | LoopLate | Announce | Leave
 )  # fmt: skip
 

@@ -40,7 +40,8 @@ from mesh.protocol.effects import (
     Wanted,
 )  # fmt: skip
 from mesh.protocol.facts import LinkLost, LinkOpened
-from mesh.protocol.members import LEFT, MemberChanged, MemberForgotten, State
+from mesh.protocol.members import ALIVE, DOWN, LEFT, MemberChanged, MemberForgotten, State
+from mesh.protocol.ring import RingCheck
 from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.identity import NodeId
 
@@ -50,6 +51,7 @@ Event: TypeAlias = (
 
 DUTY = ("overlay", "duty")
 SHUFFLE = ("overlay", "shuffle")
+ABSENT_DIALS_MAX = 4  # at once: a dial to a silent host takes one of the dialer's 16 places for seconds
 FIRST_DUTY_S = (0.05, 0.3)  # after the mesh outgrew full links: soon, since each later link disturbs all trees
 
 
@@ -103,6 +105,7 @@ class _Peer(Struct, gc=False):
     addresses: tuple[str, ...]
     alone_since: int
     retry_at: int
+    is_retried: bool = False  # since it went down
 
 
 Message: TypeAlias = Disconnect | Shuffle
@@ -113,7 +116,7 @@ class HyParView:
 
     __slots__ = (
         "_absent", "_config", "_goodbyes", "_has_outgrown", "_passive", "_peers", "_rng", "_started", "_wished",
-        "is_full_mesh", "links", "me", "size",
+        "is_full_mesh", "links", "me", "ring", "size",
     )  # fmt: skip
 
     handles = get_args(Message)
@@ -128,6 +131,7 @@ class HyParView:
         self.size = 1  # members that are present, this node among them
         self.is_full_mesh = config.full_members_max >= 1  # whether everybody is meant to be linked to everybody
         self._wished: dict[NodeId, None] = {}  # the dialer was told to hold a link
+        self.ring = RingCheck(me)
         self._started = False
         self._has_outgrown = False  # the full mesh, when members changed last
 
@@ -236,6 +240,7 @@ class HyParView:
             each.alone_since = now
             if cause in ("closed", "timeout"):
                 self._wished[peer] = None  # failure detection dials it again
+                self.ring.on_link_lost(now)
             each.retry_at = now + self._between(self._config.retry_s)
         return [Emit(LinkLost(peer, cause)), *self._fill(now)]
 
@@ -248,6 +253,9 @@ class HyParView:
         else:
             self._absent[member] = None
         self._count()
+        if state is DOWN and each.state.is_present:
+            each.alone_since, each.is_retried = now, False
+            self.ring.on_down(self.size, now)
         news = each.addresses != addresses or state.is_present > each.state.is_present
         each.state, each.addresses = state, addresses
         self._passive.pop(member, None)
@@ -339,7 +347,11 @@ class HyParView:
         first_ns = int(self._config.retry_first_s * SECOND)
         give_up_ns = int(self._config.give_up_s * SECOND)
         out: list[Effect] = [SetTimer(DUTY, self._between((self._config.retry_s[0] / 2, self._config.retry_s[0])))]
-        unlinked = (self._wished.keys() | self._absent.keys()) - self.links.keys()
+        down = [node for node in self._absent if self._lacks(node)]
+        unlinked = {*self._wished, *down} - self.links.keys() - self.ring.dialled.keys()
+        if down and self.size + len(down) > self._config.full_members_max:
+            unlinked.difference_update(down)
+            out += self._ration(down, unlinked, now)
         due = [node for node in sorted(unlinked) if self._lacks(node) and now >= self._peers[node].retry_at]
         if len(due) > self._config.retry_members_max:
             due = self._rng.sample(due, self._config.retry_members_max)
@@ -353,7 +365,33 @@ class HyParView:
             else:
                 out += self._dial(node)
         newest = next(reversed(self.links), self.me)  # too many may have come while the mesh seemed small
-        return out + self._evict(newest) + self._fill(now)
+        return out + self._check_ring(now) + self._evict(newest) + self._fill(now)
+
+    def _ration(self, down: list[NodeId], chosen: set[NodeId], now: int) -> list[Effect]:
+        """End the last turn's dials of members that are down, and add a few others to ``chosen``.
+
+        Each is tried once, the latest first. After that the members share the work, as in Serf: the whole mesh dials
+        one that is down a few times a turn, whatever its size.
+        """
+        over = [node for node in down if node in self._wished]
+        for node in over:
+            del self._wished[node]
+        due = [node for node in reversed(down) if now >= self._peers[node].retry_at]
+        some = [node for node in due if not self._peers[node].is_retried][: ABSENT_DIALS_MAX // 2]
+        share = int(ABSENT_DIALS_MAX * len(down) / self.size + self._rng.random())
+        some += due[: share > 1]
+        some += self._rng.sample(due, min(len(due), share, ABSENT_DIALS_MAX - len(some)))
+        for node in some:
+            self._peers[node].is_retried = True
+        chosen.update(some)
+        return [*map(Forget, over)]
+
+    def _check_ring(self, now: int) -> list[Effect]:
+        alive = (node for node, each in self._peers.items() if each.state is ALIVE and not self.is_full_mesh)
+        failed, fresh = self.ring.turn(alive, self.links, now)
+        for node in failed:
+            self._wished.pop(node, None)
+        return [*map(Forget, failed), *(each for node in fresh for each in self._dial(node))]
 
     # -- shuffles ----------------------------------------------------------------------------------------------------
 

@@ -112,7 +112,7 @@ class Member(Struct, eq=False, gc=False):
 class MemberTable:
     """The members, by key. Holds at most ``members_max``; at the bound the one longest down or left makes room."""
 
-    __slots__ = ("_digest", "_gone", "_members", "_members_max", "me", "raws")
+    __slots__ = ("_digest", "_gone", "_members", "_members_max", "changed", "me", "raws")
 
     def __init__(self, me: MemberRecord, members_max: int, now: int) -> None:
         self.me = me.node
@@ -120,12 +120,22 @@ class MemberTable:
         self._members: dict[NodeId, Member] = {me.node: Member(me, State.ALIVE, now, now)}
         self._gone: dict[NodeId, Member] = {}  # of the others, those that are down or left
         self.raws = {me.raw}  # the bytes of all records held: they are no news, whatever they say
+        self.changed = {me.node}  # since the one who mirrors this table last cleared it; without those dropped
         self._digest = b""  # empty: not worked out since something changed
 
     @property
     def others(self) -> int:
         """How many members are present beside this node."""
         return len(self._members) - 1 - len(self._gone)
+
+    @property
+    def size(self) -> int:
+        """How many members are present, this node included. Only these count towards a threshold of size."""
+        return len(self._members) - len(self._gone)
+
+    def named(self, name: str) -> list[NodeId]:
+        """The members of that name or short id, in any state, by key."""
+        return sorted(node for node, each in self._members.items() if name in each.record.names)
 
     def __contains__(self, node: NodeId) -> bool:
         return node in self._members
@@ -158,6 +168,7 @@ class MemberTable:
         self.raws.discard(member.record.raw)
         self.raws.add(record.raw)
         member.record = record
+        self.changed.add(record.node)
 
     def is_present(self, node: NodeId) -> bool:
         """Whether ``node`` is known, and alive or suspect."""
@@ -187,6 +198,7 @@ class MemberTable:
         if member is None:
             member = self._members[record.node] = Member(record, state, now, now, cause)
             self.raws.add(record.raw)
+            self.changed.add(record.node)
             if not state.is_present:
                 self._sort(member)
             self._digest = b""
@@ -215,6 +227,7 @@ class MemberTable:
 
     def _sort(self, member: Member) -> None:
         node = member.record.node
+        self.changed.add(node)
         self._gone.pop(node, None)
         if not member.state.is_present and node != self.me:
             self._gone[node] = member
@@ -234,6 +247,7 @@ class MemberTable:
 
     def drop(self, node: NodeId) -> MemberForgotten:
         self.raws.discard(self._members.pop(node).record.raw)
+        self.changed.discard(node)
         self._gone.pop(node, None)
         self._digest = b""
         return MemberForgotten(node)

@@ -130,7 +130,7 @@ class Prober:
 
     def _quiet_ns(self, watch: Watch) -> int:
         config = self._config
-        return config.quiet_ns(len(self._table)) + (0 if watch.asks_first else config.second_ms * MILLISECOND)
+        return config.quiet_ns(self._table.size) + (0 if watch.asks_first else config.second_ms * MILLISECOND)
 
     def _timeout(self, watch: Watch) -> int:
         low, high = self._config.probe_floor_ms * MILLISECOND, self._config.probe_cap_ms * MILLISECOND

@@ -60,6 +60,7 @@ class MemberRecord(msgspec.Struct, frozen=True):
     status: Status
     raw: bytes
     order: str  # sorts as name and key do, and several times as fast
+    names: tuple[str, str]  # what people call it: its name and its short id
     up: MemberUp  # the event that it is alive
 
     @property
@@ -133,5 +134,6 @@ def _read(raw: bytes) -> MemberRecord:
         body.status if body.status in ("stopping", "full") else "",
         raw,
         f"{body.name}\0{body.node.hex()}",
+        (body.name, node.short),
         MemberUp(node, body.name, body.incarnation),
     )

@@ -122,7 +122,7 @@ class Roster:
         return [*before, *[Send(peer, message) for peer in self.peers if peer != besides]]
 
     def _hand_on_soon(self, fresh: list[bytes], peer: NodeId) -> list[RosterEffect]:
-        if len(self.table) <= MEMBERS_FEW:
+        if self.table.size <= MEMBERS_FEW:
             return self._flood(Records(fresh), besides=peer)
         is_first = not self._gathered
         self._gathered.update(dict.fromkeys(fresh))
@@ -162,7 +162,7 @@ class Roster:
         """Everything we know, to a new neighbour: records of those present or left, rumours about the others."""
         if self._gathered:
             self._brought[peer] = set(self._gathered)
-        words = [each.record.raw for each in self.table if each.state in (ALIVE, LEFT)]
+        words = [each.record.raw for state in (ALIVE, LEFT) for each in self.table if each.state is state]
         out: list[Effect] = [
             Send(peer, Records(words[at : at + RECORDS_MAX])) for at in range(0, len(words), RECORDS_MAX)
         ]

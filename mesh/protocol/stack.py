@@ -38,6 +38,7 @@ from mesh.protocol.effects import (
     Spent,
     Started,
     TimerFired,
+    Unreachable,
     Wanted,
 )  # fmt: skip
 from mesh.protocol.hyparview import HyParView, HyParViewConfig
@@ -110,13 +111,11 @@ class Stack:
     def resolve(self, name: str) -> list[NodeId]:
         """Members called ``name``, or shown so (``NodeId.short``): those present if any, else those down or left. Of
         one name all are told."""
-        known = [each.record.node for each in self.swim.table if name in (each.record.name, each.record.node.short)]
-        return self.called(name) or sorted(known)
+        return self.called(name) or self.swim.table.named(name)
 
     def called(self, name: str) -> list[NodeId]:
         """Members called ``name``, or shown so, that are present."""
-        table = [each for each in self.swim.table if each.state.is_present]
-        return sorted(each.record.node for each in table if name in (each.record.name, each.record.node.short))
+        return [*filter(self.is_present, self.swim.table.named(name))]
 
     def forget(self, slot: Slot) -> None:
         """The log ``slot`` is no longer kept by this node."""
@@ -177,6 +176,8 @@ class Stack:
                 return [*out, *self.tree.handle(event, now), *self.repair.handle(event, now)]
             case LoopLate():
                 return [*self._swim(event, now), *self.repair.handle(event, now)]
+            case Unreachable(member):
+                return [] if member in self.overlay.links else self._swim(event, now)
             case Wanted():
                 return self.overlay.handle(event, now)
             case Announce():
@@ -210,7 +211,10 @@ class Stack:
             case "repair":
                 return self.repair.handle(event, now)
             case "overlay":
-                return self.overlay.handle(event, now)
+                out = self.overlay.handle(event, now)
+                for member in self.overlay.ring.take_unreachable():
+                    out += self._swim(Unreachable(member), now)
+                return out
             case _:
                 return self._swim(event, now)
 

@@ -34,6 +34,7 @@ from mesh.protocol.effects import (
     SetTimer,
     Started,
     TimerFired,
+    Unreachable,
 )  # fmt: skip
 from mesh.protocol.facts import MemberDown
 from mesh.protocol.inquiries import Finding, Found, Inquiries, InquiryEffect
@@ -47,6 +48,7 @@ from mesh.transport.identity import Identity, Mesh, NodeId
 
 Event: TypeAlias = (
     Started | LinkUp | LinkClosed | DialRefused | Received | Heard | TimerFired | LoopLate | Announce | Leave
+    | Unreachable
 )  # fmt: skip
 SwimEffect: TypeAlias = Effect | MemberChanged | MemberForgotten
 
@@ -134,12 +136,11 @@ class Swim:
 
     def views(self) -> list[MemberView]:
         """Every member, itself included, by name and key."""
-        rows = []
-        for member in self.table.by_name():
-            watch = self._watches.get(member.record.node)
-            rtt = watch.rtt_ns / MILLISECOND if watch else (0.0 if member.record.node == self.me else None)
-            rows.append(member.view(rtt))
-        return rows
+        return [*map(self.view, self.table.by_name())]
+
+    def view(self, member: Member) -> MemberView:
+        watch = self._watches.get(member.record.node)
+        return member.view(watch.rtt_ns / MILLISECOND if watch else (0.0 if member.record.node == self.me else None))
 
     def explain(self) -> dict[str, object]:
         """Doubts and questions under way, as plain values."""
@@ -162,6 +163,8 @@ class Swim:
         match event:
             case Started(addresses):
                 return self._on_started(addresses, now)
+            case Unreachable(member):
+                return self._suspect(member, now)
             case LinkUp(peer, rtt_ns):
                 return self._on_link_up(peer, rtt_ns, now)
             case LinkClosed(peer, cause):

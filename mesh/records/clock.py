@@ -9,6 +9,7 @@ from mesh.base.errors import Closed
 from mesh.core.extension import Context
 from mesh.records.client import Client
 from mesh.records.wire import Code, Time
+from mesh.transport.identity import NodeId
 
 VOTERS = 5
 FRESH_S = 2.0  # the others' clocks are asked again after this long
@@ -84,7 +85,9 @@ class SharedClock:
 
     async def _ask(self) -> None:
         members, began, self._asked = self._client.members, self._context.clock(), self._context.peers
-        voters = sorted(each for each in members.present() if each != members.me)[: VOTERS - 1]
+        others = [NodeId(each) for each in members.present() if each != members.me]
+        others.sort(key=lambda each: (not self._context.is_linked(each), each))  # else all would dial the same four
+        voters = [*map(bytes, others[: VOTERS - 1])]
         answers = await self._client.poll(voters, Time(), lambda got: 2 * len(got) >= len(voters), patient=True)
         self._asked_at = self._context.clock()
         if self._asked_at - began > FRESH_S:  # the answers may be old, as after a freeze

@@ -27,6 +27,7 @@ from mesh.core.node import CoreNode
 from mesh.keepers.base import Record
 from mesh.keepers.base import Records as Format2Records
 from mesh.messaging.content.received import Request
+from mesh.protocol.members import MEMBERS_FEW
 from mesh.records.members import UNKNOWN_S, VERSION
 from mesh.records.wire import CREATED, Header, Row, encode
 from mesh.tasks import format_2
@@ -152,6 +153,8 @@ class Assigner:
                 async with asyncio.timeout(wait_s if self._open else None):
                     await self._wake.wait()
             self._wake.clear()
+            if len(self._incarnations) > MEMBERS_FEW and not (self._records.keeper.store.open or self._old):
+                continue  # without a task, it need not look at all members each time one changes
             if self._has_other_members:
                 self._has_other_members = False
                 self._look_at_all()

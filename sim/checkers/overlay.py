@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 def _links(world: World) -> dict[str, set[str]]:
     live = [each for each in world.nodes if each.answers]
     names = {each.node.id: each.name for each in live}
-    return {each.name: {names[peer] for peer in each.inside.dialer.links if peer in names} for each in live}
+    return {each.name: {names[peer] for peer in each.inside.neighbours if peer in names} for each in live}
 
 
 class Connected:

@@ -37,7 +37,19 @@ class Path:
     """The way from one machine to another: its own streams of chance, its own ties."""
 
     __slots__ = (
-        "_cuts", "_judges", "_streams", "_version", "delays", "dials", "limit", "name", "network", "receiver", "sender",
+        "_cuts",
+        "_judges",
+        "_streams",
+        "_version",
+        "bytes",
+        "delays",
+        "dials",
+        "frames",
+        "limit",
+        "name",
+        "network",
+        "receiver",
+        "sender",
         "source",
     )  # fmt: skip
 
@@ -48,6 +60,7 @@ class Path:
         self.delays = exponentials(LOOPBACK_NS, 0) if sender is receiver else network.delays
         self.source = network.seed.source(f"net/{self.name}")
         self.dials = 0
+        self.frames = self.bytes = 0  # sent on connections
         self._version = -1
         self._judges: list[Rule] = []
         self._cuts: list[Rule] = []  # those that may sever it

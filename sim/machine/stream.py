@@ -74,6 +74,8 @@ class Flow:
         frames, trace = network.frames, network.trace
         frames["sent"] += 1
         frames["bytes"] += size
+        path.frames += 1
+        path.bytes += size
         self._checksum = checksum = adler32(message, self._checksum)
         trace.packets += now * checksum
         if trace.is_kept:

@@ -355,6 +355,10 @@ class Handlers:
 
     # -- ends --------------------------------------------------------------------------------------------------------
 
+    def peers(self) -> list[NodeId]:
+        """The members for whose requests a handler runs."""
+        return [peer for peer, number in (*self._running, *self._keyed) if number >= 0]
+
     def lost(self, peer: NodeId) -> None:
         """There is no way to ``peer`` any more: handlers that work for its questions are cancelled."""
         for task in [each for each in self._running if each[0] == peer and each[1] >= 0]:

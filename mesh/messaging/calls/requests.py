@@ -55,7 +55,8 @@ class Direct:
         self.messages_sent += 1
         message, (lane, urgent) = Send(body, about), _how(priority)
         ttl_ns = 0 if ttl_s is None else max(1, int(ttl_s * SECOND))
-        if self._out.is_near(peer) and self._out.try_send(peer, message, lane, urgent, ttl_ns):
+        out = self._out
+        if out.is_near(peer) and out.link_soon(peer) is None and out.try_send(peer, message, lane, urgent, ttl_ns):
             return
         try:
             async with asyncio.timeout(ttl_s) as scope:
@@ -107,6 +108,7 @@ class Direct:
                 raise NotReached(peer, f"the connection was busy for {timeout_s:g} s") from None
             raise RequestTimeout(peer, name or ON_MESSAGE, timeout_s) from None
         finally:
+            self._out.retransmission.discard(peer, RequestMessage, number)
             if self._waiting.pop(number, None) and (answer.cancelled() or not answer.done()):
                 self._out.try_send(peer, Abandon(number))
 
@@ -117,6 +119,15 @@ class Direct:
         for asked, name, answer in list(self._waiting.values()):
             if asked == peer and not answer.done():
                 answer.set_exception(AnswerLost(peer, name))
+
+    def fail(self, number: int) -> None:
+        """That request may not have arrived, and cannot be sent again."""
+        if (asked := self._waiting.get(number)) is not None and not asked[2].done():
+            asked[2].set_exception(AnswerLost(asked[0], asked[1]))
+
+    def peers(self) -> list[NodeId]:
+        """The members whose replies are outstanding."""
+        return [each[0] for each in self._waiting.values()]
 
     def _on_reply(self, peer: NodeId, reply: Reply) -> None:
         """``peer`` answered."""

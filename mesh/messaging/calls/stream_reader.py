@@ -253,6 +253,10 @@ class StreamReaders:
 
     # -- ends --------------------------------------------------------------------------------------------------------
 
+    def peers(self) -> list[NodeId]:
+        """The members from which a stream is read."""
+        return [each.peer for each in self._reading.values()]
+
     def lost(self, peer: NodeId) -> None:
         """The link to ``peer`` ended: readers are told."""
         for reader in list(self._reading.values()):

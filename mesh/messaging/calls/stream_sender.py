@@ -220,6 +220,10 @@ class StreamSenders:
         if (feed := self._forget(key)) is not None:
             feed.task.cancel()
 
+    def peers(self) -> list[NodeId]:
+        """The members to which a stream is sent."""
+        return [peer for peer, _ in self._feeds]
+
     def lost(self, peer: NodeId) -> None:
         """The link to ``peer`` ended: generators that worked over it are closed."""
         for key in [key for key, feed in self._feeds.items() if key[0] == peer and not feed.is_far]:

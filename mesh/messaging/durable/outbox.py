@@ -243,6 +243,10 @@ class Outbox:
             box.restart()
             self._pump(peer)
 
+    def peers(self) -> list[NodeId]:
+        """The members whose receipts are outstanding."""
+        return [peer for peer, box in self._boxes.items() if box.sent]
+
     def lost(self, peer: NodeId) -> None:
         """It ended. What was on its way may or may not have been handled; it will go again."""
         self._linked.pop(peer, None)

@@ -12,14 +12,16 @@ from functools import partial
 
 from mesh.base.dispatch import Handler
 from mesh.base.errors import Closed, NotReached
-from mesh.base.messages import LinkMessage
+from mesh.base.messages import LinkMessage, Reply, Request
 from mesh.base.wire import encode
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.routing.expiry import ExpiryQueue
 from mesh.messaging.routing.link_on_demand import LinkOnDemand
 from mesh.messaging.routing.loopback import Loopback
 from mesh.messaging.routing.relay import Relay
+from mesh.messaging.routing.retransmission import Retransmission
 from mesh.transport.base import SECOND, Env, Lane
+from mesh.transport.dialer import Dialer
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
 
@@ -29,22 +31,26 @@ SOON_MAX = 4096  # messages of ``send_soon`` that wait for one peer: a correct o
 class Outgoing:
     """Sends the link messages of all components of one node.
 
+    ``neighbours`` are the links of the overlay. ``is_current``: whether a member speaks this version of the protocol.
     ``dial`` asks for a link to a member; False: it cannot be had. ``deliver`` gets the messages that came without a
-    link. ``on_space`` is called when this node's queue to itself has space again.
+    link. ``on_space`` is called when the way to a peer, or to this node itself, has space again in all lanes.
     """
 
     def __init__(
-        self, env: Env, identity: Identity, mesh: Mesh, *, links: Mapping[NodeId, EstablishedLink],
-        is_present: Callable[[NodeId], bool], dial: Callable[[NodeId], bool], deliver: Handler,
-        on_space: Callable[[], None], drop: Drops,
+        self, env: Env, identity: Identity, mesh: Mesh, *, dialer: Dialer, neighbours: Mapping[NodeId, EstablishedLink],
+        is_present: Callable[[NodeId], bool], is_current: Callable[[NodeId], bool], dial: Callable[[NodeId], bool],
+        deliver: Handler, on_space: Callable[[NodeId], None], drop: Drops,
     ) -> None:  # fmt: skip
-        self._me, self._links = identity.id, links
-        self.link_soon = LinkOnDemand(env, is_linked=self.is_near, dial=dial)
-        self._expiry = ExpiryQueue(env, links, drop)
-        self.loopback = Loopback(env, deliver=partial(deliver, self._me), writable=on_space)
+        self._me, self._links, self._is_current = identity.id, dialer.links, is_current
+        self.link_soon = LinkOnDemand(env, dialer, dial=dial, on_ready=on_space)
+        self._cache = self.link_soon.cache
+        self._expiry = ExpiryQueue(env, self._links, drop)
+        self.loopback = Loopback(env, deliver=partial(deliver, self._me), writable=partial(on_space, self._me))
         self.relay = Relay(
-            env, identity, mesh, links=links, is_member=is_present, deliver=deliver, expiry=self._expiry, drop=drop
+            env, identity, mesh, links=neighbours, is_member=is_present, deliver=deliver, expiry=self._expiry, drop=drop
         )
+        self.retransmission = Retransmission(env, self.relay, self.try_send)
+        self.relay.on_sent = self._on_relayed
         self._waiting: dict[tuple[NodeId, Lane], dict[asyncio.Future[None], None]] = {}  # for space, in order
         self._soon: dict[NodeId, deque[LinkMessage]] = {}  # found no space, and go before all who wait for it
         self._is_closed = False
@@ -65,10 +71,16 @@ class Outgoing:
         """
         lane = message.lane if lane is None else lane
         if (link := self._links.get(peer)) is not None:
+            if peer in self._cache.links and not self._cache.try_use(peer, is_answer=message.__class__ is Reply):
+                return False
             return link.try_send(lane, self._expiry.frame(encode(message), ttl_ns), urgent)
         if peer == self._me:
             return self.loopback.try_send(message)
         return self.relay.send(peer, message, lane, urgent, ttl_ns)
+
+    def _on_relayed(self, peer: NodeId, message: Request | Reply, lane: Lane, urgent: bool, number: int) -> None:
+        if self._is_current(peer) and not self._is_closed:
+            self.retransmission.keep(peer, message, lane, urgent, number)
 
     def soon_fill(self) -> tuple[int, int]:
         """The most messages of ``send_soon`` that wait for one peer, and their limit."""
@@ -110,6 +122,8 @@ class Outgoing:
         """Wait for a link to ``peer`` if one can be had soon, then ``send``."""
         if (soon := self.link_soon(peer)) is not None:
             await asyncio.shield(soon)
+            if (soon := self.link_soon(peer)) is not None:  # the link that it had has ended
+                await asyncio.shield(soon)
         await self.send(peer, message, lane, urgent, until)
 
     async def _wait_for_space(self, peer: NodeId, lane: Lane) -> None:
@@ -127,7 +141,7 @@ class Outgoing:
 
     def linked(self, peer: NodeId) -> None:
         """There is a link to ``peer``."""
-        self.link_soon.settled(peer)
+        self.link_soon.linked(peer)
 
     def writable(self, peer: NodeId, lane: Lane) -> None:
         """The lane to ``peer`` has space again: those who wait try again, in order."""
@@ -154,6 +168,7 @@ class Outgoing:
         for peer, lane in list(self._waiting):
             self.writable(peer, lane)
         self.link_soon.close()
+        self.retransmission.close()
 
     def close(self) -> None:
         """End the timers, too."""

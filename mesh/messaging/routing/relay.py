@@ -7,7 +7,7 @@ or too long, the message is flooded: all pass it to all neighbours, a bounded nu
 The seal is XChaCha20-Poly1305 under a key that only the two ends can compute (X25519 of their node keys); header and
 mesh are bound by it, so it also proves who sent it. No forward secrecy: who learns a node's key later reads what was
 recorded. At most once: a relay whose lane is full, or that knows no way on, drops the message and counts it; relays
-never wait, so never for each other.
+never wait, so never for each other. ``retransmission`` repairs the loss of requests and replies.
 """
 
 from __future__ import annotations
@@ -50,7 +50,10 @@ class Relay:
         self._env, self._identity, self._mesh, self._links = env, identity, mesh, links
         self._is_member, self._deliver, self._expiry, self._drop = is_member, deliver, expiry, drop
         self._paths: dict[NodeId, NodeId] = {}  # member -> neighbour
-        self._seen: dict[tuple[bytes, int], bool] = {}  # whether this node has passed it on in a flood
+        # Whether this node has passed it on in a flood; for a message to this node, whether it is refused.
+        self._seen: dict[tuple[bytes, int], bool] = {}
+        self._noted, self._halves = 0, (env.mono(), env.mono())  # when the last two halves of ``_seen`` were begun
+        self.on_sent: Callable[[NodeId, Request | Reply, Lane, bool, int], None] = lambda *sent: None
         self._keys: dict[NodeId, bytes] = {}
 
     def heard(self, member: NodeId, neighbour: NodeId) -> None:
@@ -60,6 +63,25 @@ class Relay:
             if len(self._paths) >= PATHS_MAX:
                 del self._paths[next(iter(self._paths))]
             self._paths[member] = neighbour
+
+    def forget_path(self, member: NodeId) -> None:
+        """The way to ``member`` has failed: the next message is flooded."""
+        self._paths.pop(member, None)
+
+    def fence(self, sender: NodeId, numbers: Sequence[int]) -> tuple[list[int], list[int]]:
+        """Which of these messages have arrived here, and which have not. The latter are refused from now on."""
+        arrived, missing = list[int](), list[int]()
+        for number in numbers:
+            if (sender, number) not in self._seen:
+                self._note(sender, number)
+                self._seen[sender, number] = True
+            (missing if self._seen[sender, number] else arrived).append(number)
+        return arrived, missing
+
+    @property
+    def memory_ns(self) -> int:
+        """All messages that arrived within this time are remembered."""
+        return self._env.mono() - self._halves[0]
 
     # -- the two ends ------------------------------------------------------------------------------------------------
 
@@ -86,8 +108,11 @@ class Relay:
         self._note(self._identity.id, number)
         ttl_ms = -(-ttl_ns // MILLISECOND)
         is_urgent = urgent or lane is Lane.CONTROL
-        message = Relayed(to, self._identity.id, number, PATH_HOPS_MAX, box, is_urgent, lane is Lane.SYNC, ttl_ms)
-        return self._hand_on(message, encode(message), None)
+        sealed = Relayed(to, self._identity.id, number, PATH_HOPS_MAX, box, is_urgent, lane is Lane.SYNC, ttl_ms)
+        is_sent = self._hand_on(sealed, encode(sealed), None)
+        if is_sent and isinstance(message, Request | Reply):
+            self.on_sent(to, message, lane, urgent, number)
+        return is_sent
 
     def take_over(self, peer: NodeId, lane: Lane, frames: Sequence[bytes], *, is_well: bool) -> None:
         """These waited in ``lane`` for a link to ``peer`` that ended, and never left. Where ``peer`` ``is_well`` (the
@@ -128,6 +153,7 @@ class Relay:
     def _open(self, sender: NodeId, peer: NodeId, message: Relayed) -> None:
         header, key = self._header(self._identity.id, sender, message.number), self._key(sender)
         if key is None or not self._is_member(sender):
+            self._seen[sender, message.number] = True  # its record may follow, and it may then send this again
             self._drop(DropReason.NOT_A_MEMBER)
             return
         nonce, box = message.box[:NONCE_BYTES], message.box[NONCE_BYTES:]
@@ -170,6 +196,9 @@ class Relay:
         if len(self._seen) >= SEEN_MAX:
             del self._seen[next(iter(self._seen))]
         self._seen[bytes(sender), number] = False
+        self._noted += 1
+        if self._noted % (SEEN_MAX // 2) == 0:
+            self._halves = self._halves[1], self._env.mono()
 
     def _header(self, to: bytes, sender: bytes, number: int) -> bytes:
         """What the seal binds beside the message: purpose, mesh, both ends, number. Not the hops: they count down."""

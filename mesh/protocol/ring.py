@@ -1,0 +1,76 @@
+"""Finds the members that failed together with all their neighbours, and the survivors that lost all of theirs.
+
+Only neighbours watch a member, so after a mass failure some would count as alive for ever. Then each node dials the
+members that follow it in the order of keys, up to the first that it has a link to (Chord's successor list, Stoica et
+al. 2001). Those that it does not reach are suspected. So every member is checked, and the survivors form one ring.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Container, Iterable
+from heapq import nsmallest
+from itertools import takewhile
+
+from mesh.transport.base import MILLISECOND, SECOND
+from mesh.transport.identity import NodeId
+
+WINDOW_NS = 10 * SECOND  # failures within this time count together, and the check lasts as long after the last
+FAILURES_LEAST = 3  # a mass failure takes so many of the neighbours, or so many and a twentieth of all members
+FAILURES_MAX = 256  # that are remembered
+DIAL_NS = 700 * MILLISECOND  # a member that takes longer refutes the suspicion
+DIALS_MAX = 10  # at once
+
+
+class RingCheck:
+    """``dialled``: the members that are being checked, and since when."""
+
+    def __init__(self, me: NodeId) -> None:
+        self._me = me
+        self._downs = deque[int](maxlen=FAILURES_MAX)
+        self._losses = deque[int](maxlen=FAILURES_MAX)  # of this node's own links and dials
+        self._until: int | None = None
+        self._failed: set[NodeId] = set()  # in this check
+        self._unreachable: list[NodeId] = []
+        self.dialled: dict[NodeId, int] = {}
+
+    def on_link_lost(self, now: int) -> None:
+        self._losses.append(now)
+
+    def on_down(self, size: int, now: int) -> None:
+        """A member is down, and ``size`` are left."""
+        self._downs.append(now)
+        downs = _recent(self._downs, now)
+        if downs >= FAILURES_LEAST and (20 * downs >= size or _recent(self._losses, now) >= FAILURES_LEAST):
+            self._until = now + WINDOW_NS
+
+    def turn(self, alive: Iterable[NodeId], links: Container[NodeId], now: int) -> tuple[list[NodeId], list[NodeId]]:
+        """The dials to give up, and those to begin."""
+        if self._until is None:
+            return [], []
+        waiting = {node: since for node, since in self.dialled.items() if node not in links}
+        failed = [node for node, since in waiting.items() if now - since >= DIAL_NS]
+        self.dialled = {node: since for node, since in waiting.items() if node not in failed}
+        self._failed.update(failed)
+        self._unreachable += failed
+        self._losses.extend([now] * len(failed))
+        if now >= self._until:
+            self._until, self._failed, self.dialled = None, set(), {}
+            return failed, []
+        count = min(DIALS_MAX, 1 + _recent(self._losses, now) ** 2 // 2)  # the more have failed, the further it looks
+        untried = (node for node in alive if node not in self._failed)
+        successors = nsmallest(count, untried, key=lambda node: (node < self._me, node))
+        fresh = [node for node in takewhile(lambda node: node not in links, successors) if node not in self.dialled]
+        self.dialled |= dict.fromkeys(fresh, now)
+        return failed, fresh
+
+    def take_unreachable(self) -> list[NodeId]:
+        """The members to suspect, each once."""
+        found, self._unreachable = self._unreachable, []
+        return found
+
+
+def _recent(times: deque[int], now: int) -> int:
+    while times and now - times[0] > WINDOW_NS:
+        times.popleft()
+    return len(times)
