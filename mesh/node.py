@@ -26,6 +26,7 @@ from mesh.base.durations import to_seconds
 from mesh.consensus.extension import ConsensusExtension
 from mesh.control.extension import ClientsExtension
 from mesh.core.config import NodeConfig
+from mesh.core.holders_extension import HoldersExtension
 from mesh.core.node import DEFAULT_MESH, CoreNode
 from mesh.gateway.extension import GatewayExtension
 from mesh.keepers.extension import KeepersExtension
@@ -110,6 +111,7 @@ class Node(CoreNode, Work):
         ClientsExtension,
         MetricsExtension,
         BridgesExtension,
+        HoldersExtension,
     )
 
     def __init__(

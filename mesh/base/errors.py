@@ -96,6 +96,31 @@ class SpaceDropped(MeshError):
         self.space = space
 
 
+class SpaceNotReady(MeshError, TimeoutError):
+    """``space`` was not fetched in time. It can be used, but may lack values. ``missing``: the holders that it waits
+    for. The node continues to fetch it."""
+
+    def __init__(self, space: str, missing: Sequence[NodeId]) -> None:
+        super().__init__(
+            f"space {space!r} is not ready: it waits for {names_of(missing) if missing else 'the other members'}, "
+            "and may lack values. Wait again, or `gossamer retire` a holder that will not return"
+        )
+        self.space, self.missing = space, tuple(missing)
+
+
+class NotHandedOver(MeshError, TimeoutError):
+    """The keepers of ``space`` did not confirm in time that they have all of this node's copy. ``missing``: those that
+    did not. The node keeps its copy until they have."""
+
+    def __init__(self, space: str, missing: Sequence[NodeId]) -> None:
+        why = f"no confirmation from {names_of(missing)}" if missing else "too few keepers are online"
+        super().__init__(
+            f"space {space!r} was not handed over: {why}. "
+            "This node keeps its copy; let it run until the keepers are reachable"
+        )
+        self.space, self.missing = space, tuple(missing)
+
+
 class NotConfirmed(MeshError, TimeoutError):
     """Too few members confirmed in time that the writes are on their disk. The writes are on this node's disk, and are
     still being sent to the others.

@@ -31,6 +31,8 @@ RECORDS_MAX = 128  # of members in one message: each costs a signature check, 50
 BODY_BYTES_MAX = 256 << 10  # an application's value
 CHUNK_BYTES_MAX = 256 << 10  # of a snapshot
 PARTS_AHEAD = 8  # of a snapshot, sent before the receiver pulls: 2 MiB
+FRAGMENT_BYTES = 128 << 10  # of a frame that is relayed
+REPLICAS_MAX = 64  # keepers of one space: each sends its writes to all the others
 ABOUT_BYTES_MAX = 4096  # what travels beside a body: ``mesh.messaging.content.metadata``
 ABOUT = Annotated[bytes, Meta(max_length=ABOUT_BYTES_MAX)]
 
@@ -427,6 +429,58 @@ class Note(ApplicationMessage, frozen=True, tag=52):
 
     name: TEXT
     body: Annotated[bytes, Meta(max_length=BODY_BYTES_MAX)]
+
+
+# -- streams that only some members receive --------------------------------------------------------------------------
+
+
+class Fragment(LinkMessage, frozen=True, tag=70):
+    """One of the ``parts`` of a frame or message that would go over a link, if I had one to you."""
+
+    lane = Lane.SYNC
+    relayed = True
+    purpose = "write"
+
+    number: NUMBER
+    part: NUMBER
+    parts: Annotated[int, Meta(ge=1, le=16)]
+    data: Annotated[bytes, Meta(min_length=1, max_length=FRAGMENT_BYTES)]
+
+
+class Compare(LinkMessage, frozen=True, tag=71):
+    """Tell me by ``Holds`` what you have of this partial space. ``digest``: of my positions. ``is_mutual``: if yours
+    differ, ask me too. ``replicas``: if not 0, the space has that many keepers, and you should be one."""
+
+    relayed = True
+
+    stream: STREAM
+    number: NUMBER
+    digest: HASH
+    is_mutual: bool
+    replicas: Annotated[int, Meta(ge=0, le=REPLICAS_MAX)]
+
+
+class Position(Entry, frozen=True, tag=72):
+    """I hold this log up to ``seq``, whose chain head is ``head``. My disk has it up to ``saved``."""
+
+    origin: ORIGIN
+    seq: SEQ
+    head: HASH
+    saved: SEQ
+
+
+class Holds(LinkMessage, frozen=True, tag=73):
+    """Answer to ``Compare``: my positions are the same, or these are some of their ``total``."""
+
+    relayed = True
+
+    stream: STREAM
+    number: NUMBER
+    is_keeper: bool
+    is_complete: bool
+    is_same: bool
+    total: NUMBER
+    positions: Annotated[list[Position], Meta(max_length=ENTRIES_MAX)]
 
 
 # -- what a newer version may say ------------------------------------------------------------------------------------

@@ -21,10 +21,14 @@ class SharedState:
     def _running(self, what: str) -> Runtime:
         """What runs behind the node. Raises ``Closed``."""
 
-    def space(self, name: str = "main") -> Space:
-        """The shared state named ``name``. Every member of the mesh has a copy. Repeated calls return the same
-        object."""
-        return self._running("node.space()").spaces.space(name)
+    def space(self, name: str = "main", *, replicas: int | None = None) -> Space:
+        """The shared state named ``name``. Repeated calls return the same object.
+
+        By default every member has a copy. With ``replicas``, only that many keepers have one, and the nodes that have
+        the space open: see ``Space.ready`` and ``Space.close``. That holds for all members once one has asked for it,
+        and the highest number counts.
+        """
+        return self._running("node.space()").spaces.space(name, replicas)
 
     def spaces(self) -> list[str]:
         """The names of all spaces that this node has, including those created by other members.
@@ -39,7 +43,7 @@ class SharedState:
         return self._running("node.store()").spaces.store(name, partial(self._running, f"store {name!r}"))
 
     async def drop_space(self, name: str) -> bool:
-        """Remove the space ``name`` and its values from all members. Returns False if this node has no such space.
+        """Remove the space ``name`` and its values from all members. Returns False if this node knows no such space.
 
         It is removed on this node before this returns, and on the others as soon as they learn of it. Their concurrent
         writes are removed, too. ``node.space`` creates the space again, empty; older objects of it raise

@@ -17,7 +17,18 @@ from typing import assert_never
 
 from mesh.base.callbacks import Callbacks, write
 from mesh.base.dispatch import Handled, check_complete, join
-from mesh.base.messages import Digest, Evidence, IHave, LinkMessage, Relayed, UnknownKind, Vector
+from mesh.base.messages import (
+    Digest,
+    Evidence,
+    IHave,
+    LinkMessage,
+    Relayed,
+    SnapshotPart,
+    SnapshotPull,
+    UnknownKind,
+    Vector,
+    Want,
+)
 from mesh.base.wire import KindUnknown, decode, encode
 from mesh.core.config import NodeConfig
 from mesh.core.delivery import Delivery
@@ -25,6 +36,7 @@ from mesh.core.serving import Serving
 from mesh.core.timers import Timers
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.content.drops import Drops
+from mesh.messaging.routing.tunnel import Tunnel
 from mesh.messaging.topics.group import Groups
 from mesh.messaging.topics.topic import Topics
 from mesh.protocol import effects as do
@@ -33,7 +45,8 @@ from mesh.protocol.facts import Dropped, EventLoopBlocked, Fact, MemberDown, Pee
 from mesh.protocol.members import MEMBERS_FEW
 from mesh.protocol.reasons import DropReason
 from mesh.protocol.stack import Stack
-from mesh.state.base.services import Services
+from mesh.state.base.services import Network, Services
+from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.replica.fork_proof import hear
 from mesh.state.spaces import Spaces
 from mesh.transport.address import for_others
@@ -51,6 +64,7 @@ HELD_NS = SECOND  # a loop that stood still for longer is told of: others begin 
 COPIES_MAX = 8  # of those that have a copy of this node's key, the latest are named
 MEMBERS_NS = 50 * MILLISECOND  # changes of many members are gathered for so long: spaces look at all each time
 BULK_BYTES = 8 << 10  # of a frame that was asked for: this node is catching up with much
+TUNNELLED = (Want, SnapshotPart, SnapshotPull, Evidence)  # what may come in fragments, besides signed frames
 DRAIN_LOOK_S = 0.005  # how often a node that stops looks whether its lanes are empty
 
 events = logging.getLogger("gossamer.facts")  # its own, so that a program that shows events can turn it off
@@ -61,10 +75,43 @@ class Runtime:
     """One node's cores, links and timers. ``Node`` is the face; this is what runs behind it."""
 
     __slots__ = (  # and a dict, where injected faults take the place of methods
-        "__dict__", "_busy", "_closed", "_drain_ns", "_drop", "_handlers", "_heard", "_heard_ns", "_members_version",
-        "_queue", "_quiet_ns", "_recount", "_tell_node", "_timers", "_tunes", "compared", "copies", "delivery",
-        "dialer", "dropped", "env", "event_counts", "groups", "identity", "mesh", "on_members", "refusing",
-        "reported_drops", "serving", "spaces", "stack", "storage", "topics",
+        "__dict__",
+        "_busy",
+        "_closed",
+        "_drain_ns",
+        "_drop",
+        "_handlers",
+        "_heard",
+        "_heard_ns",
+        "_is_informed",
+        "_is_limited",
+        "_members_version",
+        "_queue",
+        "_quiet_ns",
+        "_recount",
+        "_tell_node",
+        "_timers",
+        "_tunes",
+        "compared",
+        "copies",
+        "delivery",
+        "dialer",
+        "dropped",
+        "env",
+        "event_counts",
+        "groups",
+        "identity",
+        "is_joining",
+        "mesh",
+        "on_members",
+        "refusing",
+        "reported_drops",
+        "serving",
+        "spaces",
+        "stack",
+        "storage",
+        "topics",
+        "tunnel",
     )  # fmt: skip
 
     def __init__(
@@ -111,15 +158,25 @@ class Runtime:
             is_served=self.stack.overlay.serves,
         )  # fmt: skip
         self.spaces = Spaces(
-            Services(
+            services := Services(
                 env=env, identity=identity, mesh=mesh, storage=storage, config=config.state, tell=self.tell,
-                feed=self.feed, send=self._send, reach=self._report, on_fault=self._on_fault,
+                feed=self._on_space_event, send=self._ask, reach=self._report, on_fault=self._on_fault,
             )
         )  # fmt: skip
         self.delivery = Delivery(
             env, identity, mesh, storage, config.messaging, durable=durable, links=self.dialer.links,
             spaces=self.spaces, registry=registry, is_present=self.stack.is_present, called=self.stack.called,
             dial=self._dial, deliver=self._deliver, tell=self.tell, on_fault=self._on_fault, drop=drop,
+        )  # fmt: skip
+        self.tunnel = Tunnel(
+            env, self.delivery.out, self.dialer.links, deliver=self._on_tunnelled, on_space=self._on_tunnel_space
+        )
+        self.is_joining: Callable[[], bool] = lambda: True  # the node still looks for its mesh
+        self._is_informed = False
+        self._is_limited = self.stack.logs.is_withheld = self.spaces.holders.audience.is_limited
+        services.network = Network(
+            table=self.stack.swim.table, post=self.tunnel.post, push=self.tunnel.push, arriving=self._arriving,
+            withhold=self.stack.withhold, lacks=self._lacks, is_informed=self._has_directory,
         )  # fmt: skip
         self.groups = Groups(env, identity.id, self.spaces, is_present=self.stack.is_present)
         self.spaces.on_recount = self._recounted
@@ -129,13 +186,18 @@ class Runtime:
             forget=self.stack.forget, on_broadcast=self.delivery.handlers.on_send_of, drop=drop,
         )  # fmt: skip
         self.serving = Serving(
-            env, links=self.dialer.links, spaces=self.spaces, topics=self.topics, feed=self.feed
+            env, links=self.dialer.links, spaces=self.spaces, topics=self.topics, feed=self.feed, send=self.tunnel.send
         )  # fmt: skip
         self._drain_ns = int(config.messaging.drain_s * SECOND)
-        seen_by_others: Handled = {IHave: self._on_ihave, Vector: self._on_vector, Digest: self._on_digest}
+        seen_by_others: Handled = {
+            IHave: self._on_ihave,
+            Vector: self._on_vector,
+            Digest: self._on_digest,
+            Want: self._on_want,
+        }
         self._handlers: Handled = join(
             {**dict.fromkeys(self.stack.handles, self._receive), **seen_by_others}, self.spaces.handles,
-            self.topics.handles, self.serving.handles, self.delivery.handles,
+            self.topics.handles, self.serving.handles, self.tunnel.handles, self.delivery.handles,
             {Evidence: self._on_evidence, UnknownKind: lambda peer, message: drop(DropReason.UNKNOWN_TO_PEER)},
         )  # fmt: skip
         check_complete((Relayed, *self._handlers))
@@ -172,6 +234,7 @@ class Runtime:
             self._recount.cancel()
         self.delivery.close()
         self.serving.close()
+        self.tunnel.close()
         self.dialer.close()
         self._drop.close()
 
@@ -241,8 +304,7 @@ class Runtime:
 
     def _on_due(self, key: Hashable) -> None:
         if key == SWEEP:
-            for peer in self.spaces.arriving():
-                self.feed(do.Arriving(peer))
+            self._arriving()
         self.feed(do.TimerFired(key))
 
     def tell(self, fact: Fact) -> None:
@@ -298,6 +360,7 @@ class Runtime:
         if link.fault is not None:
             self.tell(PeerMisbehaved(link.peer, link.fault.rule))
         self.serving.lost(link.peer)
+        self.spaces.holders.lost(link.peer)
         self._heard.pop(link.peer, None)
         self.spaces.linked(link.peer, False)
         is_well = self.stack.overlay.cause(link.peer, cause) == "evicted"  # that peer, and so the way over others
@@ -389,6 +452,65 @@ class Runtime:
             peer, message, lambda slot: self.topics if self.topics.holds(slot) else self.spaces.reception,
             mesh=self.mesh, suite=self.env.suite, on_fault=self._on_fault,
         )  # fmt: skip
+
+    # -- streams that only some members receive --------------------------------------------------------------------
+
+    def _on_space_event(self, event: do.Event) -> None:
+        slot = getattr(event, "slot", None)
+        if slot is not None and self._is_limited(slot.stream):
+            self.spaces.holders.on_event(slot.stream, event)
+        else:
+            self.feed(event)
+
+    def _ask(self, peer: NodeId, message: LinkMessage) -> bool:
+        """Send a message of the spaces. The holders of a partial one may have no link."""
+        if isinstance(message, SnapshotPull) or (isinstance(message, Want) and self._is_limited(message.stream)):
+            self.tunnel.post(peer, message)
+            return True
+        return self._send(peer, message)
+
+    def _on_want(self, peer: NodeId, message: Want) -> None:
+        if not self._is_limited(message.stream):
+            if peer in self.stack.links:
+                self._receive(peer, message)
+        elif self.spaces.has_log(slot := do.slot_of(message.stream, message.origin)):
+            self.serving.serve(peer, slot, message.after)
+
+    def _on_tunnelled(self, peer: NodeId, raw: bytes, done: Callable[[], None]) -> None:
+        if is_signed_frame(raw):
+            (self.topics if kind_of(raw) == KIND_TOPIC else self.spaces).receive(peer, raw, done)
+            return
+        done()
+        try:
+            message = decode(peer, raw)
+        except (PeerFault, KindUnknown):
+            message = None
+        if isinstance(message, TUNNELLED):
+            self._deliver(peer, message)
+        else:
+            self._drop(DropReason.UNKNOWN_KIND)
+
+    def _on_tunnel_space(self, peer: NodeId) -> None:
+        if self.stack.is_present(peer):
+            self.serving.go(peer)
+        else:
+            self.serving.lost(peer)
+
+    def _arriving(self) -> list[NodeId]:
+        peers = self.spaces.arriving()
+        for peer in peers:
+            self.feed(do.Arriving(peer))
+        return peers
+
+    def _lacks(self, stream: str) -> bool:
+        return any(slot.stream == stream for slot in self.stack.logs.lacking)
+
+    def _has_directory(self) -> bool:
+        """Whether this node has caught up with the directory since its start, or has found no member to ask."""
+        if self._is_informed or self.is_joining():
+            return self._is_informed
+        self._is_informed = self.compared.is_set() and not self._lacks(DIRECTORY)
+        return self._is_informed or not self.stack.swim.table.others
 
     # -- frames out ------------------------------------------------------------------------------------------------
 

@@ -27,11 +27,19 @@ STILL_NS = 30 * SECOND  # a snapshot that nobody pulls on is let go; asked again
 
 
 class Serving:
-    """One queue a linked peer; ``feed`` gets ``Served`` when a log it pulled is sent as far as it goes."""
+    """One queue a peer; ``feed`` gets ``Served`` when a log it pulled is sent as far as it goes."""
 
     def __init__(
-        self, env: Env, *, links: Mapping[NodeId, Link], spaces: Spaces, topics: Topics, feed: Callable[[Event], None]
+        self,
+        env: Env,
+        *,
+        links: Mapping[NodeId, Link],
+        spaces: Spaces,
+        topics: Topics,
+        feed: Callable[[Event], None],
+        send: Callable[[NodeId, Lane, bytes], bool],
     ) -> None:
+        self._send, self._allows = send, spaces.holders.audience.allows
         self._env, self._links, self._spaces, self._topics, self._feed = env, links, spaces, topics, feed
         self._queues: dict[NodeId, _Queue] = {}
         self._transfers, self._verifier = 0, spaces.reception.verifier
@@ -72,7 +80,7 @@ class Serving:
             self.go(peer)
 
     def lost(self, peer: NodeId) -> None:
-        """The link ended."""
+        """The link ended, or a member without one is offline."""
         if (queue := self._queues.pop(peer, None)) is not None:
             self._let_go(queue)
 
@@ -82,12 +90,12 @@ class Serving:
 
     def go(self, peer: NodeId) -> None:
         """Send until the lane is full, the receiver's window is, or nothing is left; ``TURN_BYTES`` at a time."""
-        queue, link = self._queues.get(peer), self._links.get(peer)
-        if queue is None or link is None or queue.sent >= TURN_BYTES:
+        queue = self._queues.get(peer)
+        if queue is None or queue.sent >= TURN_BYTES:
             return
         while queue.sent < TURN_BYTES:
             if queue.ready:
-                if not link.try_send(Lane.SYNC, queue.ready[0]):
+                if not self._send(peer, Lane.SYNC, queue.ready[0]):
                     return
                 queue.sent += FRAME_EXTRA_BYTES + len(queue.ready.popleft())
             elif (sending := queue.sending) is not None:
@@ -97,7 +105,7 @@ class Serving:
                 if part is None:  # the disk damaged it, or is gone: asked again, it begins anew
                     self._let_go(queue)
                     continue
-                if not link.try_send(Lane.SYNC, part):
+                if not self._send(peer, Lane.SYNC, part):
                     return
                 queue.sent += len(part)
                 sending.next += 1
@@ -118,6 +126,8 @@ class Serving:
     def _read(self, peer: NodeId, queue: _Queue, slot: Slot, after: int) -> None:
         if self._topics.holds(slot):
             frames, last = self._topics.serve(slot, after, READ_BYTES)
+        elif not self._allows(peer, slot.stream):
+            return
         else:
             found = self._spaces.frames_after(slot, after, READ_BYTES)
             if found is None:

@@ -7,7 +7,7 @@ advertise the same logs, and each log is asked of one of them at a time.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from mesh.base.messages import Have
@@ -39,7 +39,7 @@ class Logs:
 
     __slots__ = (
         "_claims", "_claims_max", "_digest", "_generations", "_order", "_repaired", "_touched", "asked", "forked",
-        "heads", "known", "lacking", "loads", "overflowed", "version",
+        "heads", "is_withheld", "known", "lacking", "loads", "overflowed", "version",
     )  # fmt: skip
 
     def __init__(self, claims_max: int) -> None:
@@ -47,6 +47,7 @@ class Logs:
         self.heads: dict[Slot, Head] = {}
         self.forked: dict[Origin, None] = {}
         self._generations = Generations()
+        self.is_withheld: Callable[[str], bool] = lambda stream: False  # it is not for all members
         self.version = 0  # counts changes of ``heads``
         self._touched: dict[Slot, int] = {}  # of the logs that are compared: version at the last change
         self._order: dict[Slot, bytes] = {}  # the same logs sorted, with their names; emptied when one of them goes
@@ -68,7 +69,7 @@ class Logs:
         neighbours are known to hold of it is lacking here, and they will not say so again. (Found by ``chaos``, seed
         40235: they did a minute later, when digests had differed three times.)"""
         before, seq = self.heads.get(slot, NOTHING), head.seq
-        if before is NOTHING and self._generations.is_over(slot.stream):
+        if before is NOTHING and (self._generations.is_over(slot.stream) or self.is_withheld(slot.stream)):
             return  # it was on its way here when the space was dropped
         self.heads[slot] = head
         known = None if source is None else self.known.get(source)
@@ -203,6 +204,8 @@ class Logs:
         """``peer`` holds ``slot`` up to ``seq``. Whether that is more than is held here."""
         known = self.known.get(peer)
         if known is None or slot.origin in self.forked or self._generations.is_over(slot.stream):
+            return False
+        if self.is_withheld(slot.stream):
             return False
         if slot in known or len(known) < self._claims_max:
             known[slot] = max(seq, known.get(slot, 0))

@@ -123,6 +123,11 @@ class Stack:
         self.logs.forget(slot)
         self.tree.forget(slot)
 
+    def withhold(self, stream: str) -> None:
+        """``stream`` is no longer for all members: forget its logs."""
+        for slot in [slot for slot in (*self.logs.heads, *self.logs.lacking) if slot.stream == stream]:
+            self.forget(slot)
+
     def is_present(self, node: NodeId) -> bool:
         """Whether ``node`` is a member that is alive or suspect."""
         return self.swim.table.is_present(node)

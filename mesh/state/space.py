@@ -1,11 +1,10 @@
-"""A space: a named set of typed objects that every member of the mesh holds. What applications use."""
+"""A space: a named set of typed objects that members of the mesh replicate. What applications use."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from datetime import timedelta
 from types import TracebackType
-from typing import Any
+from typing import Any, Protocol
 
 from crdt import Conflict, Document, Objects
 from crdt.core.path import Step
@@ -19,7 +18,13 @@ from mesh.state.replica.replica import Replica
 from mesh.state.replica.watch import Watch
 from mesh.transport.base import Timer
 
-Confirm = Callable[[Replica, str, float | None], Awaitable[None]]
+
+class Replication(Protocol):
+    """What a space asks of its node."""
+
+    async def confirm(self, replica: Replica, level: str, timeout_s: float | None) -> None: ...
+    async def ready(self, replica: Replica, timeout_s: float | None) -> None: ...
+    async def release(self, space: Space, replica: Replica, timeout_s: float | None) -> None: ...
 
 
 class Transaction:
@@ -71,9 +76,9 @@ class Space(Objects):
     Objects such as counters are references to a key. They hold no state, and stay valid.
     """
 
-    def __init__(self, replica: Replica, confirm: Confirm) -> None:
+    def __init__(self, replica: Replica, replication: Replication) -> None:
         self._replica = replica
-        self._confirm = confirm
+        self._replication = replication
         self._doc: Document = replica.doc
         self._path: tuple[Step, ...] = ()
 
@@ -159,12 +164,32 @@ class Space(Objects):
         """Wait until this node's writes are on the disks of other members.
 
         ``level`` is "one" (one other member), "quorum" (more than half of the members, including this node) or "all".
+        In a space with ``replicas``, only its holders count.
 
         Raises ``NotConfirmed`` after ``timeout`` seconds; None means no limit. The writes remain in that case, and are
         still being sent.
         """
         self._replica.writer.check_home()
-        await self._confirm(self._replica, level, to_seconds(timeout))
+        await self._replication.confirm(self._replica, level, to_seconds(timeout))
+
+    async def ready(self, timeout: float | timedelta | None = 30.0) -> None:
+        """Wait until this node has fetched the space. Before that it can be used, but may lack values.
+
+        A space with ``replicas`` then has all that its online keepers had when it was opened. Any other has all that
+        this node's neighbours have announced. Raises ``SpaceNotReady`` after ``timeout`` seconds; None means no limit.
+        """
+        self._replica.writer.check_home()
+        await self._replication.ready(self._replica, to_seconds(timeout))
+
+    async def close(self, timeout: float | timedelta | None = 30.0) -> None:
+        """Stop using a space with ``replicas``. Its watches end, and writes raise ``Closed``.
+
+        Unless this node is a keeper, it waits until the keepers have its writes on disk, and removes its copy from
+        memory and disk. Raises ``NotHandedOver`` after ``timeout`` seconds; the node then continues by itself.
+
+        A space without ``replicas`` is only flushed, and stays open. Repeated calls are safe.
+        """
+        await self._replication.release(self, self._replica, to_seconds(timeout))
 
     def rejected_writes(self) -> list[LostWrite]:
         """Return the writes of this node that reached its disk but could not be merged, oldest first.

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 
 from mesh.base.dispatch import Handled
-from mesh.base.errors import SpaceDropped, TooManySpaces
-from mesh.base.messages import ConfirmAsk, Durable, DurableAsk, Have, LinkMessage, SnapshotPart
+from mesh.base.errors import Closed, SpaceDropped, TooManySpaces
+from mesh.base.messages import REPLICAS_MAX, ConfirmAsk, Durable, DurableAsk, Have, LinkMessage, SnapshotPart
 from mesh.protocol.effects import TRANSIENT, Ended, Held, Slot
 from mesh.protocol.facts import SpaceRemoved, StateDamaged
 from mesh.protocol.generations import read_stream
@@ -15,7 +15,13 @@ from mesh.protocol.reasons import DropReason
 from mesh.state.base import records
 from mesh.state.base.services import Services
 from mesh.state.disk.journal import nothing
+from mesh.state.disk.memory import MemoryStorage
 from mesh.state.disk.other_records import Batch, Commit
+from mesh.state.holders.directory import SPACE as DIRECTORY
+from mesh.state.holders.directory import Directory, may_be_partial
+from mesh.state.holders.holders import STAY_NS, Holders
+from mesh.state.holders.holding import Holding
+from mesh.state.holders.placement import SINCE_VERSION
 from mesh.state.intake.reception import Reception
 from mesh.state.intake.snapshot_transfers import Transfers
 from mesh.state.members.confirm import Confirmations
@@ -30,17 +36,20 @@ from mesh.state.replica.joining import join
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.retirement import retire
 from mesh.state.replica.snapshot import Snapshot
+from mesh.state.replica.writer import closed
 from mesh.state.space import Space
 from mesh.state.store import Store
 from mesh.transport.base import SECOND, Cut, Put, StorageFault
 from mesh.transport.frame import STREAM_BYTES_MAX
 from mesh.transport.identity import NodeId, Origin
 
+INTERNAL = (DECISIONS, DIRECTORY)  # there is always room for these
+BORROW_S = 8.0  # a command waits this long for a partial space: less than its caller waits for the answer
 FOREVER_S = 10 * 365 * 24 * 3600  # what no timeout means: a bound, like any
 
 
 class Spaces:
-    """Every member holds every space of its mesh. Calls come from the loop."""
+    """Every member holds every space of its mesh, except the partial ones (``holders``). Calls come from the loop."""
 
     def __init__(self, services: Services) -> None:
         self._services, self.journal = services, services.journal
@@ -58,13 +67,18 @@ class Spaces:
         self.why_gone, self.knows = self._quorum.why_gone, self._quorum.__contains__
         self.leads, self.shown_as, self.counted = self._quorum.leads, self._quorum.shown_as, self._quorum.counted
         self.unheard = self._quorum.unheard
-        self._reports = Reports(services, self._quorum, self._log_of)
-        self._confirmations = Confirmations(services, self._quorum, self._reports)
+        self.holders = Holders(services, self._replicas, self, Directory(self._directory), self._quorum)
+        self._audience, self._holdings = self.holders.audience, self.holders.holdings
+        self._deleting: list[str] = []  # copies whose removal is not on disk yet
+        self._members = 1  # known now, this node among them
+        services.holders = self._count_holders
+        self._reports = Reports(services, self._quorum, self._log_of, self._counted_for)
+        self._confirmations = Confirmations(services, self._quorum, self._reports, self._audience.is_limited)
         self.confirm_fill = self._confirmations.fill
-        self._upkeep = Upkeep(services, self._replicas, self._quorum, self._reports, self._decisions)
+        self._upkeep = Upkeep(services, self._replicas, self._quorum, self._reports, self._decisions, self.holders)
         self.on_recount: Callable[[], None] = nothing  # whoever else waits for members that may not come back
         self._spaces: dict[str, Space] = {}
-        self.reception = Reception(services, self._replicas, self._replica, self._is_over)
+        self.reception = Reception(services, self._replicas, self._claim, self._is_elsewhere)
         self._verifier, self.receive = self.reception.verifier, self.reception.receive
         self._linked: dict[NodeId, None] = {}
         self._transfers = Transfers(services, self._on_snapshot)
@@ -74,7 +88,7 @@ class Spaces:
         self.journal.on_recovered, self.journal.on_room = self._on_recovered, self._on_room
         self.handles: Handled = {
             SnapshotPart: self._transfers.take, Durable: self._on_report, DurableAsk: self._on_report_wanted,
-            ConfirmAsk: self._on_confirm,
+            ConfirmAsk: self._on_confirm, **self.holders.handles,
         }  # fmt: skip
 
     def early_fill(self) -> tuple[int, int]:
@@ -103,6 +117,8 @@ class Spaces:
         stored = list(self._ahead)
         if DECISIONS in stored:
             self._decided()
+        if DIRECTORY in stored:
+            self._directory()
         for name in stored:
             if self._is_over(name):
                 self.journal.append([], records.cut_all(name), saved=nothing)
@@ -123,7 +139,8 @@ class Spaces:
         decided for all. Raises what a write raises."""
         for stream, replica in self._replicas.items():
             if stream != DECISIONS:
-                retire(replica.state, node)
+                with replica.writer.resumed():
+                    retire(replica.state, node)
         self._decisions.retire(node)
 
     def is_retired(self, node: NodeId) -> bool:
@@ -146,6 +163,7 @@ class Spaces:
         or done already, it may be called again."""
         self._batch.commit()
         self._quorum.close()
+        self.holders.close()
         for replica in self._replicas.values():
             replica.writer.close()
         if not self.journal.is_closed:
@@ -173,24 +191,77 @@ class Spaces:
     @property
     def names(self) -> list[str]:
         """The spaces this node holds, in the order in which it came to hold them; asking opens none."""
-        return [replica.title for stream, replica in self._replicas.items() if stream != DECISIONS]
+        return [replica.title for stream, replica in self._replicas.items() if stream not in INTERNAL]
 
-    def space(self, name: str) -> Space:
+    def space(self, name: str, replicas: int | None = None) -> Space:
         """The space ``name``: the same object each time. Raises ``TooManySpaces``, ``ValueError`` for no name, and
         ``StorageFault`` when it is new here and the disk cannot be read."""
         space = self._spaces.get(name)
-        if space is None:
+        if space is None or replicas is not None:
             size = len(name.encode()) if isinstance(name, str) else 0
             if not 0 < size <= STREAM_BYTES_MAX or name.startswith(TRANSIENT) or read_stream(name)[1]:
                 raise ValueError(
                     f"a space's name has 1 to {STREAM_BYTES_MAX} bytes and no NUL in front or before a number, "
                     f"got {name!r}"
                 )
-            replica = self._replica(self._decisions.generations.stream_of(name))
+            stream = self._decisions.generations.stream_of(name)
+            if replicas is not None:
+                self._check_replicas(name, stream, replicas)
+            replica = self._replica(stream)
             if replica is None:
                 raise TooManySpaces(name, self._services.config.spaces_max)
-            space = self._spaces[name] = Space(replica, self._confirm)
+            if replicas is not None or stream in self._holdings:
+                holding = self.holders.limit(replica, replicas or 1)
+                holding.use()
+                holding.is_open = True
+            space = self._spaces.setdefault(name, Space(replica, self))
         return space
+
+    def _check_replicas(self, name: str, stream: str, replicas: int) -> None:
+        if not isinstance(replicas, int) or isinstance(replicas, bool):
+            raise TypeError(f"replicas must be an int, such as 3, or None, got {replicas!r}")
+        if not 1 <= replicas <= REPLICAS_MAX:
+            raise ValueError(f"replicas must be 1 to {REPLICAS_MAX}, or None for all members, got {replicas}")
+        if not may_be_partial(stream):
+            raise ValueError(f"every member needs the space {name!r}: omit replicas, or choose another name")
+        if stream in self._replicas and stream not in self._holdings and self._replicas[stream].doc.clock:
+            for each in self._services.network.table:
+                if each.record.version < SINCE_VERSION and self._quorum.counts(each.record.node):
+                    raise ValueError(
+                        f"space {name!r} is on all members, and {each.record.name!r} would no longer get its changes: "
+                        "it runs an older release. Upgrade it first, or choose another name"
+                    )
+
+    def held(self, name: str) -> Space | None:
+        """The copy that this node has, without opening it."""
+        replica = self._replicas.get(self._decisions.generations.stream_of(name))
+        return None if replica is None else Space(replica, self)
+
+    @contextlib.asynccontextmanager
+    async def borrowed(self, name: str) -> AsyncIterator[Space]:
+        """A space for one command. A partial one is fetched first, and does not stay open."""
+        stream = self._decisions.generations.stream_of(name)
+        replica = self._replica(stream) if stream in self._audience.partial else None
+        if replica is None or self._audience.fixed(stream) is not None:
+            yield self.space(name)
+            return
+        holding = self.holders.limit(replica, 1)
+        holding.use()
+        holding.borrowers += 1
+        try:
+            await self.ready(replica, BORROW_S)
+            yield Space(replica, self)
+        finally:
+            holding.borrowers -= 1
+            holding.stays_until = self._services.env.mono() + STAY_NS
+            holding.wake()
+
+    def _claim(self, stream: str) -> Replica | None:
+        """The replica for what a peer has sent. That makes no node a holder of a partial space."""
+        return self._replicas.get(stream) if self._audience.is_limited(stream) else self._replica(stream)
+
+    def _is_elsewhere(self, stream: str) -> bool:
+        return self._is_over(stream) or self._audience.is_limited(stream)
 
     def _replica(self, name: str) -> Replica | None:
         """The replica of a stream; ``None``: there are as many as there may be, or that space was dropped."""
@@ -199,7 +270,9 @@ class Spaces:
             return replica
         if name == DECISIONS:
             return self._decided()
-        if len(self._replicas) - (DECISIONS in self._replicas) >= self._services.config.spaces_max:
+        if name == DIRECTORY:
+            return self._directory()
+        if len(self._replicas) - sum(each in self._replicas for each in INTERNAL) >= self._services.config.spaces_max:
             return None
         title, generation = read_stream(name)
         if self._decisions.generations.raise_to(title, generation):
@@ -209,9 +282,10 @@ class Spaces:
     def _new_replica(self, name: str) -> Replica:
         replica = self._ahead.pop(name, None)
         if replica is None:
-            replica = Replica(self._services, name)
+            replica = Replica(self._services, name, MemoryStorage() if name in self._deleting else None)
             replica.read()
         self._replicas[name] = replica
+        self.holders.add(replica)
         replica.settle()
         replica.writer.on_transaction_end = self._verifier.wake
         return replica
@@ -224,12 +298,22 @@ class Spaces:
             self._decisions.attach(replica)
         return replica
 
+    def _directory(self) -> Replica:
+        replica = self._replicas.get(DIRECTORY)
+        if replica is None:
+            replica = self._new_replica(DIRECTORY)
+            self.holders.directory.attach(replica)
+        return replica
+
     async def drop(self, name: str) -> bool:
         """Remove the space ``name`` here, and everywhere as its members hear of it. False: none is held here. Raises
         what a write raises, and ``ValueError`` for one that cannot be dropped; it stays then."""
         if name == DECISIONS:
             raise ValueError(f"space {name!r} cannot be dropped: the mesh records there which spaces were dropped")
-        if self._decisions.generations.stream_of(name) not in self._replicas:
+        if name == DIRECTORY:
+            raise ValueError(f"space {name!r} cannot be dropped: the mesh records there which members hold a space")
+        stream = self._decisions.generations.stream_of(name)
+        if stream not in self._replicas and stream not in self._audience.partial:
             return False
         await self._decisions.drop(name)
         return True
@@ -244,19 +328,40 @@ class Spaces:
         self._services.feed(Ended(name, generation))
         self._spaces.pop(name, None)
         for stream in [stream for stream in self._replicas if self._is_over(stream)]:
-            replica, over = self._replicas.pop(stream), SpaceDropped(name)
-            self._reports.end(replica)
-            self._confirmations.end(stream, over)
-            replica.end(over)
+            self._end(stream, SpaceDropped(name))
             self._services.tell(SpaceRemoved(name))
+        self._audience.partial -= {*filter(self._is_over, self._audience.partial)}
 
-    async def _confirm(self, replica: Replica, level: str, timeout_s: float | None) -> None:
+    def _end(self, stream: str, over: SpaceDropped | Closed, on_saved: Callable[[], None] = nothing) -> None:
+        replica = self._replicas.pop(stream)
+        self._reports.end(replica)
+        self._confirmations.end(stream, over)
+        replica.end(over, on_saved)
+        self.holders.remove(stream)
+
+    def _deadline(self, timeout_s: float | None) -> int:
+        return self._services.env.mono() + int((FOREVER_S if timeout_s is None else timeout_s) * SECOND)
+
+    async def ready(self, replica: Replica, timeout_s: float | None) -> None:
+        await self.holders.ready(replica, self._deadline(timeout_s))
+
+    async def release(self, space: Space, replica: Replica, timeout_s: float | None) -> None:
+        if replica.writer.is_closed:
+            return
+        await replica.writer.flush()
+        holding = self._holdings.get(replica.name)
+        if holding is not None and holding.replica is replica and self._spaces.get(replica.title, space) is space:
+            self._spaces.pop(replica.title, None)
+            replica.watches.end()
+            await self.holders.release(holding, self._deadline(timeout_s))
+
+    async def confirm(self, replica: Replica, level: str, timeout_s: float | None) -> None:
         await replica.writer.flush()
         own = self._services.identity.id
         logs = [log for log in replica.logs.values() if log.slot.origin.node == own and log.saved.seq]
         if level not in LEVELS:
             raise ValueError(f"the level of confirm() must be one of {', '.join(map(repr, LEVELS))}, not {level!r}")
-        deadline = self._services.env.mono() + int((FOREVER_S if timeout_s is None else timeout_s) * SECOND)
+        deadline = self._deadline(timeout_s)
         for log in logs:  # mostly one; more after a restored backup or a disk that refused
             await self._confirmations.confirm(log, level, deadline)
 
@@ -264,6 +369,9 @@ class Spaces:
     def has_own_log(self) -> bool:
         """Whether this disk brought a log of this node: then a peer may know more of it than the disk."""
         return self.has_log_of(self._services.identity.id)
+
+    def has_log(self, slot: Slot) -> bool:
+        return self._log_of(slot) is not None
 
     def has_log_of(self, node: NodeId) -> bool:
         """Whether ``node`` wrote to any space that is held here."""
@@ -273,6 +381,47 @@ class Spaces:
     def store(self, name: str, check: Callable[[], object]) -> Store:
         """Records of this node alone. ``check`` raises unless it may be used now."""
         return Store(name, self._services, check)
+
+    # -- partial spaces ----------------------------------------------------------------------------------------------
+
+    def create(self, stream: str) -> Replica | None:
+        return self._replica(stream)
+
+    def delete(self, stream: str) -> None:
+        """Remove this node's copy. Until that is on disk, a new replica reads an empty disk."""
+
+        def on_saved() -> None:
+            self._deleting.remove(stream)
+            if stream not in self._deleting and (replica := self._replicas.get(stream)) is not None:
+                replica.state.disk = self._services.storage
+
+        self._deleting.append(stream)
+        self._end(stream, closed(read_stream(stream)[0]), on_saved)
+
+    def is_open(self, name: str) -> bool:
+        return name in self._spaces
+
+    def is_dropped(self, stream: str) -> bool:
+        return self._is_over(stream)
+
+    def holders_changed(self, holding: Holding) -> None:
+        self._reports.keep_only(holding.stream, {*holding.entries, *holding.keepers})
+        self._confirmations.settle()
+
+    def _counted_for(self, stream: str) -> list[NodeId]:
+        holding = self._holdings.get(stream)
+        return self._quorum.counted() if holding is None else holding.counted()
+
+    def _count_holders(self, stream: str) -> int:
+        return len(self._holdings[stream].entries) if stream in self._holdings else self._members
+
+    def _is_leaving(self, stream: str) -> bool:
+        """A copy that is about to be deleted confirms nothing."""
+        holding = self._holdings.get(stream)
+        return holding is not None and holding.is_leaving and not holding.is_stopping
+
+    def _may_report(self, peer: NodeId, stream: str) -> bool:
+        return self._audience.allows(peer, stream) and not self._is_leaving(stream)
 
     # -- frames in ---------------------------------------------------------------------------------------------------
 
@@ -285,10 +434,12 @@ class Spaces:
 
     def _on_report_wanted(self, peer: NodeId, message: DurableAsk) -> None:
         self._on_report(peer, message)
-        self._reports.on_ask(peer, message)
+        if all(self._may_report(peer, stream) for stream in {each.stream for each in message.entries}):
+            self._reports.on_ask(peer, message)
 
     def _on_confirm(self, peer: NodeId, message: ConfirmAsk) -> None:
-        self._confirmations.on_ask(peer, message, self._log_of(Slot(message.stream, Origin(message.origin))))
+        if self._may_report(peer, message.stream):
+            self._confirmations.on_ask(peer, message, self._log_of(Slot(message.stream, Origin(message.origin))))
 
     def _on_report(self, peer: NodeId, report: Durable | DurableAsk) -> None:
         """``peer`` said what is on its disk; it is the sender of these very words, with a link or without."""
@@ -303,7 +454,7 @@ class Spaces:
 
     def _on_snapshot(self, peer: NodeId, snapshot: Snapshot) -> None:
         try:
-            replica = self._replica(snapshot.stream)
+            replica = self._claim(snapshot.stream)
         except StorageFault:  # its logs are still lacking, so repair brings it again once the disk can be read
             self._services.tell_dropped(DropReason.DISK_UNREADABLE)
         else:
@@ -315,13 +466,14 @@ class Spaces:
     def members(self, members: Iterable[tuple[NodeId, str, bool, int]]) -> None:
         """Who is known now: id, state, whether it has a disk, and since when (monotonic ns) it is in that state."""
         known = list(members)
-        self._services.members = len(known)
+        self._members = len(known)
         self.reception.members(sum(state in PRESENT for _, state, _, _ in known))
         self._recount(self._quorum.members(known))
 
     def _recount(self, came: Iterable[NodeId] = ()) -> None:
         """Others count than before; these came (back)."""
         self._reports.members(came)
+        self.holders.members_changed()
         self._confirmations.members(came)
         self._upkeep.fold_all()
         self.on_recount()
@@ -338,10 +490,14 @@ class Spaces:
         self._linked[peer] = None
         self._confirmations.linked(peer)
         for replica in self._replicas.values():
-            for proof in replica.state.proofs.values():
+            for proof in () if replica.name in self._holdings else replica.state.proofs.values():
                 self._services.send(peer, proof)
 
-    def _spread(self, message: LinkMessage) -> None:
+    def _spread(self, stream: str, message: LinkMessage) -> None:
+        if (holding := self._holdings.get(stream)) is not None:
+            for peer in holding.exchange.partners:
+                self._services.network.post(peer, message)
+            return
         for peer in self._linked:
             self._services.send(peer, message)
 
@@ -349,7 +505,8 @@ class Spaces:
         replica = self._replicas.get(stream)
         if replica is None:
             return  # dropped meanwhile
-        self._confirmations.on_durable(replica.logs[origin] for origin in origins)
+        if not self._is_leaving(stream):
+            self._confirmations.on_durable(replica.logs[origin] for origin in origins)
         self._upkeep.maybe_fold(replica)
         if stream == DECISIONS:
             self._decisions.look()

@@ -150,6 +150,8 @@ CALLS: dict[str, Callable[[Any, Any], Any]] = {
     "Node.task": lambda it, _: it.task(it.submit("ask").id),
     "Client.submit": lambda it, _: it.submit("ask"),
     "Client.task": lambda it, _: it.task(it.submit("ask").id),
+    "Space.close": lambda it, _: it.close(),
+    "Space.ready": lambda it, _: it.ready(),
     "Space.confirm": lambda it, _: it.confirm("all"),
     "Bounded.transfer": lambda it, node: it.transfer(1, node.space(fresh()).actor),
     "Map.__getitem__": lambda it, _: it["a"],

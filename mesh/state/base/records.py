@@ -63,10 +63,10 @@ def after_prefix(prefix: bytes) -> bytes:
     return prefix + b"\xff" * (ORIGIN_BYTES + SEQ_BYTES + 1)
 
 
-def cut_all(stream: str) -> list[Cut]:
-    """Remove all that is kept of a stream."""
+def cut_all(stream: str, *, spare: str = "") -> list[Cut]:
+    """Remove all that is kept of a stream, except in the table ``spare``."""
     key = stream_key(stream)
-    return [(table, key, after_prefix(key)) for table in (OWN, FRAMES, BASE, FORKS, APART, LOST)]
+    return [(table, key, after_prefix(key)) for table in (OWN, FRAMES, BASE, FORKS, APART, LOST) if table != spare]
 
 
 def cut_up_to(slot: Slot, seq: int) -> Cut:

@@ -9,6 +9,7 @@ from mesh.base.messages import LinkMessage
 from mesh.base.state_config import StateConfig
 from mesh.protocol.effects import Event, Slot
 from mesh.protocol.facts import Dropped, Fact
+from mesh.protocol.members import MemberTable
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.early_frames import Allowance
 from mesh.state.disk.journal import Journal
@@ -17,6 +18,19 @@ from mesh.transport.base import SECOND, Env, Storage
 from mesh.transport.identity import Identity, Mesh, NodeId, Origin
 
 DROPPED_TOLD_EVERY_NS = 60 * SECOND
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Network:
+    """What streams need that do not use the overlay."""
+
+    table: MemberTable
+    post: Callable[[NodeId, LinkMessage], None]  # to any member; it may be lost
+    push: Callable[[NodeId, bytes], bool]  # a new frame; False: it may not arrive
+    arriving: Callable[[], list[NodeId]]  # members whose frames or snapshot are being taken in
+    withhold: Callable[[str], None]  # the overlay forgets this stream
+    lacks: Callable[[str], bool]  # whether a neighbour has more of this ordinary space
+    is_informed: Callable[[], bool]  # this node has learned the members and the directory, or has found no member
 
 
 @dataclass(slots=True, kw_only=True)
@@ -39,13 +53,14 @@ class Services:
     reach: Callable[[NodeId, LinkMessage], bool]
     on_fault: Callable[[NodeId, str], None]
     journal: Journal = field(init=False)
+    network: Network = field(init=False)
     sweeper: Sweeper = field(init=False)
     early: Allowance = field(init=False)  # of all spaces together
     on_durable: Callable[[str, list[Origin]], None] = field(init=False)  # more of these logs of a stream is on disk
     before_seal: Callable[[], None] = field(init=False)  # a frame is about to be signed
-    spread: Callable[[LinkMessage], None] = field(init=False)  # to every linked peer
+    spread: Callable[[str, LinkMessage], None] = field(init=False)  # to the peers that hold a stream
     awaited: Container[Slot] = field(default=(), init=False)  # logs that a member wants confirmed
-    members: int = field(default=1, init=False)  # known now, this node among them
+    holders: Callable[[str], int] = field(init=False)  # how many members hold a stream, this node among them
     _dropped_told: int = field(default=0, init=False)  # monotonic ns before which it is not said again
 
     def __post_init__(self) -> None:

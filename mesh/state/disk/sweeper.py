@@ -19,6 +19,10 @@ class Sweeper:
         self._cuts: list[Cut] = []
         self._is_sweeping = False
 
+    @property
+    def is_idle(self) -> bool:
+        return not self._cuts
+
     def sweep(self, cuts: Sequence[Cut]) -> None:
         """Remove what is in these; nothing may be put there any more."""
         self._cuts += cuts

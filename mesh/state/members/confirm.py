@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from mesh.base.errors import MeshError, NotConfirmed
 from mesh.base.messages import ConfirmAsk
 from mesh.protocol.effects import Slot
 from mesh.state.base.services import Services
-from mesh.state.members.quorum import Quorum
+from mesh.state.members.quorum import Quorum, needed
 from mesh.state.members.reports import Reports
 from mesh.state.replica.log import Log
 from mesh.transport.base import MILLISECOND, SECOND, Timer
@@ -44,7 +44,8 @@ class Confirmations:
     sealed, and again while it is silent; of those first only as many as the level still needs, and half as many more.
     """
 
-    def __init__(self, services: Services, quorum: Quorum, reports: Reports) -> None:
+    def __init__(self, services: Services, quorum: Quorum, reports: Reports, is_limited: Callable[[str], bool]) -> None:
+        self._is_limited, self._counted = is_limited, reports.counted
         self._services, self._quorum, self._reports = services, quorum, reports
         self._rng = services.env.rng("confirm")
         self._links: dict[NodeId, None] = {}
@@ -126,8 +127,8 @@ class Confirmations:
                 self._ask_first(number, confirm)
             if not await confirm.verdict:
                 having = [self._services.identity.id, *self._having(confirm)]
-                missing = [node for node in self._quorum.counted() if node not in having]
-                raise NotConfirmed(log.slot.stream, level, self._quorum.needed(level) + 1, having, missing)
+                missing = [node for node in self._counted(log.slot.stream) if node not in having]
+                raise NotConfirmed(log.slot.stream, level, self._needed(confirm) + 1, having, missing)
         finally:
             del self._confirms[number]
             for timer in (confirm.timer, confirm.again):
@@ -135,10 +136,13 @@ class Confirmations:
                     timer.cancel()
 
     def _ask_first(self, number: int, confirm: _Confirm) -> None:
+        if self._is_limited(confirm.slot.stream):
+            self._ask_again(number, confirm)
+            return
         far = [node for node in self._quorum.counted() if node not in self._links and self._quorum.is_present(node)]
         for peer in self._links:
             self._ask(peer, number, confirm)
-        wanted = self._quorum.needed(confirm.level) - len(self._links)
+        wanted = self._needed(confirm) - len(self._links)
         for node in self._rng.sample(far, min(len(far), max(0, wanted + (wanted + 1) // 2))):
             self._ask(node, number, confirm)
         self._arm(number, confirm)
@@ -148,24 +152,33 @@ class Confirmations:
         confirm.again = self._services.env.call_at(when, lambda: self._ask_again(number, confirm))
 
     def _ask_again(self, number: int, confirm: _Confirm) -> None:
-        """Ask all that are silent and have no link."""
-        for node in self._quorum.counted():
-            is_far = node not in self._links and self._quorum.is_present(node)
+        """Ask all that are silent and have no link. The holders of a partial space change, so they are all asked."""
+        is_limited = self._is_limited(confirm.slot.stream)
+        for node in self._counted(confirm.slot.stream):
+            is_far = (is_limited or node not in self._links) and self._quorum.is_present(node)
             if is_far and not self._reports.has(node, confirm.slot, confirm.seq):
                 self._ask(node, number, confirm)
         confirm.pause_ns = min(2 * confirm.pause_ns, AGAIN_MAX_NS)
         self._arm(number, confirm)
 
     def _having(self, confirm: _Confirm) -> list[NodeId]:
-        return [node for node in self._quorum.counted() if self._reports.has(node, confirm.slot, confirm.seq)]
+        counted = self._counted(confirm.slot.stream)
+        return [node for node in counted if self._reports.has(node, confirm.slot, confirm.seq)]
+
+    def _needed(self, confirm: _Confirm) -> int:
+        return needed(confirm.level, len(self._counted(confirm.slot.stream)))
 
     def _ask(self, peer: NodeId, number: int, confirm: _Confirm) -> None:
-        self._services.reach(peer, ConfirmAsk(number, confirm.slot.stream, confirm.slot.origin, confirm.seq))
+        ask = ConfirmAsk(number, confirm.slot.stream, confirm.slot.origin, confirm.seq)
+        if not self._is_limited(ask.stream):
+            self._services.reach(peer, ask)
+        elif peer in self._counted(ask.stream):
+            self._services.network.post(peer, ask)
 
     def settle(self) -> None:
         """A member reported, or no longer counts."""
         for confirm in self._confirms.values():
-            if not confirm.verdict.done() and len(self._having(confirm)) >= self._quorum.needed(confirm.level):
+            if not confirm.verdict.done() and len(self._having(confirm)) >= self._needed(confirm):
                 confirm.verdict.set_result(True)
 
     def end(self, stream: str, over: MeshError) -> None:

@@ -198,6 +198,15 @@ class Quorum:
         """The other members that count."""
         return [each.node for each in self._members.values() if self._counts(each)]
 
+    def counts(self, node: NodeId) -> bool:
+        """Whether ``node`` is one of them."""
+        return (each := self._members.get(node)) is not None and self._counts(each)
+
+    def has_majority(self) -> bool:
+        """Whether more than half of them and this node are present."""
+        counted = self.counted()
+        return sum(map(self.is_present, counted)) >= needed("quorum", len(counted))
+
     def unheard(self) -> list[NodeId]:
         """Those of them with a disk that this node knows only from its own disk, or by hearsay."""
         return [node for node in sorted(self._unheard) if (each := self._members[node]).durable and self._counts(each)]
@@ -210,11 +219,6 @@ class Quorum:
     def leads(self) -> bool:
         """Whether this node is the first of those that are present: it does what one has to do for all."""
         return all(self._services.identity.id < node for node in self.counted() if self.is_present(node))
-
-    def needed(self, level: str) -> int:
-        """How many others must have something on disk for this one of ``LEVELS``."""
-        others = len(self.counted())
-        return 1 if level == "one" else (others + 1) // 2 if level == "quorum" else others
 
     def why_gone(self, node: NodeId, *, is_replaced: bool = False) -> str:
         """Why ``node`` does not come back under this id; empty: it may, as far as is known. One that keeps nothing on
@@ -232,6 +236,11 @@ class Quorum:
     def is_present(self, node: NodeId) -> bool:
         """Whether it is alive or suspect: worth asking."""
         return _is_present(self._members.get(node))
+
+
+def needed(level: str, others: int) -> int:
+    """How many of ``others`` must have something on disk for this one of ``LEVELS``."""
+    return 1 if level == "one" else (others + 1) // 2 if level == "quorum" else others
 
 
 @lru_cache(REMEMBERED_MAX)  # nodes in one process, as in a simulated world, hold the same objects

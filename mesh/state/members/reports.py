@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 
 from mesh.base.messages import Durable, DurableAsk, Have
 from mesh.protocol.effects import Head, Slot
@@ -29,7 +29,14 @@ class Reports:
     allows no cut.
     """
 
-    def __init__(self, services: Services, quorum: Quorum, log_of: Callable[[Slot], Log | None]) -> None:
+    def __init__(
+        self,
+        services: Services,
+        quorum: Quorum,
+        log_of: Callable[[Slot], Log | None],
+        counted: Callable[[str], list[NodeId]],
+    ) -> None:
+        self.counted = counted  # the other members that count for a stream
         self._services, self._quorum, self._log_of = services, quorum, log_of
         self._rng = services.env.rng("reports")
         self._known: dict[NodeId, dict[Slot, Head]] = {}
@@ -54,14 +61,14 @@ class Reports:
         head = self._known.get(node, {}).get(slot)
         return head is not None and head.seq >= seq
 
-    def stable(self, logs: Iterable[Log]) -> dict[Origin, Head]:
+    def stable(self, replica: Replica) -> dict[Origin, Head]:
         """Up to where everyone who counts has each log on disk, when that is above its floor.
 
         Only a lower bound by sequence; that the histories are the same is the caller's to check, by the hashes.
         """
-        known = [self._known.get(node, {}) for node in self._quorum.counted()]
+        known = [self._known.get(node, {}) for node in self.counted(replica.name)]
         cut: dict[Origin, Head] = {}
-        for log in logs:
+        for log in replica.logs.values():
             heads = [each.get(log.slot) for each in known]
             if any(head is None for head in heads):
                 continue
@@ -91,6 +98,12 @@ class Reports:
                 del known[slot]
         self._heard = {key: when for key, when in self._heard.items() if key[1] != replica.name}
 
+    def keep_only(self, stream: str, holders: Container[NodeId]) -> None:
+        """Forget what others said of a partial space: they have deleted their copies."""
+        for node in [node for node in self._known if node not in holders and (node, stream) in self._heard]:
+            del self._heard[node, stream]
+            self._known[node] = {slot: head for slot, head in self._known[node].items() if slot.stream != stream}
+
     def members(self, came: Iterable[NodeId]) -> None:
         """The members that count changed; these came back, so that asking makes sense again."""
         for node in [node for node in self._known if node not in self._quorum]:
@@ -114,7 +127,7 @@ class Reports:
             del self._rounds[replica.name]
             return
         logs = [log for log in replica.logs.values() if log.saved.seq > log.floor.seq]
-        counted = self._quorum.counted()
+        counted = self.counted(replica.name)
         hopeful = all(self._quorum.is_present(node) or self._allows(node, logs) for node in counted)
         if hopeful and logs:
             fresh = now - self._every_ns()

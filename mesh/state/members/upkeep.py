@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping
+from typing import Protocol
 
 from mesh.state.base.services import Services
 from mesh.state.members.decisions import Decisions
@@ -12,6 +13,14 @@ from mesh.state.members.reports import Reports
 from mesh.state.replica import retirement
 from mesh.state.replica.replica import Replica
 from mesh.transport.base import SECOND, StorageFault, Timer
+from mesh.transport.identity import NodeId
+
+
+class Holders(Protocol):
+    """What clean-up needs of partial spaces."""
+
+    def tend(self) -> None: ...
+    def census(self, stream: str) -> tuple[bool, list[NodeId]] | None: ...
 
 
 class Upkeep:
@@ -24,9 +33,10 @@ class Upkeep:
         quorum: Quorum,
         reports: Reports,
         decisions: Decisions,
+        holders: Holders,
     ) -> None:
         self._services, self._replicas, self._quorum, self._reports = services, replicas, quorum, reports
-        self._decisions = decisions
+        self._decisions, self._holders = decisions, holders
         self._fold_timer: Timer | None = None
         self._tend_timer: Timer | None = None
 
@@ -45,11 +55,12 @@ class Upkeep:
         self._later()  # first: a bug in one of them shall not be the end of it
         self._decisions.look()
         self._decisions.return_()
-        counted = self._quorum.counted()
-        lead = self._quorum.leads()
+        self._holders.tend()
+        of_all = self._quorum.leads(), self._quorum.counted()
         for replica in self._replicas.values():
             state = replica.state
             if replica.writer.open_transaction is None and not state.is_stale and not state.is_tended:
+                lead, counted = self._holders.census(replica.name) or of_all
                 replica.perform(retirement.tend(state, lead=lead, counted=counted))
 
     def _later(self) -> None:
@@ -72,7 +83,7 @@ class Upkeep:
         for replica in self._replicas.values():
             if replica.may_fold():
                 with contextlib.suppress(StorageFault):  # folding can wait; nothing is lost by it
-                    replica.fold(self._reports.stable(replica.logs.values()))
+                    replica.fold(self._reports.stable(replica))
                 if replica.state.base.is_held:
                     self._reports.settled(replica)
                 else:

@@ -62,7 +62,7 @@ class Performer:
             case do.Send(peer, message):
                 services.send(peer, message)
             case do.Spread(message):
-                services.spread(message)
+                services.spread(replica.name, message)
             case do.Seal():
                 writer.seal()
             case do.Discard():

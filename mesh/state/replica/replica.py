@@ -10,12 +10,12 @@ aside (``early_frames.py``), so equal heads are equal states, and whatever a pee
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 
 from crdt import Change, CrdtError, Document, UnknownOperation
 from crdt.engine.events import Event as Changed
-from mesh.base.errors import SpaceDropped
+from mesh.base.errors import Closed, SpaceDropped
 from mesh.base.reader import Readers
 from mesh.base.state_config import FRAME_OPERATIONS, OPERATION_BYTES, TURN_NS_MAX
 from mesh.protocol.effects import Gap, Head, Held, Implied, Repeated, Slot, slot_of
@@ -23,7 +23,6 @@ from mesh.protocol.facts import Dropped, SpaceStalled
 from mesh.protocol.reasons import DropReason
 from mesh.state.base import records
 from mesh.state.base.services import Services
-from mesh.state.disk.journal import nothing
 from mesh.state.disk.pieces import Whole, named
 from mesh.state.replica import backup, base, bridge, folding, forks, own_log, rejected_writes, retirement
 from mesh.state.replica.fork_proof import Proof
@@ -34,7 +33,7 @@ from mesh.state.replica.snapshot import Snapshot, load
 from mesh.state.replica.state import SpaceState
 from mesh.state.replica.watch import Watch
 from mesh.state.replica.writer import Writer
-from mesh.transport.base import MILLISECOND, SECOND, StorageFault
+from mesh.transport.base import MILLISECOND, SECOND, Storage, StorageFault
 from mesh.transport.frame import SignedFrame, is_marked, parse, span_of
 from mesh.transport.identity import NodeId, Origin
 
@@ -54,10 +53,12 @@ class Replica:
         "logs", "name", "perform", "performer", "services", "state", "title", "watches", "writer",
     )  # fmt: skip
 
-    def __init__(self, services: Services, name: str) -> None:
+    def __init__(self, services: Services, name: str, disk: Storage | None = None) -> None:
         self.services, self.name = services, name  # of its stream
         self.watches = Readers[Watch](lambda: self.writer.check_home())
-        self.state = SpaceState(name, services, self.load_document, self.watches)
+        self.state = SpaceState(
+            name, services, self.load_document, self.watches, services.storage if disk is None else disk
+        )
         self.performer = Performer(self)
         self.perform = self.performer.perform
         self.title, self.logs, self.early = self.state.title, self.state.logs, self.state.early
@@ -81,7 +82,7 @@ class Replica:
             fork = state.forks.get(str(origin), 0)
             self.logs[origin] = Log(Slot(self.name, origin), Head(stub.last, stub.digest), stub.stub(), fork)
         chained, loose, self._passed = state.read_frames()
-        found = self.services.storage.get(records.OWN, self.state.key)
+        found = state.disk.get(records.OWN, self.state.key)
         self._is_new = found is None
         origin = Origin.new(state.node, state.entropy) if found is None else Origin.of(state.node, found)
         state.own = self.log(origin)
@@ -310,13 +311,16 @@ class Replica:
     def may_fold(self) -> bool:
         """Whether a fold is worth it now."""
         state = self.state
-        return folding.is_worth(state, self.services.members, state.frames, state.bytes) and state.may_replace_base
+        return (
+            folding.is_worth(state, self.services.holders(self.name), state.frames, state.bytes)
+            and state.may_replace_base
+        )
 
     def fold(self, cut: Mapping[Origin, Head]) -> None:
         """Fold the logs up to ``cut``, which every member that counts has on disk, if that gains enough. Raises
         ``StorageFault``."""
         self.fold_after = self.services.env.mono() + FOLD_EVERY_NS
-        self.perform(folding.fold_stable(self.state, cut, self.services.members))
+        self.perform(folding.fold_stable(self.state, cut, self.services.holders(self.name)))
 
     # -- serving -----------------------------------------------------------------------------------------------------
 
@@ -374,10 +378,11 @@ class Replica:
 
     # -- ending ------------------------------------------------------------------------------------------------------
 
-    def end(self, over: SpaceDropped) -> None:
-        """The space was dropped: nothing of it stays, in memory or on disk, and whoever still uses it gets ``over``."""
+    def end(self, over: SpaceDropped | Closed, on_saved: Callable[[], None]) -> None:
+        """The space was dropped or closed: remove it from memory and disk. Further use raises ``over``. The rejected
+        writes of a closed space stay, since no other member has them."""
         if self.writer.open_transaction is not None:
-            self.writer.defer("end", partial(self.end, over))
+            self.writer.defer("end", partial(self.end, over, on_saved))
             return
         self.writer.end(over)
         self.state.base.is_outdated = True
@@ -392,4 +397,5 @@ class Replica:
         guard = self.doc.guard
         vars(self.doc).update(vars(self.load_document(Snapshot(self.name, {}, b""))))
         self.doc.guard = guard
-        self.services.journal.append([], records.cut_all(self.name), saved=nothing)
+        spare = records.LOST if isinstance(over, Closed) else ""
+        self.services.journal.append([], records.cut_all(self.name, spare=spare), saved=on_saved)

@@ -20,7 +20,7 @@ from mesh.state.replica.fork_proof import unpack
 from mesh.state.replica.log import Log
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.spooled_logs import SpooledLogs
-from mesh.transport.base import Cut
+from mesh.transport.base import Cut, Storage
 from mesh.transport.frame import NO_LONGER_KNOWN, SignedFrame, parse, parse_stub
 from mesh.transport.identity import NodeId, Origin
 from mesh.transport.spool import Bytes
@@ -80,14 +80,19 @@ class SpaceState:
     own: Log  # what this node writes goes there
 
     def __init__(
-        self, name: str, services: Services, load: Callable[[Snapshot], Document], watches: Iterable[Watcher]
+        self,
+        name: str,
+        services: Services,
+        load: Callable[[Snapshot], Document],
+        watches: Iterable[Watcher],
+        disk: Storage,
     ) -> None:
         """``load`` makes a document of this space; ``watches`` is true while somebody watches it."""
         self.name, self.load, self.watches = name, load, watches
         self.title, _ = read_stream(name)  # what people call it
         self.key = key = records.stream_key(name)
         self.identity, self.mesh, self.node = services.identity, services.mesh, services.identity.id
-        self.config, self.disk, self.journal = services.config, services.storage, services.journal
+        self.config, self.disk, self.journal = services.config, disk, services.journal
         self.entropy, self.compute, self.spool = services.env.entropy, services.env.compute, services.env.spool
         self.early = EarlyFrames(services.early)
         self.base = Base()
@@ -112,7 +117,7 @@ class SpaceState:
         self.is_tended = False  # its garbage is being collected
         self.is_readable = False  # all frames can be read, though not sent
 
-        disk, end = self.disk, records.after_prefix(key)
+        end = records.after_prefix(key)
         for found, raw in disk.scan(records.FORKS, key, end):
             origin, proof = records.read_origin(found), unpack(raw)
             one = parse_stub(proof.one)

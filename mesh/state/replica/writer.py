@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -29,6 +29,11 @@ if TYPE_CHECKING:
 BUNDLE_AFTER_NS = 100 * MILLISECOND  # guess: by then all that was written at the same time has crossed a LAN
 
 
+def closed(name: str) -> Closed:
+    """The error for the use of a space after its ``close``."""
+    return Closed(f"space {name!r}", f"it was closed on this node; `node.space({name!r})` opens it again")
+
+
 class Writer:
     """The way of a local write: document -> sealer -> frame -> journal -> (durable) -> ``Held``, so that it is pushed.
 
@@ -38,7 +43,7 @@ class Writer:
 
     __slots__ = (  # and a dict, where injected faults take the place of methods
         "__dict__", "_bundling", "_deferred", "_flushes", "_kept", "_key", "_over", "_replica", "_sealer", "_services",
-        "_state", "is_closed", "on_transaction_end", "open_transaction",
+        "_state", "is_closed", "is_suspended", "on_transaction_end", "open_transaction",
     )  # fmt: skip
 
     def __init__(self, replica: Replica) -> None:
@@ -51,7 +56,8 @@ class Writer:
         self._kept: Log | None = None  # the log whose name is written down, or about to be
         self._bundling: Timer | None = None
         self.is_closed = False
-        self._over: SpaceDropped | None = None
+        self.is_suspended = False  # the program has closed the space, which this node still holds
+        self._over: SpaceDropped | Closed | None = None
         self.open_transaction: object | None = None
         self.on_transaction_end: Callable[[], None] = nothing
 
@@ -84,6 +90,8 @@ class Writer:
         journal = self._services.journal
         if self._services.env.elsewhere():
             self.check_home()
+        if self.is_suspended and not self._state.is_tended:
+            raise closed(self._replica.title)
         if journal.fault is None and self._state.fault is None and journal.has_room and not self.is_closed:
             return
         self.check_open()
@@ -93,6 +101,15 @@ class Writer:
             raise self._state.fault or SpaceReadOnly(self._replica.title, str(journal.fault))
         if not journal.has_room:
             raise BacklogFull(self._replica.title, journal.backlog, self._services.config.backlog_bytes_max)
+
+    @contextlib.contextmanager
+    def resumed(self) -> Iterator[None]:
+        """For the node's own writes to a space that the program may have closed."""
+        before, self.is_suspended = self.is_suspended, False
+        try:
+            yield
+        finally:
+            self.is_suspended = before
 
     def check_open(self) -> None:
         """Raise ``SpaceDropped``, or ``Closed``, if nothing is written here any more."""
@@ -201,8 +218,8 @@ class Writer:
         if self._bundling is not None:
             self._bundling.cancel()
 
-    def end(self, over: SpaceDropped) -> None:
-        """The space was dropped: what waits is not written either."""
+    def end(self, over: SpaceDropped | Closed) -> None:
+        """The space was dropped or closed: what waits is not written either."""
         self._sealer.take()
         self._over = over
         self._stop()

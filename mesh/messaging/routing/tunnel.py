@@ -1,0 +1,106 @@
+"""Carries frames and snapshots to any member: over a link, or else in encrypted fragments over relays.
+
+Relays give no credit and may lose a fragment. So the sender limits its rate, the receiver limits its memory, and the
+protocols above ask again for what did not arrive.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+
+from mesh.base.dispatch import Handled
+from mesh.base.messages import FRAGMENT_BYTES, Fragment, LinkMessage
+from mesh.base.wire import encode
+from mesh.messaging.routing.outgoing import Outgoing
+from mesh.transport.base import MILLISECOND, Env, Lane, Link, Timer
+from mesh.transport.identity import NodeId
+
+PERIOD_NS = 20 * MILLISECOND
+PERIOD_BYTES = 256 << 10  # relayed to one member in a period: 13 MB/s (guess)
+RECEIVED_BYTES_MAX = 16 << 20  # that wait to be verified; further frames are dropped, and fetched again
+UNFINISHED_MAX = 16  # frames of which fragments are missing; beyond that the oldest is dropped
+
+
+class Tunnel:
+    """``deliver`` gets each relayed frame, and a function to call when it is processed. ``on_space`` is called for a
+    member without a link when a ``send`` that failed is worth repeating."""
+
+    def __init__(
+        self, env: Env, out: Outgoing, links: Mapping[NodeId, Link], *,
+        deliver: Callable[[NodeId, bytes, Callable[[], None]], None], on_space: Callable[[NodeId], None],
+    ) -> None:  # fmt: skip
+        self._env, self._out, self._links, self._deliver, self._on_space = env, out, links, deliver, on_space
+        self._sent: dict[NodeId, int] = {}  # bytes in this period
+        self._timer: Timer | None = None
+        self._number = self._received = 0
+        self._unfinished: dict[tuple[NodeId, int], list[bytes]] = {}
+        self._is_closed = False
+        self.handles: Handled = {Fragment: self._on_fragment}
+
+    def post(self, peer: NodeId, message: LinkMessage) -> None:
+        """Send a small message, after waiting for a link if one can be had soon. It may be lost."""
+        if self._is_closed:
+            return
+        if (soon := self._out.link_soon(peer)) is None:
+            self._post(peer, message)
+        else:
+            soon.add_done_callback(lambda _: self._post(peer, message))
+
+    def _post(self, peer: NodeId, message: LinkMessage) -> None:
+        if self._is_closed:
+            return
+        if message.relayed or peer in self._links:
+            self._out.try_send(peer, message)
+        else:
+            self._relay(peer, message.lane, encode(message))
+
+    def push(self, peer: NodeId, raw: bytes) -> bool:
+        """Send a new frame. True: it arrives, or the link to ``peer`` ends."""
+        return self.send(peer, Lane.BROADCAST, raw) and peer in self._links
+
+    def send(self, peer: NodeId, lane: Lane, raw: bytes) -> bool:
+        """Send a frame now. False: there is no space or no way yet."""
+        if (link := self._links.get(peer)) is not None:
+            return link.try_send(lane, raw)
+        if self._is_closed:
+            return False
+        if self._timer is None:
+            self._timer = self._env.call_at(self._env.mono() + PERIOD_NS, self._next_period)
+        if self._sent.setdefault(peer, 0) >= PERIOD_BYTES or self._out.link_soon(peer) is not None:
+            return False
+        self._sent[peer] += len(raw)
+        return self._relay(peer, lane, raw)
+
+    def _relay(self, peer: NodeId, lane: Lane, raw: bytes) -> bool:
+        self._number += 1
+        parts = [raw[at : at + FRAGMENT_BYTES] for at in range(0, len(raw), FRAGMENT_BYTES)]
+        fragments = (Fragment(self._number, index, len(parts), part) for index, part in enumerate(parts))
+        return all(self._out.try_send(peer, each, lane) for each in fragments)
+
+    def _next_period(self) -> None:
+        sent, self._sent, self._timer = self._sent, {}, None
+        for peer in sent:
+            self._on_space(peer)
+
+    def _on_fragment(self, peer: NodeId, fragment: Fragment) -> None:
+        parts = self._unfinished.pop((peer, fragment.number), [])
+        if fragment.part != len(parts) or self._received >= RECEIVED_BYTES_MAX:
+            return
+        parts.append(fragment.data)
+        if len(parts) >= fragment.parts:
+            raw = b"".join(parts)
+            self._received += len(raw)
+            self._deliver(peer, raw, partial(self._processed, len(raw)))
+            return
+        self._unfinished[peer, fragment.number] = parts
+        if len(self._unfinished) > UNFINISHED_MAX:
+            del self._unfinished[next(iter(self._unfinished))]
+
+    def _processed(self, size: int) -> None:
+        self._received -= size
+
+    def close(self) -> None:
+        self._is_closed = True
+        if self._timer is not None:
+            self._timer.cancel()

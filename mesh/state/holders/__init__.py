@@ -1,0 +1,3 @@
+"""Spaces that only some members hold: who they are, and how they exchange changes without the overlay."""
+
+__all__: list[str] = []

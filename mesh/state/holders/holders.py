@@ -1,0 +1,291 @@
+"""All partial spaces of one node: passes events and messages to them, and lets callers wait for them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from typing import Protocol
+
+from crdt import LogClosed
+from mesh.base.dispatch import Handled
+from mesh.base.errors import MeshError, NotHandedOver, SpaceNotReady
+from mesh.base.messages import Compare, Have, Holds
+from mesh.protocol.effects import Event, Gap, Held, Implied, Slot
+from mesh.protocol.reasons import DropReason
+from mesh.state.base.services import Services
+from mesh.state.holders.audience import Audience
+from mesh.state.holders.directory import Directory, may_be_partial
+from mesh.state.holders.exchange import Exchange
+from mesh.state.holders.holding import GATHER_NS, Holding
+from mesh.state.members.quorum import Quorum
+from mesh.state.replica.replica import Replica
+from mesh.transport.base import MILLISECOND, SECOND, StorageFault
+from mesh.transport.identity import NodeId
+
+STAY_NS = 10 * SECOND  # a copy stays after a start, an invitation or a command: it may be needed in a moment
+LOOK_NS = 50 * MILLISECOND  # how often a caller that waits looks again, besides after each step
+EARLY_MAX = 1024  # invitations that wait for the directory; beyond that the oldest is dropped, and comes again
+LINKS_MAX = 64  # to other holders that stay open while idle; further ones are opened when they are needed
+
+
+class Copies(Protocol):
+    """The replicas of a node."""
+
+    def create(self, stream: str, /) -> Replica | None: ...
+    def delete(self, stream: str, /) -> None: ...
+    def is_open(self, name: str, /) -> bool: ...
+    def is_dropped(self, stream: str, /) -> bool: ...
+    def peer_holds(self, peer: NodeId, entries: Iterable[Have], /) -> None: ...
+    def holders_changed(self, holding: Holding, /) -> None: ...
+
+
+class Holders:
+    """Law: each replica of a limited stream has a ``Holding``."""
+
+    def __init__(
+        self, services: Services, replicas: Mapping[str, Replica], copies: Copies, directory: Directory, quorum: Quorum
+    ) -> None:
+        self._services, self._replicas, self._copies, self._quorum = services, replicas, copies, quorum
+        self._env, self._me = services.env, services.identity.id
+        self.directory, self.audience = directory, Audience()
+        self.holdings: dict[str, Holding] = {}
+        self._waiting: dict[asyncio.Event, None] = {}
+        self._early: dict[tuple[str, NodeId], Compare] = {}
+        self._is_stopping = False
+        self.handles: Handled = {Compare: self._on_compare, Holds: self._on_holds}
+        directory.on_holders.add(self._on_directory)
+
+    # -- which spaces ------------------------------------------------------------------------------------------------
+
+    def add(self, replica: Replica) -> None:
+        """``replica`` is new here, or its stream may have become limited."""
+        stream = replica.name
+        if stream in self.holdings or not self.audience.is_limited(stream):
+            return
+        self._services.network.withhold(stream)
+        exchange = Exchange(replica, self._copies.peer_holds)
+        holding = Holding(replica, exchange, self.directory, self.audience, self._quorum, self._on_step)
+        holding.is_open, holding.stays_until = self._copies.is_open(replica.title), self._env.mono() + STAY_NS
+        holding.is_stopping = self._is_stopping
+        self.holdings[stream] = holding
+        holding.wake()
+
+    def limit(self, replica: Replica, replicas: int) -> Holding:
+        """Make a space partial, with at least that many keepers."""
+        if self.audience.fixed(replica.name) is None:
+            self.audience.partial.add(replica.name)
+        self.add(replica)
+        holding = self.holdings[replica.name]
+        if replicas > holding.replicas or self._me not in holding.entries:
+            holding.replicas = max(holding.replicas, replicas)
+            holding.place()
+            holding.register()
+            holding.wake()
+        return holding
+
+    def remove(self, stream: str) -> None:
+        """The replica was deleted or dropped."""
+        if (holding := self.holdings.pop(stream, None)) is not None:
+            holding.close()
+            self.directory.set_holder(self._me, stream, None)
+
+    def audience_changed(self) -> None:
+        """``Audience.members`` or ``may_keep`` may give other answers."""
+        for stream, replica in [*self._replicas.items()]:
+            self.add(replica)
+            if stream in self.holdings and not self.audience.is_limited(stream):
+                self.remove(stream)
+                for log in [log for log in replica.logs.values() if log.saved.seq]:
+                    self._services.feed(Held(log.slot, 0, log.saved if log is replica.state.own else log.head, None, 0))
+        for holding in self.holdings.values():
+            holding.place()
+            holding.wake()
+
+    def _on_directory(self, stream: str) -> None:
+        if self._copies.is_dropped(stream) or self._services.journal.is_closed:
+            return
+        if stream not in self.audience.partial:
+            self.audience.partial.add(stream)
+            self._services.network.withhold(stream)
+        if (replica := self._replicas.get(stream)) is not None:
+            self.add(replica)
+            self.holdings[stream].wake()
+        else:
+            self._services.later(lambda: self._restore(stream))
+        for key in [key for key in self._early if key[0] == stream]:
+            self._services.later(partial(self._on_compare, key[1], self._early.pop(key)))
+
+    def _restore(self, stream: str) -> None:
+        """If this node is listed, others wait for it. Its disk has nothing of an empty space, or was lost."""
+        if self._me in self.directory.holders.get(stream, ()) and self._create(stream) is None:
+            self.directory.set_holder(self._me, stream, None)
+
+    def _create(self, stream: str) -> Replica | None:
+        try:
+            return None if self._is_stopping else self._copies.create(stream)
+        except StorageFault:
+            self._services.tell_dropped(DropReason.DISK_UNREADABLE)
+            return None
+
+    def _on_step(self, holding: Holding) -> None:
+        if holding.may_delete:
+            replica = holding.replica
+            own = [log for log in replica.logs.values() if log.slot.origin.node == self._me and log.head.seq]
+            ended = [(log.slot, log.head.seq) for log in own if replica.doc.end_of(log.actor) is None]
+            self._copies.delete(holding.stream)
+            for slot, seq in ended:  # on disk after the deletion, so that these logs cannot continue
+                self.directory.set_ended(slot, seq)
+        self._copies.holders_changed(holding)
+        for each in self._waiting:
+            each.set()
+
+    # -- events and messages -----------------------------------------------------------------------------------------
+
+    def on_event(self, stream: str, event: Event) -> None:
+        """What the overlay would get, if this were an ordinary space."""
+        holding = self.holdings.get(stream)
+        if holding is not None and isinstance(event, Held):
+            holding.on_held(event)
+        elif holding is not None and isinstance(event, Gap | Implied):
+            holding.exchange.compare([event.peer])
+            holding.wake(GATHER_NS)
+
+    def _on_compare(self, peer: NodeId, question: Compare) -> None:
+        stream = question.stream
+        if not (self.audience.allows(peer, stream) and self.audience.allows(self._me, stream)):
+            return
+        is_invited = question.replicas and stream not in self.holdings and self.audience.is_limited(stream)
+        if is_invited and self._services.journal.fault is None and (replica := self._create(stream)) is not None:
+            self.limit(replica, question.replicas)
+        if (holding := self.holdings.get(stream)) is not None:
+            holding.on_compare(peer, question)
+        elif question.replicas and may_be_partial(stream) and not self.audience.is_limited(stream):
+            self._early[stream, peer] = question
+            if len(self._early) > EARLY_MAX:
+                del self._early[next(iter(self._early))]
+
+    def _on_holds(self, peer: NodeId, answer: Holds) -> None:
+        if (holding := self.holdings.get(answer.stream)) is not None:
+            holding.exchange.on_answer(peer, answer)
+            holding.wake()
+
+    def members_changed(self) -> None:
+        for holding in self.holdings.values():
+            holding.wake(GATHER_NS)
+
+    def lost(self, peer: NodeId) -> None:
+        """A link ended, and with it the frames that were on their way."""
+        for holding in self.holdings.values():
+            if peer in holding.exchange.partners:
+                holding.exchange.compare([peer])
+                holding.wake(GATHER_NS)
+
+    def partners(self) -> Iterable[NodeId]:
+        """The members to which links should stay open."""
+        nodes = dict.fromkeys(node for each in self.holdings.values() for node in each.exchange.partners)
+        return [*islice(nodes, LINKS_MAX)]
+
+    # -- clean-up ----------------------------------------------------------------------------------------------------
+
+    def census(self, stream: str) -> tuple[bool, list[NodeId]] | None:
+        """Whether this node leads the garbage collection of a partial space, and who has to answer."""
+        holding = self.holdings.get(stream)
+        return None if holding is None else (holding.keepers[:1] == [self._me], holding.listed())
+
+    def tend(self) -> None:
+        """Retire the logs of former holders, or garbage collection would wait for them. Delete outdated entries."""
+        for stream, holding in self.holdings.items():
+            replica = holding.replica
+            if holding.keepers[:1] != [self._me] or replica.writer.open_transaction is not None:
+                continue
+            for origin, seq in [*self.directory.ended.get(stream, {}).items()]:
+                log = replica.logs.get(origin)
+                if log is not None and 0 < seq <= log.head.seq and log is not replica.state.own:
+                    with suppress(MeshError, LogClosed), replica.writer.resumed():  # else next time
+                        replica.doc.retire(log.actor)
+                        replica.writer.seal()
+                        self.directory.set_ended(log.slot, None)
+        if (self.directory.holders or self.directory.readers) and self._quorum.leads():
+            self._tidy()
+
+    def _tidy(self) -> None:
+        directory, is_dropped = self.directory, self._copies.is_dropped
+        is_present = self._services.network.table.is_present
+
+        def gone(nodes: Iterable[NodeId]) -> list[NodeId]:
+            return [node for node in nodes if not is_present(node) and not self._quorum.counts(node)]
+
+        for stream, entries in [*directory.holders.items()]:
+            is_kept = any(each.is_complete and is_present(node) for node, each in entries.items())
+            for node in [*entries] if is_dropped(stream) else gone(entries) if is_kept else ():
+                directory.set_holder(node, stream, None)
+        for slot in [Slot(stream, it) for stream, logs in directory.ended.items() if is_dropped(stream) for it in logs]:
+            directory.set_ended(slot, None)
+        for pattern, readers in [*directory.readers.items()]:
+            for node in gone(readers):
+                directory.set_reader(node, pattern, False)
+
+    # -- waiting -----------------------------------------------------------------------------------------------------
+
+    async def ready(self, replica: Replica, deadline_ns: int) -> None:
+        """See ``Space.ready``."""
+        network = self._services.network
+
+        def is_ready() -> bool:
+            replica.writer.check_open()
+            if (holding := self.holdings.get(replica.name)) is not None:
+                return holding.is_ready
+            return network.is_informed() and not network.lacks(replica.name)
+
+        if not await self._until(is_ready, deadline_ns):
+            holding = self.holdings.get(replica.name)
+            raise SpaceNotReady(replica.title, [] if holding is None else holding.awaited())
+
+    async def release(self, holding: Holding, deadline_ns: int) -> None:
+        """See ``Space.close``."""
+        holding.is_open, holding.stays_until = False, 0
+        holding.replica.writer.is_suspended = not holding.is_used
+        holding.wake()
+
+        def is_done() -> bool:
+            if self.holdings.get(holding.stream) is not holding:
+                return True
+            holding.replica.writer.check_open()
+            return holding.is_used or (holding.is_keeper and self._services.network.is_informed())
+
+        if not await self._until(is_done, deadline_ns):
+            raise NotHandedOver(holding.replica.title, holding.unconfirmed())
+
+    async def hand_over(self, deadline_ns: int) -> list[NotHandedOver]:
+        """The node stops: wait until the keepers that stay have all that it holds. Returns what they do not have."""
+        self._is_stopping = True
+        for holding in self.holdings.values():
+            holding.is_stopping = True
+            holding.place()
+            holding.wake()
+        await self._until(lambda: not any(each.unconfirmed() for each in self.holdings.values()), deadline_ns)
+        return [NotHandedOver(it.replica.title, late) for it in self.holdings.values() if (late := it.unconfirmed())]
+
+    async def _until(self, is_done: Callable[[], bool], deadline_ns: int) -> bool:
+        while not is_done():
+            if (now := self._env.mono()) >= deadline_ns:
+                return False
+            changed = asyncio.Event()
+            timer = self._env.call_at(min(now + LOOK_NS, deadline_ns), changed.set)
+            self._waiting[changed] = None
+            try:
+                await changed.wait()
+            finally:
+                timer.cancel()
+                del self._waiting[changed]
+        return True
+
+    def close(self) -> None:
+        self._is_stopping = True
+        for holding in self.holdings.values():
+            holding.close()
+        for each in self._waiting:
+            each.set()

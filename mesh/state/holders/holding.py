@@ -1,0 +1,262 @@
+"""This node's part in one partial space: it fetches it, keeps or uses it, and hands it over.
+
+A keeper exchanges changes with all holders, any other holder with the keepers. Each holder invites the keepers that are
+missing, so one copy is enough for repair.
+
+A holder that is no keeper and does not use the space deletes its copy. It first notes what it has, and then waits until
+every keeper has said that this is on its disk and that it is a keeper. Holders may disagree on who the keepers are, but
+two never rely on each other: the one that answered as a keeper began to leave later, so it notes all that it confirmed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from mesh.base.messages import Compare
+from mesh.protocol.effects import Held
+from mesh.state.holders.audience import Audience
+from mesh.state.holders.directory import Directory, Entry
+from mesh.state.holders.exchange import PATIENCE_MAX_NS, Exchange
+from mesh.state.holders.placement import choose_keepers, keeper_of
+from mesh.state.members.quorum import Quorum
+from mesh.state.replica.replica import Replica
+from mesh.transport.base import MILLISECOND, SECOND, Timer
+from mesh.transport.identity import NodeId, Origin
+
+GATHER_NS = 20 * MILLISECOND  # changes of members and failed pushes come in bursts
+BUSY_NS = 250 * MILLISECOND  # between steps while something is awaited
+ROUND_NS = 10 * SECOND  # between comparisons with one keeper otherwise
+PASSED_OVER_NS = 60 * SECOND  # a member that ignored three invitations gets no other for this long
+SOURCES_MAX = 16  # of more holders, a node that opens the space asks only the keepers
+
+
+class _Leaving(NamedTuple):
+    """What the keepers have to confirm, in answers to questions after ``number``."""
+
+    number: int
+    seqs: dict[Origin, int]
+
+
+class Holding:
+    """``on_step`` is called when anything may have changed."""
+
+    def __init__(
+        self, replica: Replica, exchange: Exchange, directory: Directory, audience: Audience, quorum: Quorum,
+        on_step: Callable[[Holding], None],
+    ) -> None:  # fmt: skip
+        self.replica, self.exchange, self.stream = replica, exchange, replica.name
+        self._directory, self._audience, self._quorum, self._on_step = directory, audience, quorum, on_step
+        services = replica.services
+        self._env, self._network, self._me = services.env, services.network, services.identity.id
+        self._rng = self._env.rng("holders")
+        self.replicas = 1
+        self.keepers: list[NodeId] = []
+        self.is_open = False  # by the program
+        self.borrowers = 0  # commands that use it
+        self.stays_until = 0  # monotonic ns
+        self.is_stopping = False
+        self.is_ready = False  # fetched since it was opened
+        mine = self.entries.get(self._me)
+        has_data = any(log.head.seq for log in replica.logs.values())  # else the disk may have been lost
+        self._is_complete = mine is not None and mine.is_complete and has_data
+        self._leaving: _Leaving | None = None
+        self._online: dict[NodeId, int] = {}  # the other holders, and their incarnations
+        self._passed_over: dict[NodeId, int] = {}  # until when
+        self._timer: Timer | None = None
+        self._step_at = self._polled_at = self._round_at = 0
+        self._is_closed = False
+
+    # -- who holds it ------------------------------------------------------------------------------------------------
+
+    @property
+    def entries(self) -> Mapping[NodeId, Entry]:
+        """All holders, online or not."""
+        if (fixed := self._audience.fixed(self.stream)) is not None:
+            return dict.fromkeys(sorted(fixed), Entry(1, True, False))
+        return self._directory.holders.get(self.stream, {})
+
+    @property
+    def is_keeper(self) -> bool:
+        return self._me in self.keepers and not self.is_stopping
+
+    @property
+    def is_used(self) -> bool:
+        return self.is_open or self.borrowers > 0
+
+    @property
+    def is_leaving(self) -> bool:
+        return self._leaving is not None
+
+    def listed(self) -> list[NodeId]:
+        """The other holders that may still write, and the invited keepers."""
+        nodes = dict.fromkeys((*self.entries, *self.keepers))
+        is_present = self._network.table.is_present
+        return [node for node in nodes if node != self._me and (is_present(node) or self._quorum.counts(node))]
+
+    def counted(self) -> list[NodeId]:
+        """Those that count for ``confirm`` and folding. A majority of the mesh does not wait for offline holders once
+        it has enough keepers. A minority does, or it would confirm writes with keepers that only it knows."""
+        listed = self.listed()
+        online = [*filter(self._network.table.is_present, listed)]
+        if len(online) == len(listed) or self._audience.fixed(self.stream) is not None:
+            return listed
+        return online if len(self.keepers) >= self.replicas and self._quorum.has_majority() else listed
+
+    def place(self) -> None:
+        """Choose keepers and partners from the members and holders that are known now."""
+        entries, table, exchange, now = self.entries, self._network.table, self.exchange, self._env.mono()
+        self.replicas = max([self.replicas, *(each.replicas for each in entries.values())])
+        self._passed_over = {node: end for node, end in self._passed_over.items() if end > now and node not in entries}
+        for node, partner in exchange.partners.items():
+            if node in self.keepers and node not in entries and partner.patience_ns >= PATIENCE_MAX_NS:
+                self._passed_over[node] = now + PASSED_OVER_NS
+        if self._audience.fixed(self.stream) is not None:
+            keepers = [*filter(table.is_present, entries)] if self._me in entries else []
+        else:
+            present = {node for node, each in entries.items() if each.is_keeper}
+            keepers = choose_keepers(self.stream, self.replicas, present, table, self._may_keep)
+        online = {
+            node: member.incarnation
+            for node in sorted(entries)
+            if node != self._me and (member := table.get(node)) is not None and member.state.is_present
+        }
+        asks_all = self._me in keepers or not keepers or (not self.is_ready and len(online) <= SOURCES_MAX)
+        invited = [node for node in keepers if node in online or (node != self._me and self._network.is_informed())]
+        is_allowed = self._audience.allows(self._me, self.stream)
+        exchange.set_partners([*invited, *(online if asks_all and is_allowed else ())])
+        if set(keepers) != set(self.keepers) or not self._online.items() <= online.items():
+            exchange.start_over()  # a frame may have reached only some, or moved to a holder that has answered
+        self.keepers, self._online = sorted(keepers), online
+
+    def _may_keep(self, node: NodeId) -> bool:
+        return node not in self._passed_over and self._audience.may_keep(node, self.replica.title)
+
+    def register(self) -> bool:
+        """Bring this node's entry in the directory up to date. False: the disk refuses that."""
+        if self._audience.fixed(self.stream) is not None:
+            return True
+        before = self.entries.get(self._me)
+        is_decided = self._network.is_informed() and not self.is_stopping
+        is_keeper = self.is_keeper if is_decided else before is not None and before.is_keeper
+        entry = Entry(self.replicas, is_keeper, self._is_complete)
+        self._directory.set_holder(self._me, self.stream, entry)
+        if before is None:
+            self._directory.seal()  # after a crash, frames without an entry would be taken for an ordinary space
+        return self.entries.get(self._me) == entry
+
+    # -- steps -------------------------------------------------------------------------------------------------------
+
+    def wake(self, after_ns: int = 0) -> None:
+        """Take a step within that time."""
+        at = self._env.mono() + after_ns
+        if not self._is_closed and (self._timer is None or at < self._step_at):
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._step_at = self._env.call_at(at, self._step), at
+
+    def close(self) -> None:
+        self._is_closed = True
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _step(self) -> None:
+        self._timer, now, exchange = None, self._env.mono(), self.exchange
+        self.place()
+        if not self.is_ready and self._network.is_informed() and not self.awaited():
+            self.is_ready = self._is_complete = True
+            self.place()
+        if not self.is_stopping and (self.is_keeper or self.is_used or now < self.stays_until):
+            self._leaving = None
+        elif self._leaving is None:
+            self.replica.writer.seal()
+            self._leaving = _Leaving(exchange.number, {it: log.head.seq for it, log in self.replica.logs.items()})
+            exchange.compare(self.keepers)
+        is_waiting = not self.register() or self.is_leaving or not self.is_ready
+        if not is_waiting:
+            self._polled_at = now
+        elif now - self._polled_at >= 2 * BUSY_NS:
+            self._polled_at = now
+            exchange.compare(self.keepers)
+        if now >= self._round_at:
+            self._round_at = now + int(ROUND_NS * self._rng.uniform(0.8, 1.2))
+            if others := [node for node in self.keepers if node != self._me]:
+                exchange.compare([self._rng.choice(others)])
+        exchange.step(lambda node: self.replicas if node in self.keepers else 0)
+        self.wake(BUSY_NS if is_waiting or exchange.is_busy else self._round_at - now)
+        if now < self.stays_until:
+            self.wake(self.stays_until - now)
+        self._on_step(self)
+
+    # -- fetching and handing over -----------------------------------------------------------------------------------
+
+    def use(self) -> None:
+        """The program or a command is about to use the space."""
+        if not self.is_used:
+            self.is_ready, self._leaving = False, None
+            self.replica.writer.is_suspended = False
+            self.exchange.start_over()
+            self.wake()
+
+    def awaited(self) -> list[NodeId]:
+        """The holders that ``ready`` waits for."""
+        partners = self.exchange.partners
+        if behind := [node for node, each in partners.items() if not self.exchange.has_fetched(each)]:
+            return behind
+        if self._is_complete or any(each.answer is not None and each.answer.is_complete for each in partners.values()):
+            return []
+        sources = [node for node, each in self.entries.items() if each.is_complete and node != self._me]
+        return [node for node in sources if not self._quorum.why_gone(node)]
+
+    def confirmed(self) -> list[NodeId]:
+        """The other keepers that have all that this node has to hand over."""
+        if self._leaving is None:
+            return []
+        logs, own = self.replica.logs, self.replica.state.own
+        seqs = {origin: min(seq, logs[origin].head.seq) for origin, seq in self._leaving.seqs.items()}
+        if not self.is_stopping:
+            seqs[own.slot.origin] = self.replica.doc.clock.get(own.actor, 0)
+        return [
+            node
+            for node, each in self.exchange.partners.items()
+            if node in self.keepers and node in self.entries
+            if (answer := each.answer) is not None and answer.number > self._leaving.number
+            if answer.is_keeper and answer.is_complete >= self._is_complete
+            if all(not seq or (it in each.logs and each.logs[it].saved >= seq) for it, seq in seqs.items())
+        ]
+
+    def unconfirmed(self) -> list[NodeId]:
+        """The other keepers that stay, and do not have that yet."""
+        confirmed, table = self.confirmed(), self._network.table
+        staying = [node for node in self.keepers if (it := table.get(node)) is not None and not it.record.status]
+        return [node for node in staying if node != self._me and node not in confirmed]
+
+    @property
+    def may_delete(self) -> bool:
+        """Whether the copy is no longer needed, and nothing of it is still on its way to the disk."""
+        replica = self.replica
+        if not self.is_leaving or self.is_stopping or len(self.confirmed()) < self.replicas:
+            return False
+        is_calm = replica.state.may_replace_base and replica.services.sweeper.is_idle
+        return is_calm and replica.writer.open_transaction is None
+
+    # -- changes -----------------------------------------------------------------------------------------------------
+
+    def on_compare(self, peer: NodeId, question: Compare) -> None:
+        is_keeper = self.is_keeper and not self.is_leaving
+        self.exchange.answer(peer, question, is_keeper=is_keeper, is_complete=self._is_complete)
+        if self.exchange.is_busy:
+            self.wake()
+
+    def on_held(self, held: Held) -> None:
+        """A log grew. Its writer sends a frame to its partners, and keepers forward it to the other holders."""
+        exchange, keepers, writer = self.exchange, self.keepers, held.slot.origin.node
+        if exchange.on_held(held):
+            self.wake()
+        if held.source is None:
+            exchange.push(held, exchange.partners)
+        elif self._me in keepers and not (held.source == writer and writer in keepers):
+            others = [node for node in exchange.partners if node not in (*keepers, writer, held.source)]
+            exchange.push(held, [node for node in others if keeper_of(node, keepers) == self._me])
+        if exchange.is_busy:
+            self.wake(GATHER_NS)

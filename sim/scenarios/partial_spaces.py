@@ -1,0 +1,115 @@
+"""A space with ``replicas``, which nodes open, write and close while others crash, stop and are cut off."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from itertools import count
+
+from mesh.base.errors import Closed, NotConfirmed, NotHandedOver, SpaceNotReady
+from mesh.base.state_config import StateConfig
+from mesh.core.config import NodeConfig
+from mesh.protocol.stack import StackConfig
+from mesh.state.base import records
+from sim.base.verdict import Violated
+from sim.node import SimNode
+from sim.scenario import scenario
+from sim.scenarios.no_link import FEW_LINKS
+from sim.scenarios.split import everybody_sees_everybody
+from sim.world import World
+
+SPACE, REPLICAS, FAULTS = "orders", 2, 5
+CONFIG = NodeConfig(
+    state=StateConfig(gc_interval_s=4.0, fold_frames=8, fold_bytes=2048, durable_every_s=0.5),
+    stack=StackConfig(hyparview=FEW_LINKS),
+)
+
+
+def stores(node: SimNode, space: str = SPACE) -> bool:
+    """Whether its disk has a frame or a snapshot of the space."""
+    key, disk = records.stream_key(space), node.inside.storage
+    return any(any(disk.scan(table, key, records.after_prefix(key))) for table in (records.FRAMES, records.BASE))
+
+
+def holders(world: World, space: str = SPACE) -> list[SimNode]:
+    """The running nodes that have the space in memory or on disk."""
+    return [each for each in world.nodes if each.alive and (space in each.node.spaces() or stores(each, space))]
+
+
+class Ledger:
+    """What the programs did, kept outside of all nodes."""
+
+    def __init__(self, world: World) -> None:
+        self._world, self._numbers = world, count()
+        self.attempted: set[int] = set()
+        self.flushed: set[int] = set()
+        self.removed: set[int] = set()
+        self.is_over = False
+
+    async def use(self, node: SimNode) -> None:
+        rng = self._world.seed.stream(f"client/{node.name}/{next(self._numbers)}")
+        with suppress(Closed):  # the node stops
+            while not self.is_over:
+                space = node.node.space(SPACE, replicas=REPLICAS)
+                with suppress(SpaceNotReady):
+                    await space.ready(timeout=rng.choice((0.001, 2.0)))
+                for _ in range(rng.randrange(1, 6)):
+                    number, is_removed = next(self._numbers), rng.random() < 0.3
+                    self.attempted.add(number)
+                    space.set("s", remove_wins=True).add(number)
+                    if is_removed:
+                        space.set("s", remove_wins=True).discard(number)
+                    await space.flush()
+                    (self.removed if is_removed else self.flushed).add(number)
+                    await asyncio.sleep(rng.random())
+                with suppress(NotConfirmed):
+                    await space.confirm(timeout=0.5)
+                with suppress(NotHandedOver):
+                    await space.close(timeout=rng.choice((0.001, 2.0)))
+                await asyncio.sleep(rng.choice((0.0, 0.003, 2.0)))
+
+    async def check(self, node: SimNode) -> None:
+        space = node.node.space(SPACE)
+        await space.ready()
+        held = set(space.set("s", remove_wins=True))
+        if lost := self.flushed - held:
+            raise Violated(f"{node.name} lacks {sorted(lost)[:5]}, which were flushed")
+        if wrong := held - (self.attempted - self.removed):
+            raise Violated(f"{node.name} has {len(wrong)} elements that were removed or never added")
+        await space.close()
+
+
+@scenario(nodes=6, seeds=range(200), config=CONFIG)
+def partial_spaces(world: World) -> None:
+    """Opened and closed under crashes, stops and cuts, a space loses no flushed write and ends on its keepers alone.
+    It then survives the loss of each of them, one after another."""
+    world.run_until(everybody_sees_everybody, within=20.0)
+    ledger, rng = Ledger(world), world.seed.stream("story")
+    users = {each: world.start_in(each, ledger.use(each)) for each in rng.sample(world.nodes, 3)}
+    for _ in range(FAULTS):
+        world.run_for(0.05 + rng.random() * 2.0)
+        victim, seconds = rng.choice(holders(world)), 0.5 + rng.random() * 7.0
+        others = rng.sample([each for each in world.nodes if each is not victim], 5)
+        kind = rng.choice(("crash", "stop", "cut", "no link"))
+        if kind in ("crash", "stop"):
+            (victim.crash if kind == "crash" else victim.stop)()
+            world.run_for(seconds)
+            victim.restart()
+            if victim in users:
+                users[victim] = world.start_in(victim, ledger.use(victim))
+        else:
+            beside = rng.randrange(3)
+            sides = ([victim, *others[:beside]], others[beside:]) if kind == "cut" else ([victim], others[1:])
+            with world.partition(*sides):
+                world.run_for(2.0 + seconds)
+    ledger.is_over = True
+    world.run_until(lambda _: all(each.done() for each in users.values()), within=20.0)
+    world.run_until(everybody_sees_everybody, within=60.0)
+    world.run_until(lambda _: len(holders(world)) == REPLICAS, within=60.0)
+    for keeper in holders(world):
+        keeper.crash()
+        world.run_until(lambda _: sum(map(stores, holders(world))) >= REPLICAS, within=30.0)
+        world.run_for(3.0)
+    reader = next(each for each in world.nodes if each.alive and each not in holders(world))
+    world.run(ledger.check(reader))
+    world.found(f"{len(ledger.flushed)} writes kept")
