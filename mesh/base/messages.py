@@ -434,7 +434,7 @@ class Note(ApplicationMessage, frozen=True, tag=52):
 # -- streams that only some members receive --------------------------------------------------------------------------
 
 
-class Fragment(LinkMessage, frozen=True, tag=70):
+class Fragment(LinkMessage, frozen=True, tag=80):
     """One of the ``parts`` of a frame or message that would go over a link, if I had one to you."""
 
     lane = Lane.SYNC
@@ -447,7 +447,7 @@ class Fragment(LinkMessage, frozen=True, tag=70):
     data: Annotated[bytes, Meta(min_length=1, max_length=FRAGMENT_BYTES)]
 
 
-class Compare(LinkMessage, frozen=True, tag=71):
+class Compare(LinkMessage, frozen=True, tag=81):
     """Tell me by ``Holds`` what you have of this partial space. ``digest``: of my positions. ``is_mutual``: if yours
     differ, ask me too. ``replicas``: if not 0, the space has that many keepers, and you should be one."""
 
@@ -460,7 +460,7 @@ class Compare(LinkMessage, frozen=True, tag=71):
     replicas: Annotated[int, Meta(ge=0, le=REPLICAS_MAX)]
 
 
-class Position(Entry, frozen=True, tag=72):
+class Position(Entry, frozen=True, tag=82):
     """I hold this log up to ``seq``, whose chain head is ``head``. My disk has it up to ``saved``."""
 
     origin: ORIGIN
@@ -469,7 +469,7 @@ class Position(Entry, frozen=True, tag=72):
     saved: SEQ
 
 
-class Holds(LinkMessage, frozen=True, tag=73):
+class Holds(LinkMessage, frozen=True, tag=83):
     """Answer to ``Compare``: my positions are the same, or these are some of their ``total``."""
 
     relayed = True
