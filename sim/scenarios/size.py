@@ -8,10 +8,12 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence
+from math import inf
 from statistics import median_low
 from typing import Any, NamedTuple
 
 from mesh import Agent, MeshError, Node, TaskContext
+from mesh.agents.extension import AgentsExtension
 from sim.base.verdict import Violated
 from sim.checkers.overlay import connected
 from sim.node import SimNode
@@ -29,8 +31,8 @@ class Cost(NamedTuple):
     bytes: float
 
 
-def worker(name: str, **options: Any) -> Node:
-    """A node with an agent of its name."""
+def worker(name: str, *, agents: float = inf, **options: Any) -> Node:
+    """A node with an agent of its name, if it is among the first ``agents`` nodes."""
     agent = Agent(name)
 
     @agent.capability("double", idempotent=True)
@@ -43,12 +45,17 @@ def worker(name: str, **options: Any) -> Node:
         return number + await ctx.step("double", double, number)
 
     node = Node(name, secret="the secret of a world", **options)
-    node.add(agent)
+    if int(name[1:]) <= agents:
+        node.add(agent)
     return node
 
 
 def living(world: World) -> list[SimNode]:
     return [each for each in world.nodes if each.alive]
+
+
+def providers(nodes: Sequence[SimNode]) -> list[SimNode]:
+    return [each for each in nodes if AgentsExtension.of(each.node).added]
 
 
 def see_each_other(nodes: Sequence[SimNode]) -> bool:
@@ -64,13 +71,13 @@ def is_one_mesh(world: World) -> bool:
 def settle(world: World) -> None:
     """Wait until all know all agents, and the overlay is complete."""
     world.run_until(is_one_mesh, within=60.0)
-    world.run_for(10.0)
+    world.run_for(6.0)
     world.run_until(_know_all_agents, within=30.0)
 
 
 def _know_all_agents(world: World) -> bool:
-    nodes = living(world)
-    return all(len(each.node.agents()) == len(nodes) for each in nodes[:: 1 + len(nodes) // 30])
+    nodes, count = living(world), len(providers(living(world)))
+    return all(len(each.node.agents()) == count for each in nodes[:: 1 + len(nodes) // 30])
 
 
 def cost_of(world: World, action: Callable[[], object]) -> Cost:
@@ -89,7 +96,7 @@ def call_costs(world: World, pairs: int = 9) -> tuple[Cost, Cost]:
     """The first call between two nodes, and the next: the medians of the traffic between the two."""
     rng, firsts, repeats = world.seed.stream("pairs"), [], []
     for one in rng.sample(living(world), pairs):
-        others = [each for each in living(world) if each is not one]
+        others = [each for each in providers(living(world)) if each is not one]
         other = rng.choice([each for each in others if each.node.id not in one.inside.dialer.links] or others)
         firsts.append(_call_cost(world, one, other))
         repeats.append(_call_cost(world, one, other))
@@ -123,9 +130,9 @@ def load(
         await asyncio.sleep(delay)
         assert await (await node.submit("triple", number)) == 3 * number
 
-    running = []
+    running, named = [], providers(callers)
     for number in range(calls + tasks):
-        (one, other), delay = rng.sample(callers, 2), rng.uniform(0, seconds)
+        one, other, delay = rng.choice(callers), rng.choice(named), rng.uniform(0, seconds)
         agent = other.name if by_name else None
         work = call(one.node, number, agent, delay) if number < calls else submit(one.node, number, delay)
         running.append(world.start_in(one, work))
