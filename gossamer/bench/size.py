@@ -61,8 +61,11 @@ def measure(world: World) -> Iterator[tuple[str, Cost]]:
 
     for each in readers:
         world.start_in(each, read(each))
-    spaces = [each.node.space("orders", replicas=3) for each in (writer, readers[0])]
-    world.run_for(2.0)
+    for name in map("orders{}".format, range(10)):  # one of which the two users are no keepers
+        spaces = [each.node.space(name, replicas=3) for each in (writer, readers[0])]
+        world.run_for(2.0)
+        if sum(name in each.inside.spaces.names for each in world.nodes) == 5:
+            break
     yield PARTIAL, _cost(world, spaces[0].counter("n").increment)
     yield TOPIC, _cost(world, lambda: world.run_in(writer, writer.node.publish("news", 1)))
     yield EVERYWHERE, _cost(world, writer.node.counter("n").increment)

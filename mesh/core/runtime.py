@@ -176,6 +176,7 @@ class Runtime:
             dial=self._dial, deliver=self._deliver, tell=self.tell, on_fault=self._on_fault, drop=drop,
         )  # fmt: skip
         self._on_demand = self.delivery.out.link_soon
+        self._on_demand.on_ready.add(lambda peer: self.serving.go(peer))
         self.delivery.out.retransmission.on_silent = lambda peer: self.feed(do.Unreachable(peer))
         self.tunnel = Tunnel(
             env, self.delivery.out, self.dialer.links, deliver=self._on_tunnelled, on_space=self._on_tunnel_space

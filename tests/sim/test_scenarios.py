@@ -13,8 +13,8 @@ from sim.world import World
 
 REPLAYS = Path(__file__).with_name("replays")  # what was found, as whole plans: the draws of a seed may change since
 CHAOS = ["chaos", "chaos-folding"]
-SLOW = {"bursts", "consensus-chaos", "task-scale-down", "quota-retired", "quota-retired-too-early"}
-STORIES = sorted(set(shipped()) - {*CHAOS, "hour", "hundred"})  # the last two take long
+SLOW = {"size", "bursts", "consensus-chaos", "task-scale-down", "quota-retired", "quota-retired-too-early"}
+STORIES = sorted(set(shipped()) - {*CHAOS, "hour", "hundred", "mass-failure", "thousand"})  # these take long
 
 
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.soak)])  # a swarm takes thousands

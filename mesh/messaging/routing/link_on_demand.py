@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TypeAlias
 
+from mesh.base.callbacks import Callbacks
 from mesh.base.dispatch import Handled
 from mesh.base.messages import Release, Retain
 from mesh.base.wire import encode
@@ -30,10 +31,9 @@ class LinkOnDemand:
     ``users`` name the peers with a request or stream under way, ``holders`` others whose links have to stay open.
     """
 
-    def __init__(
-        self, env: Env, dialer: Dialer, *, dial: Callable[[NodeId], bool], on_ready: Callable[[NodeId], None]
-    ) -> None:
-        self._env, self._dialer, self._dial, self._on_ready = env, dialer, dial, on_ready
+    def __init__(self, env: Env, dialer: Dialer, dial: Callable[[NodeId], bool]) -> None:
+        self._env, self._dialer, self._dial = env, dialer, dial
+        self.on_ready = Callbacks[Callable[[NodeId], object]]()
         self.cache = LinkCache(dialer.config.cached_links, dialer.config.cached_idle_s)
         self.users: list[Peers] = []
         self.holders: list[Peers] = []
@@ -120,7 +120,7 @@ class LinkOnDemand:
         if self.cache.links.pop(peer, None) is not None:
             self._settle(peer)
             if peer in self._dialer.links:
-                self._on_ready(peer)
+                self.on_ready(peer)
 
     def heard(self, peer: NodeId, *, is_use: bool = False) -> None:
         """Something has arrived from ``peer``."""
@@ -138,7 +138,7 @@ class LinkOnDemand:
         if peer in self.cache.links:
             self.cache.on_retain(peer)
             self._settle(peer)
-            self._on_ready(peer)
+            self.on_ready(peer)
 
     def _is_sending(self, peer: NodeId) -> bool:
         link = self._dialer.links[peer]

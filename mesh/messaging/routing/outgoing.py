@@ -42,7 +42,8 @@ class Outgoing:
         deliver: Handler, on_space: Callable[[NodeId], None], drop: Drops,
     ) -> None:  # fmt: skip
         self._me, self._links, self._is_current = identity.id, dialer.links, is_current
-        self.link_soon = LinkOnDemand(env, dialer, dial=dial, on_ready=on_space)
+        self.link_soon = LinkOnDemand(env, dialer, dial)
+        self.link_soon.on_ready.add(on_space)
         self._cache = self.link_soon.cache
         self._expiry = ExpiryQueue(env, self._links, drop)
         self.loopback = Loopback(env, deliver=partial(deliver, self._me), writable=partial(on_space, self._me))
@@ -77,6 +78,11 @@ class Outgoing:
         if peer == self._me:
             return self.loopback.try_send(message)
         return self.relay.send(peer, message, lane, urgent, ttl_ns)
+
+    def try_send_frame(self, peer: NodeId, lane: Lane, raw: bytes) -> bool:
+        """Queue a frame on the link to ``peer``, which must be there. False: there is no space."""
+        is_open = peer not in self._cache.links or self._cache.try_use(peer, is_answer=False)
+        return is_open and self._links[peer].try_send(lane, raw)
 
     def _on_relayed(self, peer: NodeId, message: Request | Reply, lane: Lane, urgent: bool, number: int) -> None:
         if self._is_current(peer) and not self._is_closed:

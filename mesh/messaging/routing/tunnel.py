@@ -61,8 +61,8 @@ class Tunnel:
 
     def send(self, peer: NodeId, lane: Lane, raw: bytes) -> bool:
         """Send a frame now. False: there is no space or no way yet."""
-        if (link := self._links.get(peer)) is not None:
-            return link.try_send(lane, raw)
+        if peer in self._links:
+            return self._out.try_send_frame(peer, lane, raw)
         if self._is_closed:
             return False
         if self._timer is None:
