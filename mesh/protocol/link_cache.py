@@ -30,6 +30,7 @@ class _Entry:
     expires: int
     slack: int  # four round trips
     asked: int | None = None  # since when a sign of life is expected
+    is_unanswered: bool = False  # nothing was heard since the last message
     is_checking: bool = False
     is_releasing: bool = False
 
@@ -51,6 +52,10 @@ class LinkCache:
         entry = self.links[peer]
         return not (entry.is_checking or entry.is_releasing)
 
+    def is_silent(self, peer: NodeId) -> bool:
+        """Whether the other end may have given the link up."""
+        return self._now - self.links[peer].heard >= 2 * QUIET_TICKS
+
     def check(self, peer: NodeId) -> list[Send]:
         """The link is about to be used."""
         entry = self.links[peer]
@@ -64,14 +69,14 @@ class LinkCache:
         """Whether a message may be sent now."""
         entry = self.links[peer]
         entry.expires = self._now + self._idle
-        if entry.asked is None and not is_answer:
-            entry.asked = self._now
+        if not is_answer:
+            entry.asked, entry.is_unanswered = self._now if entry.asked is None else entry.asked, True
         return not entry.is_releasing
 
     def heard(self, peer: NodeId, *, is_use: bool = False) -> None:
         """Something has arrived."""
         entry = self.links[peer]
-        entry.heard, entry.is_checking = self._now, False
+        entry.heard, entry.is_checking, entry.is_unanswered = self._now, False, False
         entry.asked = self._now if entry.is_releasing else None
         if is_use:
             entry.expires = self._now + self._idle
@@ -91,8 +96,10 @@ class LinkCache:
         self._now = now = self._now + 1
         out: list[Send | CloseLink] = []
         for peer, entry in self.links.items():
-            if entry.asked is None:
-                entry.asked = now if peer in busy else None
+            if not (peer in busy or entry.is_unanswered or entry.is_checking or entry.is_releasing):
+                entry.asked = None
+            elif entry.asked is None:
+                entry.asked = now
             elif now - entry.asked >= (CHECK_TICKS if entry.is_checking else SILENT_TICKS) + entry.slack:
                 out.append(CloseLink(peer, "timeout"))
             elif now - entry.asked == QUIET_TICKS and self.is_ready(peer):

@@ -129,6 +129,12 @@ class LinkOnDemand:
             if peer in self._soon and self.cache.is_ready(peer):
                 self._settle(peer)
 
+    def bypassed(self, peer: NodeId) -> None:
+        """``peer`` has sent over relays, so it has no link. The answer must not take this end of a dead one."""
+        if peer in self.cache.links and self.cache.is_silent(peer):
+            self._note_failure(peer, 0)
+            self._dialer.links[peer].end("timeout")
+
     def _on_release(self, peer: NodeId, message: Release) -> None:
         if peer in self.cache.links:
             is_needed = peer in _named(self.users + self.holders) or self._is_sending(peer)

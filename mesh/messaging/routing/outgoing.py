@@ -12,7 +12,7 @@ from functools import partial
 
 from mesh.base.dispatch import Handler
 from mesh.base.errors import Closed, NotReached
-from mesh.base.messages import LinkMessage, Reply, Request
+from mesh.base.messages import Arrivals, ArrivalsAsk, LinkMessage, Reply, Request
 from mesh.base.wire import encode
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.routing.expiry import ExpiryQueue
@@ -48,8 +48,10 @@ class Outgoing:
         self._expiry = ExpiryQueue(env, self._links, drop)
         self.loopback = Loopback(env, deliver=partial(deliver, self._me), writable=partial(on_space, self._me))
         self.relay = Relay(
-            env, identity, mesh, links=neighbours, is_member=is_present, deliver=deliver, expiry=self._expiry, drop=drop
-        )
+            env, identity, mesh, links=neighbours, is_member=is_present, deliver=self._on_opened, expiry=self._expiry,
+            drop=drop,
+        )  # fmt: skip
+        self._deliver = deliver
         self.retransmission = Retransmission(env, self.relay, self.try_send)
         self.relay.on_sent = self._on_relayed
         self._waiting: dict[tuple[NodeId, Lane], dict[asyncio.Future[None], None]] = {}  # for space, in order
@@ -83,6 +85,11 @@ class Outgoing:
         """Queue a frame on the link to ``peer``, which must be there. False: there is no space."""
         is_open = peer not in self._cache.links or self._cache.try_use(peer, is_answer=False)
         return is_open and self._links[peer].try_send(lane, raw)
+
+    def _on_opened(self, sender: NodeId, message: LinkMessage) -> None:
+        if not isinstance(message, ArrivalsAsk | Arrivals):  # these are relayed even where there is a link
+            self.link_soon.bypassed(sender)
+        self._deliver(sender, message)
 
     def _on_relayed(self, peer: NodeId, message: Request | Reply, lane: Lane, urgent: bool, number: int) -> None:
         if self._is_current(peer) and not self._is_closed:
