@@ -32,6 +32,7 @@ BODY_BYTES_MAX = 256 << 10  # an application's value
 CHUNK_BYTES_MAX = 256 << 10  # of a snapshot
 PARTS_AHEAD = 8  # of a snapshot, sent before the receiver pulls: 2 MiB
 FRAGMENT_BYTES = 128 << 10  # of a frame that is relayed
+PATTERNS_MAX = 256  # of one node; with more it asks for all topics
 REPLICAS_MAX = 64  # keepers of one space: each sends its writes to all the others
 ABOUT_BYTES_MAX = 4096  # what travels beside a body: ``mesh.messaging.content.metadata``
 ABOUT = Annotated[bytes, Meta(max_length=ABOUT_BYTES_MAX)]
@@ -481,6 +482,42 @@ class Holds(LinkMessage, frozen=True, tag=83):
     is_same: bool
     total: NUMBER
     positions: Annotated[list[Position], Meta(max_length=ENTRIES_MAX)]
+
+
+class TopicOffer(LinkMessage, frozen=True, tag=84):
+    """My topic log has direct frames up to ``seq``. ``clock``: my monotonic time in ns. Answered by ``TopicFetch``."""
+
+    lane = Lane.BROADCAST
+    relayed = True
+
+    origin: ORIGIN
+    seq: SEQ
+    clock: NUMBER
+
+
+class TopicFetch(LinkMessage, frozen=True, tag=85):
+    """I have your topic log up to ``after``, and subscribe to these patterns since these times of your clock.
+    ``offered``: the ``seq`` of your last offer; 0: send me one."""
+
+    relayed = True
+
+    origin: ORIGIN
+    after: SEQ
+    offered: SEQ
+    patterns: Annotated[list[tuple[TEXT, NUMBER]], Meta(max_length=PATTERNS_MAX)]
+
+
+class TopicResume(LinkMessage, frozen=True, tag=86):
+    """Between ``after`` and ``skip`` nothing is for you. From there to ``lost`` I no longer have the messages. If
+    ``more_after`` is not 0, fetch again when you have the log up to there."""
+
+    relayed = True
+
+    origin: ORIGIN
+    after: SEQ
+    skip: SEQ
+    lost: SEQ
+    more_after: SEQ
 
 
 # -- what a newer version may say ------------------------------------------------------------------------------------

@@ -205,17 +205,31 @@ def status(data: Path | None, mesh: str | None, as_json: bool) -> None:
     from mesh.base.escaping import escape
     from mesh.core.diagnosis import summary_of, summary_of_adapter, summary_of_etcd
 
-    adapters = fields.pop("adapters", ())
+    adapters, spaces = fields.pop("adapters", ()), fields.pop("spaces", ())
     for key, value in fields.items():
         if value is not False:
             shown = [f"{name}={round(each, 2)}" for name, each in value.items()] if key == "metrics" else value
             out.note(f"{key.replace('_', ' '):<14} {escape(_flat(shown))}", hang=15)
+    for space in spaces:
+        out.note(f"{'space':<15}{escape(_holders_of(space))}", hang=15)
     for adapter in adapters:
         out.note(f"{escape(adapter['kind']):<15}{escape(summary_of_adapter(adapter))}", hang=15)
     for group in groups:
         out.note(f"{'voters':<15}{escape(summary_of(group))}", hang=15)
     if etcd:
         out.note(f"{'etcd':<15}{escape(summary_of_etcd(etcd))}", hang=15)
+
+
+def _holders_of(space: dict[str, Any]) -> str:
+    def shown(holder: dict[str, Any]) -> str:
+        note = holder["state"] if holder["state"] != "alive" else "" if holder["ready"] else "fetching"
+        return f"{holder['name']} ({note})" if note else str(holder["name"])
+
+    keepers, users = (
+        ", ".join(shown(it) for it in space["holders"] if it["role"] == role) for role in ("keeper", "user")
+    )
+    also = f"; also on {users}" if users else ""
+    return f"{space['name']} (replicas={space['replicas']}): kept by {keepers or 'no member yet'}{also}"
 
 
 def _flat(value: Any) -> str:

@@ -66,13 +66,13 @@ class Status(ControlRequest, frozen=True, tag="status"):
     async def answer(self, node: CoreNode) -> Any:
         process, members = Process.of(node), node.members()
         states = {state: sum(each.state == state for each in members) for state in ("alive", "suspect", "down", "left")}
-        adapters = AdaptersExtension.of(node).describe()
+        adapters, spaces = AdaptersExtension.of(node).describe(), node._partial_spaces()
         return {
             "id": str(node.id), "name": node.name, "mesh": node.mesh_name, "addresses": list(node.addresses),
             "data": str(process.data), "pid": os.getpid(), "version": process.version, "members": states,
             "loopback_only": node.is_loopback_only, "chaos": process.chaos, "metrics": process.metrics(),
             "has_secret_file": bool(process.invitation.get("secret_file")),
-            **({"adapters": adapters} if adapters else {}),
+            **({"adapters": adapters} if adapters else {}), **({"spaces": spaces} if spaces else {}),
         }  # fmt: skip
 
 

@@ -29,10 +29,11 @@ class Get(ControlRequest, frozen=True, tag="get"):
     space: Name = "main"
 
     async def answer(self, node: CoreNode) -> Any:
-        value = node.space(self.space).get(self.key, _NOTHING)
-        if value is _NOTHING:
-            raise NotSo(f"the space {self.space!r} has no key {self.key!r}")
-        return value
+        async with node._borrow(self.space) as space:
+            value = space.get(self.key, _NOTHING)
+            if value is _NOTHING:
+                raise NotSo(f"the space {self.space!r} has no key {self.key!r}")
+            return value
 
 
 class Keys(ControlRequest, frozen=True, tag="keys"):
@@ -44,7 +45,8 @@ class Keys(ControlRequest, frozen=True, tag="keys"):
     space: Name = "main"
 
     async def answer(self, node: CoreNode) -> Any:
-        return sorted(key for key in node.space(self.space).live_keys() if key.startswith(self.prefix))[:KEYS_MAX]
+        async with node._borrow(self.space) as space:
+            return sorted(key for key in space.live_keys() if key.startswith(self.prefix))[:KEYS_MAX]
 
 
 class Text(ControlRequest, frozen=True, tag="text"):
@@ -56,7 +58,8 @@ class Text(ControlRequest, frozen=True, tag="text"):
     space: Name = "main"
 
     async def answer(self, node: CoreNode) -> Any:
-        return node.space(self.space).text(self.key).value
+        async with node._borrow(self.space) as space:
+            return space.text(self.key).value
 
 
 class Dump(ControlRequest, frozen=True, tag="dump"):
@@ -67,8 +70,8 @@ class Dump(ControlRequest, frozen=True, tag="dump"):
     space: Name = "main"
 
     async def answer(self, node: CoreNode) -> Any:
-        space = node.space(self.space)
-        return {"space": self.space, "clock": dict(space.clock), "digest": space.digest(), "value": space.value}
+        async with node._borrow(self.space) as space:
+            return {"space": self.space, "clock": dict(space.clock), "digest": space.digest(), "value": space.value}
 
 
 class Digest(ControlRequest, frozen=True, tag="digest"):
@@ -79,7 +82,8 @@ class Digest(ControlRequest, frozen=True, tag="digest"):
     space: Name = "main"
 
     async def answer(self, node: CoreNode) -> Any:
-        return node.space(self.space).digest()
+        async with node._borrow(self.space) as space:
+            return space.digest()
 
 
 class Watch(ControlStream, frozen=True, tag="watch"):
@@ -91,11 +95,12 @@ class Watch(ControlStream, frozen=True, tag="watch"):
     space: Name = "main"
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        async for event in node.space(self.space).watch(self.key):
-            yield {
-                "space": self.space, "key": event.key, "path": list(event.path), "type": event.type,
-                "value": event.value, "origin": str(event.origin), "local": event.local,
-            }  # fmt: skip
+        async with node._borrow(self.space) as space:
+            async for event in space.watch(self.key):
+                yield {
+                    "space": self.space, "key": event.key, "path": list(event.path), "type": event.type,
+                    "value": event.value, "origin": str(event.origin), "local": event.local,
+                }  # fmt: skip
 
 
 class DropSpace(ControlRequest, frozen=True, tag="drop-space"):
@@ -120,12 +125,12 @@ class Write(ControlRequest, frozen=True, kw_only=True):
         raise NotImplementedError
 
     async def answer(self, node: CoreNode) -> Any:
-        space = node.space(self.space)
-        answer = self.change(space)
-        await space.flush()
-        if self.confirm is not None:
-            await space.confirm(self.confirm, timeout=self.timeout)
-        return answer
+        async with node._borrow(self.space) as space:
+            answer = self.change(space)
+            await space.flush()
+            if self.confirm is not None:
+                await space.confirm(self.confirm, timeout=self.timeout)
+            return answer
 
 
 class Put(Write, frozen=True, tag="put"):

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from abc import abstractmethod
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager
 from functools import partial
+from typing import Any
 
 from crdt import Bounded, Counter, Flag, List, Map, Multi, Register, Set, Text
 from gossamer.moved import Renamed
@@ -37,6 +40,17 @@ class SharedState:
         """
         names = self._running("node.spaces()").spaces.names
         return [each for each in names if not each.startswith(OWN_SPACES)]
+
+    def _borrow(self, name: str) -> AbstractAsyncContextManager[Space]:
+        """A space for a command, which should not keep a partial one on this node."""
+        return self._running("node.space()").spaces.borrowed(name)
+
+    def _held(self, name: str) -> Space | None:
+        """This node's copy of a space, for a look that neither opens nor fetches it."""
+        return self._running("node.space()").spaces.held(name)
+
+    def _partial_spaces(self) -> Sequence[dict[str, Any]]:
+        return self._running("node.spaces()").spaces.holders.describe()
 
     def store(self, name: str) -> Store:
         """Return the store ``name``: a key-value store on this node's disk, which is not replicated."""

@@ -1,4 +1,4 @@
-"""The part that partial spaces take in the start and the stop of a node."""
+"""The part that partial spaces and direct topics take in the start and the stop of a node."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ SETTLE_S = 0.25  # after the first member was met: by then it has listed the oth
 
 
 class HoldersExtension(Extension):
-    """Hands partial spaces over at a stop, while the other extensions hand over what they hold."""
+    """Hands both over at a stop, while the other extensions hand over what they hold."""
 
     def open(self, context: Context) -> None:
         super().open(context)
@@ -23,9 +23,11 @@ class HoldersExtension(Extension):
 
     @property
     def is_idle(self) -> bool:
-        return not self._runtime.spaces.holders.holdings
+        return not self._runtime.spaces.holders.holdings and self._runtime.topics.direct.is_idle
 
     async def hand_over(self, deadline: float) -> None:
-        self.context.announce("stopping")
+        await self._runtime.topics.direct.hand_over()
+        if self._runtime.spaces.holders.holdings:
+            self.context.announce("stopping")
         for failure in await self._runtime.spaces.holders.hand_over(int(deadline * SECOND)):
             log.warning("this node stops, and %s", failure)

@@ -37,6 +37,7 @@ from mesh.core.timers import Timers
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.routing.tunnel import Tunnel
+from mesh.messaging.topics.direct_sender import Reach
 from mesh.messaging.topics.group import Groups
 from mesh.messaging.topics.topic import Topics
 from mesh.protocol import effects as do
@@ -180,11 +181,16 @@ class Runtime:
         )  # fmt: skip
         self.groups = Groups(env, identity.id, self.spaces, is_present=self.stack.is_present)
         self.spaces.on_recount = self._recounted
+        reach = Reach(
+            table=self.stack.swim.table, directory=self.spaces.holders.directory, tunnel=self.tunnel,
+            links=self.dialer.links, is_informed=self._has_directory, may_return=self.spaces.counts,
+        )  # fmt: skip
         self.topics = Topics(
             env, identity, mesh, config.messaging, config.state, feed=self.feed, tell=self.tell,
             on_fault=self._on_fault, send=self._send, outlets=self.dialer.links.values, is_asked=self._is_asked,
-            forget=self.stack.forget, on_broadcast=self.delivery.handlers.on_send_of, drop=drop,
+            forget=self.stack.forget, on_broadcast=self.delivery.handlers.on_send_of, drop=drop, reach=reach,
         )  # fmt: skip
+        self.on_members.add(self.topics.members_changed)
         self.serving = Serving(
             env, links=self.dialer.links, spaces=self.spaces, topics=self.topics, feed=self.feed, send=self.tunnel.send
         )  # fmt: skip

@@ -66,7 +66,7 @@ class Spaces:
         self._quorum = Quorum(services, is_retired=self._decisions.is_retired, recount=self._recount)
         self.why_gone, self.knows = self._quorum.why_gone, self._quorum.__contains__
         self.leads, self.shown_as, self.counted = self._quorum.leads, self._quorum.shown_as, self._quorum.counted
-        self.unheard = self._quorum.unheard
+        self.unheard, self.counts = self._quorum.unheard, self._quorum.counts
         self.holders = Holders(services, self._replicas, self, Directory(self._directory), self._quorum)
         self._audience, self._holdings = self.holders.audience, self.holders.holdings
         self._deleting: list[str] = []  # copies whose removal is not on disk yet

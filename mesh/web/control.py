@@ -110,14 +110,15 @@ class Spaces(ControlRequest, frozen=True, tag="spaces"):
         names, rows = sorted(node.spaces()), []
         for name in names[: self.limit]:
             await asyncio.sleep(0)
-            if name in node.spaces():
-                space = node.space(name)
+            if (space := node._held(name)) is not None:
                 row = _size(space)
                 if row["operations"] <= MEASURED_OPERATIONS_MAX:
                     row |= {"keys": len(space.live_keys()), "bytes": space.stats()["bytes"]}
                     row |= {"conflicts": len(space.conflicts())}
                 rows.append(row)
-        return {"spaces": rows, "has_more": len(names) > self.limit}
+        partial = node._partial_spaces()
+        found = {"spaces": rows, "has_more": max(len(names), len(partial)) > self.limit}
+        return found | ({"partial": partial[: self.limit]} if partial else {})
 
 
 class SpaceContent(ControlRequest, frozen=True, tag="space-content"):
@@ -176,9 +177,9 @@ class SpaceValue(ControlRequest, frozen=True, tag="space-value"):
 
 def _existing(node: CoreNode, name: str) -> Space:
     """``node.space`` alone would create it."""
-    if name not in node.spaces():
+    if name not in node.spaces() or (space := node._held(name)) is None:
         raise NotSo(f"this node has no space {name!r}")
-    return node.space(name)
+    return space
 
 
 def _size(space: Space) -> dict[str, Any]:

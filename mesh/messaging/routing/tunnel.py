@@ -55,6 +55,13 @@ class Tunnel:
         else:
             self._relay(peer, message.lane, encode(message))
 
+    def post_frame(self, peer: NodeId, lane: Lane, raw: bytes) -> None:
+        """The same for a frame."""
+        if (soon := self._out.link_soon(peer)) is None:
+            self.send(peer, lane, raw)
+        else:
+            soon.add_done_callback(lambda _: self.send(peer, lane, raw))
+
     def push(self, peer: NodeId, raw: bytes) -> bool:
         """Send a new frame. True: it arrives, or the link to ``peer`` ends."""
         return self.send(peer, Lane.BROADCAST, raw) and peer in self._links

@@ -49,6 +49,7 @@ class Publisher:
         outlets: Callable[[], Iterable[Outlet]], sealed: Callable[[SignedFrame], None],
         drop: Callable[[DropReason, int], None],
     ) -> None:  # fmt: skip
+        self.route: Callable[[list[bytes], int], int] = lambda items, first: 0  # gives the low bits of a frame's stamp
         self._env, self._identity, self._mesh, self._config = env, identity, mesh, config
         self._stream, self._outlets, self._sealed, self._drop = stream, outlets, sealed, drop
         self.log = env.entropy(LOG_BYTES)  # a stream without journal: a fresh one at each start
@@ -171,10 +172,10 @@ class Publisher:
             size -= len(items.pop())
         del self._items[: len(items)]
         self._bytes -= size + ITEM_EXTRA * len(items)
+        stamp = max(0, self._env.now() // MILLISECOND) << STAMP_BITS | self.route(items, self._next)
         frame = seal(
             self._identity, self._mesh, kind=KIND_TOPIC, stream=self._stream, log=self.log, first=self._next,
-            count=len(items), hlc=max(0, self._env.now() // MILLISECOND) << STAMP_BITS, previous=self._previous,
-            items=items,
+            count=len(items), hlc=stamp, previous=self._previous, items=items,
         )  # fmt: skip
         self._next += len(items)
         self.published += len(items)

@@ -9,9 +9,9 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from mesh.base.messages import ABOUT
+from mesh.base.messages import ABOUT, PATTERNS_MAX
 from mesh.messaging.content.drops import Drops
-from mesh.messaging.topics.pattern import TOPIC_BYTES_MAX
+from mesh.messaging.topics.pattern import ANY, TOPIC_BYTES_MAX, Pattern
 from mesh.messaging.topics.subscription import Subscription
 from mesh.protocol.reasons import DropReason
 from mesh.transport.codec import VALUE_BYTES_MAX
@@ -57,10 +57,12 @@ class Readers:
 
     def __init__(
         self, bytes_max: int, *, on_broadcast: Callable[[NodeId, bytes, bytes], None], drop: Drops,
-        check: Callable[[], None],
+        check: Callable[[], None], mono: Callable[[], int],
     ) -> None:  # fmt: skip
         self._bytes_max, self._on_broadcast, self._drop, self._check = bytes_max, on_broadcast, drop, check
-        self._readers: dict[Subscription, None] = {}
+        self._readers: dict[Subscription, int] = {}  # and when each was opened
+        self._mono = mono
+        self.on_change: Callable[[], None] = lambda: None
         self._routes: dict[str, tuple[Subscription, ...]] = {}
         self._is_over = False
 
@@ -68,6 +70,17 @@ class Readers:
     def is_any(self) -> bool:
         """Whether there is an open subscription."""
         return bool(self._readers)
+
+    def patterns(self) -> dict[str, int]:
+        """What other members have to send here, and since when."""
+        found: dict[str, int] = {}
+        for reader, since in self._readers.items():
+            found.setdefault(reader.pattern.text, since)
+        return found if len(found) <= PATTERNS_MAX else {ANY: min(found.values())}
+
+    def wants(self, topics: list[str] | None) -> bool:
+        """Whether one of ``patterns`` matches one of these; None: any topic."""
+        return any(topics is None or any(map(Pattern(each).matches, topics)) for each in self.patterns())
 
     def fill(self) -> tuple[int, int]:
         """The most bytes that wait for one subscription, and their limit."""
@@ -84,11 +97,13 @@ class Readers:
         if self._is_over:
             reader.end()
             return
-        self._readers[reader] = None
+        self._readers[reader] = self._mono()
+        self.on_change()
         self._routes.clear()
 
     def _on_closed(self, reader: Subscription) -> None:
         self._readers.pop(reader, None)
+        self.on_change()
         self._routes.clear()
 
     def end(self) -> None:

@@ -3,7 +3,8 @@
     item       [topic, body] or [topic, body, about]: text, the body's own MessagePack as bytes, and what travels beside
                it (``context``); an empty topic is a broadcast to all
 
-Every node relays every topic (one tree an origin, ``mesh.protocol.plumtree``) and delivers what its readers asked for.
+In a large mesh a frame with few subscribers goes to these alone (``direct_sender.py``). Every node relays all other
+frames (one tree an origin, ``mesh.protocol.plumtree``), and delivers what its readers asked for.
 A node keeps the last few megabytes of frames for neighbours that pull. What a node missed for longer is lost to it: it
 learns how many messages that were, and says so in ``dropped``. The sequence of an origin's log is what makes repeats,
 holes and order visible, so nothing is remembered but one number a log.
@@ -18,32 +19,35 @@ from typing import Any
 import msgspec
 
 from mesh.base.dispatch import Handled
-from mesh.base.messages import ENTRIES_MAX, Evidence, Gone, Have, IHave, Past, Want
+from mesh.base.messages import ENTRIES_MAX, Evidence, Gone, Have, IHave, Past, TopicFetch, TopicOffer, TopicResume, Want
 from mesh.base.own_loop import check_home
 from mesh.base.state_config import StateConfig
 from mesh.base.wire import encode
 from mesh.messaging.config import MessagingConfig
 from mesh.messaging.content.body import encode_body
 from mesh.messaging.content.drops import Drops
+from mesh.messaging.topics.direct_receiver import DirectReceiver
+from mesh.messaging.topics.direct_sender import DirectSender, Reach
 from mesh.messaging.topics.pattern import check_topic
 from mesh.messaging.topics.publisher import OnFull, Outlet, Publisher
 from mesh.messaging.topics.readers import ROUTES_MAX, Readers
+from mesh.messaging.topics.runs import DIRECT, SUMMARISES, Summary, first_item
+from mesh.messaging.topics.subscribers import Subscribers
 from mesh.messaging.topics.subscription import Subscription
 from mesh.messaging.topics.topicforks import PROOFS_TOLD_MAX, TopicForks
-from mesh.messaging.topics.topiclog import JOINING_NS, TopicLog, tell_past
+from mesh.messaging.topics.topiclog import JOINING_NS, TOPICS, TopicLog, tell_past
 from mesh.messaging.topics.topiclogs import TopicLogs
 from mesh.messaging.topics.window import Window
-from mesh.protocol.effects import TRANSIENT, Event, Gap, Head, Held, Repeated, Slot, Spent
+from mesh.protocol.effects import Event, Gap, Head, Held, Repeated, Slot, Spent
 from mesh.protocol.facts import Fact, LogRenewed
 from mesh.protocol.reasons import DropReason
 from mesh.state.intake.verifier import Done, Pending, Verifier
 from mesh.state.replica.fork_proof import Proof
 from mesh.transport.base import MILLISECOND, SECOND, Env
 from mesh.transport.errors import FrameInvalid
-from mesh.transport.frame import GENESIS, KIND_TOPIC, SignedFrame, parse
+from mesh.transport.frame import GENESIS, KIND_TOPIC, SignedFrame, parse, span_of
 from mesh.transport.identity import Identity, Mesh, NodeId, Origin
 
-TOPICS = TRANSIENT + "topics"
 ELDERS_NS = SECOND  # guess: who has what a neighbour lacks is heard of within so long
 
 _item = msgspec.msgpack.Encoder().encode
@@ -62,18 +66,18 @@ class Topics:
         feed: Callable[[Event], None], tell: Callable[[Fact], None], on_fault: Callable[[NodeId, str], None],
         send: Callable[[NodeId, IHave | Past | Want | Evidence], object], outlets: Callable[[], Iterable[Outlet]],
         is_asked: Callable[[NodeId | None, Slot], bool], forget: Callable[[Slot], None],
-        on_broadcast: Callable[[NodeId, bytes, bytes], None], drop: Drops,
+        on_broadcast: Callable[[NodeId, bytes, bytes], None], drop: Drops, reach: Reach,
     ) -> None:  # fmt: skip
         self._env, self._identity, self._mesh = env, identity, mesh
         self._feed, self._tell, self._on_fault, self._send, self._outlets = feed, tell, on_fault, send, outlets
         self._is_asked, self._drop = is_asked, drop
         self._readers = Readers(
             config.subscription_bytes_max, on_broadcast=on_broadcast, drop=drop,
-            check=partial(check_home, env, "a subscription"),
+            check=partial(check_home, env, "a subscription"), mono=env.mono,
         )  # fmt: skip
         self._verifier = Verifier(env, mesh, state, accept=self._accept, is_ready=lambda frame: True)
         self._publisher = Publisher(
-            env, identity, mesh, config, stream=TOPICS, outlets=outlets, sealed=self._on_sealed, drop=drop
+            env, identity, mesh, config, stream=TOPICS, outlets=self._paced_by, sealed=self._on_sealed, drop=drop
         )
         self._logs = TopicLogs(
             env,
@@ -86,12 +90,24 @@ class Topics:
         self._forks = TopicForks(
             self._window, tell=tell, feed=feed, ask=send, spread=self._spread, forked=self._on_forked
         )
+        self._subscribers = Subscribers(env, reach.table, reach.directory, self._readers)
+        self.direct = DirectSender(env, reach, self._subscribers, self._logs, self._window)
+        self._receiver = DirectReceiver(
+            env, reach, self._subscribers, self._readers, self._logs, self._window, self._pass_over
+        )
+        self._publisher.route = self.direct.route
         self._checked: dict[str, None] = {}  # topics published on before, so that checking them is rare
         self._joined: int | None = None  # monotonic ns of the first link
         self._is_closed = False
         self.publish_fill, self.subscription_fill = self._publisher.fill, self._readers.fill
         self.early_fill = self._logs.fill
-        self.handles: Handled = {Gone: self._on_gone, Past: self._on_past}
+        self.handles: Handled = {
+            Gone: self._on_gone,
+            Past: self._on_past,
+            TopicOffer: self._receiver.on_offer,
+            TopicFetch: self.direct.on_fetch,
+            TopicResume: self._receiver.on_resume,
+        }
 
     @property
     def published(self) -> int:
@@ -132,6 +148,9 @@ class Topics:
         """Take nothing more; readers read what they have, and end."""
         self._is_closed = True
         self._verifier.close()
+        self._subscribers.close()
+        self.direct.close()
+        self._receiver.close()
         self._readers.end()
 
     # -- frames in ---------------------------------------------------------------------------------------------------
@@ -157,7 +176,9 @@ class Topics:
             self._drop(DropReason.LOG_FORKED, frame.count)
             self._env.call_at(self._env.mono(), done)
         elif frame in self._verifier or (log is not None and self._has(log, frame)):
-            self._feed(Repeated(peer, slot, frame.last))
+            self._on_repeated(peer, slot, frame)
+            self._env.call_at(self._env.mono(), done)
+        elif self._is_witness(peer, slot, frame) and (log is None or frame.first > log.head.seq):
             self._env.call_at(self._env.mono(), done)
         else:
             pending = Pending(frame, peer, done)
@@ -165,6 +186,14 @@ class Topics:
                 pending.is_told = True
                 self._readers.deliver(frame, is_own=False)
             self._verifier.put(pending, now=not pending.is_told)
+
+    def _on_repeated(self, peer: NodeId, slot: Slot, frame: SignedFrame) -> None:
+        if not frame.hlc & DIRECT:
+            self._feed(Repeated(peer, slot, frame.last))
+
+    def _is_witness(self, peer: NodeId, slot: Slot, frame: SignedFrame) -> bool:
+        """Whether another subscriber shows it only for comparison."""
+        return bool(frame.hlc & DIRECT) and peer != frame.origin.node and not self._is_asked(peer, slot)
 
     def _is_proven_by_link(self, log: TopicLog, frame: SignedFrame, peer: NodeId) -> bool:
         """Whether readers need not wait for the signature: the link has proven who speaks, and it is the origin.
@@ -198,7 +227,7 @@ class Topics:
         if log.fork:
             self._drop(DropReason.LOG_FORKED, frame.count)
         elif self._has(log, frame):
-            self._feed(Repeated(peer, log.slot, frame.last))
+            self._on_repeated(peer, log.slot, frame)
         elif frame.last <= log.head.seq or frame.first in log.aside:
             self._forks.judge(log, frame)
         elif frame.first <= log.head.seq + 1:
@@ -206,12 +235,44 @@ class Topics:
             self._take_aside(log)
         else:
             self._logs.set_aside(log, pending)
-            self._feed(Gap(peer, log.slot, frame.first))
+            if frame.hlc & SUMMARISES:
+                self._take_aside(log)
+            if frame.hlc & DIRECT:
+                self._receiver.on_gap(log)
+            elif frame.first > log.head.seq:
+                self._feed(Gap(peer, log.slot, frame.first))
 
     def _take_aside(self, log: TopicLog) -> None:
-        while (pending := self._logs.next_aside(log)) is not None:
-            if pending.frame.last > log.head.seq:
+        while log.aside:
+            if (pending := self._logs.next_aside(log)) is None:
+                if not self._skip_run(log):
+                    break
+            elif pending.frame.last > log.head.seq:
                 self._grow(log, pending.frame, pending.peer)
+        if 0 < log.more_after <= log.head.seq:
+            self._receiver.fetch(log)
+
+    def _run_before(self, log: TopicLog) -> Summary | None:
+        """The direct run that the first frame aside follows."""
+        frame = log.aside[min(log.aside)].frame if log.aside else None
+        return first_item(frame)[1] if frame is not None and frame.hlc & SUMMARISES else None
+
+    def _skip_run(self, log: TopicLog) -> bool:
+        """Skip that run, if nothing else is missing and it has no topic of this node's readers."""
+        if (run := self._run_before(log)) is None or run.after > log.head.seq:
+            return False
+        if self._readers.wants(run.topics):
+            self._receiver.on_gap(log)
+            return False
+        log.move(Head(min(log.aside) - 1, GENESIS), self._env.mono())
+        return True
+
+    def _pass_over(self, log: TopicLog, skip: int, lost: int) -> None:
+        """Direct messages up to ``skip`` are for no reader here, and those up to ``lost`` will not come."""
+        if skip > log.head.seq:
+            log.move(Head(skip, GENESIS), self._env.mono())
+        self._take_aside(log)
+        self._lose(log, lost, is_shared=False)
 
     def _grow(self, log: TopicLog, frame: SignedFrame, source: NodeId | None, *, is_told: bool = False) -> None:
         """``frame`` is next: relay it, and deliver it if that ``is_told`` not yet."""
@@ -222,7 +283,9 @@ class Topics:
             return
         log.move(Head(frame.last, frame.digest), self._env.mono(), frame.first)
         self._window.add(log.slot, frame.first, frame.last, frame.raw)
-        self._feed(Held(log.slot, frame.first, log.head, source, len(frame.raw)))
+        if not frame.hlc & DIRECT:
+            log.shared = log.head
+            self._feed(Held(log.slot, frame.first, log.head, source, len(frame.raw)))
         if not is_told:
             self._readers.deliver(frame, is_own=source is None)
 
@@ -242,6 +305,13 @@ class Topics:
         for entry in message.entries:
             if entry.stream == TOPICS and (log := self._logs.get(Slot(TOPICS, Origin(entry.origin)))) is not None:
                 self._forks.compare(peer, log, entry)
+                self._share(log, entry.seq)
+
+    def _share(self, log: TopicLog, seq: int) -> None:
+        """A neighbour has the log up to ``seq``. If this node is past that, the overlay must not ask for it."""
+        if log.shared.seq < seq <= log.head.seq and not log.fork:
+            log.shared = Head(seq, GENESIS)
+            self._feed(Held(log.slot, 0, log.shared, None, 0))
 
     def _spread(self, evidence: Evidence) -> None:
         for outlet in self._outlets():
@@ -253,6 +323,7 @@ class Topics:
             self._drop(DropReason.LOG_FORKED, pending.frame.count)
         if log is self._logs.own:
             self._publisher.renew()
+            self.direct.renew()
             self._logs.renew(self._own_slot)
             self._tell(LogRenewed(log.slot.origin, self._own_slot.origin, "another signs with this node's key"))
 
@@ -262,6 +333,14 @@ class Topics:
 
     def _on_sealed(self, frame: SignedFrame) -> None:
         self._grow(self._logs.own, frame, None)
+        self.direct.on_sealed(frame)
+
+    def _paced_by(self) -> Iterable[Outlet]:
+        return self.direct.outlets() or self._outlets()
+
+    def members_changed(self) -> None:
+        self._subscribers.members_changed()
+        self.direct.members_changed()
 
     # -- neighbours --------------------------------------------------------------------------------------------------
 
@@ -269,10 +348,10 @@ class Topics:
         """The link to ``peer`` came up: tell it how far topics are held here, and were held when it may have joined."""
         if self._joined is None:
             self._joined = self._env.mono()
-        logs = [each for each in self._logs if each.head.seq and not each.fork]
+        logs = [each for each in self._logs if each.shared.seq and not each.fork]
         for past in tell_past(logs, self._env.mono()):
             self._send(peer, past)
-        held = [Have(each.slot.stream, each.slot.origin, *each.head) for each in logs]
+        held = [Have(each.slot.stream, each.slot.origin, *each.shared) for each in logs]
         for at in range(0, len(held), ENTRIES_MAX):
             self._send(peer, IHave(held[at : at + ENTRIES_MAX]))
         for log in logs:
@@ -302,6 +381,7 @@ class Topics:
     def _begin(self, log: TopicLog, seq: int) -> None:
         """``log`` goes on after ``seq``, whatever was before."""
         log.move(Head(seq, GENESIS), self._env.mono())
+        log.shared = log.head
         self._feed(Held(log.slot, 0, log.head, None, 0))
 
     def _on_gone(self, peer: NodeId, message: Gone) -> None:
@@ -329,14 +409,19 @@ class Topics:
         else:
             self._lose(log, min(log.spent.values()))
 
-    def _lose(self, log: TopicLog, seq: int) -> None:
+    def _lose(self, log: TopicLog, seq: int, *, is_shared: bool = True) -> None:
         """What is missing of ``log`` up to ``seq`` will not come."""
         while log.head.seq < seq:
             upto = min(seq, min(log.aside, default=seq + 1) - 1)
+            if (run := self._run_before(log)) is not None and run.after > log.head.seq:
+                upto = min(upto, run.after)
             if upto > log.head.seq:
                 if log.head.seq or self._age >= JOINING_NS:  # else it was published before this node joined
                     self._readers.lose(upto - log.head.seq, DropReason.MISSED)
-                self._begin(log, upto)
+                if is_shared:
+                    self._begin(log, upto)
+                else:
+                    log.move(Head(upto, GENESIS), self._env.mono())
             self._take_aside(log)
             if log.fork:
                 return
@@ -354,10 +439,12 @@ class Topics:
     def serve(self, slot: Slot, after: int, bytes_max: int) -> tuple[list[bytes], int]:
         """What to send to one that holds ``slot`` up to ``after``, and how far it then holds it. Nothing: no more."""
         log = self._logs.get(slot)
-        if log is None or log.fork or after >= log.head.seq:
+        if log is None or log.fork or after >= log.shared.seq:
             return [], after
         begin, frames, last = self._window.after(slot, after, bytes_max)
-        if not frames:
-            begin = last = log.head.seq
+        if not frames or begin >= log.shared.seq:
+            begin, frames, last = log.shared.seq, [], log.shared.seq
+        elif last > log.shared.seq:
+            frames, last = [raw for raw in frames if span_of(raw)[1] <= log.shared.seq], log.shared.seq
         gone = [encode(Gone(slot.stream, slot.origin, begin))] if begin > after else []
         return gone + frames, last

@@ -11,12 +11,13 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 
 from mesh.base.messages import ENTRIES_MAX, Evidence, Had, Past
-from mesh.protocol.effects import Head, Slot
+from mesh.protocol.effects import TRANSIENT, Head, Slot
 from mesh.state.intake.verifier import Pending
 from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.frame import GENESIS
 from mesh.transport.identity import NodeId
 
+TOPICS = TRANSIENT + "topics"
 JOINING_NS = 2 * SECOND  # after its first link a node is new: logs that it meets may be older than itself
 RECENT = 8  # heads of a log
 _MARK_NS = 250 * MILLISECOND  # how finely the past is known; so much older than itself may be what a newcomer gets
@@ -29,12 +30,15 @@ class TopicLog:
     """
 
     __slots__ = (
-        "_marks", "_since", "aside", "asked", "begins", "fork", "head", "proof", "recent", "slot", "spent",
+        "_marks", "_since", "aside", "ask_at", "asked", "begins", "clock_offset", "fork", "head", "more_after",
+        "offered", "proof", "recent", "shared", "slot", "spent",
     )  # fmt: skip
 
     def __init__(self, slot: Slot, since: int) -> None:
         self.slot = slot
         self.head = Head(0, GENESIS)  # the hash is GENESIS too where frames were missed: then any may follow
+        self.shared = self.head  # as the overlay knows it; the frames beyond were sent directly
+        self.offered = self.clock_offset = self.more_after = self.ask_at = 0  # see ``direct_receiver.py``
         self.aside: dict[int, Pending] = {}
         self.begins = self.fork = 0
         self.proof: Evidence | None = None
@@ -57,8 +61,8 @@ class TopicLog:
     def past(self, now: int) -> Iterator[Had]:
         """Where it stood, the newest first, and for how long already."""
         for since, seq in ((self._since, self.head.seq), *reversed(self._marks)):
-            if seq:
-                yield Had(self.slot.origin, seq, max(0, now - since) // MILLISECOND)
+            if shared := min(seq, self.shared.seq):
+                yield Had(self.slot.origin, shared, max(0, now - since) // MILLISECOND)
 
 
 def tell_past(logs: Iterable[TopicLog], now: int) -> Iterator[Past]:

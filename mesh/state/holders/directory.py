@@ -5,6 +5,7 @@ It is an ordinary space, so every member has it. Each key is a register, and beg
     ID holds STREAM        [replicas, is a keeper, has fetched the space]
     ID ended LOG STREAM    the last sequence of a log, after its writer has deleted its copy
     ID reads PATTERN       true
+    ID owes LOG MEMBER     [after, up to]: published messages that this subscriber has not acknowledged
 
 Any member may delete a key that is out of date. A member that misses one of its own writes it again.
 """
@@ -62,6 +63,8 @@ class Directory:
         self.holders: dict[str, dict[NodeId, Entry]] = {}  # by stream
         self.ended: dict[str, dict[Origin, int]] = {}  # by stream
         self.readers: dict[str, dict[NodeId, bool]] = {}  # by pattern
+        self.owed: dict[str, dict[Origin, tuple[int, int]]] = {}  # by subscriber
+        self.on_owed = Callbacks[Callable[[str, Origin], object]]()
         self.on_holders = Callbacks[Callable[[str], object]]()
         self.on_readers = Callbacks[Callable[[str], object]]()
 
@@ -80,6 +83,9 @@ class Directory:
     def set_reader(self, node: NodeId, pattern: str, reads: bool) -> None:
         if (node in self.readers.get(pattern, ())) != reads:
             self._write(f"{node} reads {pattern}", reads or None)
+
+    def set_owed(self, origin: Origin, subscriber: NodeId, seqs: tuple[int, int] | None) -> None:
+        self._write(f"{origin.node} owes {origin.log.hex()} {subscriber}", None if seqs is None else [*seqs])
 
     def seal(self) -> None:
         """What was written here reaches the disk before anything that is written later."""
@@ -107,6 +113,11 @@ class Directory:
                 elif verb == "reads":
                     if _put(self.readers, name, node, value is True or None):
                         self.on_readers(name)
+                elif verb == "owes":
+                    log, subscriber = name.split(" ", 1)
+                    origin = Origin.of(node, bytes.fromhex(log))
+                    if _put(self.owed, str(NodeId.parse(subscriber)), origin, _as(tuple[SEQ, SEQ], value)):
+                        self.on_owed(subscriber, origin)
                 elif verb == "ended":
                     log, stream = name.split(" ", 1)
                     _put(self.ended, stream, Origin.of(node, bytes.fromhex(log)), _as(SEQ, value))

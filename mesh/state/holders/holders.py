@@ -7,13 +7,15 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from itertools import islice
-from typing import Protocol
+from operator import itemgetter
+from typing import Any, Protocol
 
 from crdt import LogClosed
 from mesh.base.dispatch import Handled
 from mesh.base.errors import MeshError, NotHandedOver, SpaceNotReady
 from mesh.base.messages import Compare, Have, Holds
 from mesh.protocol.effects import Event, Gap, Held, Implied, Slot
+from mesh.protocol.generations import read_stream
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.services import Services
 from mesh.state.holders.audience import Audience
@@ -23,7 +25,7 @@ from mesh.state.holders.holding import GATHER_NS, Holding
 from mesh.state.members.quorum import Quorum
 from mesh.state.replica.replica import Replica
 from mesh.transport.base import MILLISECOND, SECOND, StorageFault
-from mesh.transport.identity import NodeId
+from mesh.transport.identity import NodeId, Origin
 
 STAY_NS = 10 * SECOND  # a copy stays after a start, an invitation or a command: it may be needed in a moment
 LOOK_NS = 50 * MILLISECOND  # how often a caller that waits looks again, besides after each step
@@ -54,6 +56,7 @@ class Holders:
         self.holdings: dict[str, Holding] = {}
         self._waiting: dict[asyncio.Event, None] = {}
         self._early: dict[tuple[str, NodeId], Compare] = {}
+        self._notes: set[tuple[Origin, NodeId]] = set()
         self._is_stopping = False
         self.handles: Handled = {Compare: self._on_compare, Holds: self._on_holds}
         directory.on_holders.add(self._on_directory)
@@ -188,6 +191,23 @@ class Holders:
         nodes = dict.fromkeys(node for each in self.holdings.values() for node in each.exchange.partners)
         return [*islice(nodes, LINKS_MAX)]
 
+    def describe(self) -> list[dict[str, Any]]:
+        """The partial spaces of the mesh by name, each with its holders, keepers first."""
+        table, rows = self._services.network.table, []
+        for stream, entries in sorted(self.directory.holders.items()):
+            holders = []
+            for node, entry in entries.items():
+                member = table.get(node)
+                name, state = (node.short, "down") if member is None else (member.record.name, member.state.word)
+                role = "keeper" if entry.is_keeper else "user"
+                row = {"id": str(node), "name": name, "role": role, "state": state, "ready": entry.is_complete}
+                holders.append(row)
+            if not self._copies.is_dropped(stream):
+                replicas = max(each.replicas for each in entries.values())
+                holders.sort(key=itemgetter("role", "name"))
+                rows.append({"name": read_stream(stream)[0], "replicas": replicas, "holders": holders})
+        return rows
+
     # -- clean-up ----------------------------------------------------------------------------------------------------
 
     def census(self, stream: str) -> tuple[bool, list[NodeId]] | None:
@@ -208,7 +228,7 @@ class Holders:
                         replica.doc.retire(log.actor)
                         replica.writer.seal()
                         self.directory.set_ended(log.slot, None)
-        if (self.directory.holders or self.directory.readers) and self._quorum.leads():
+        if (self.directory.holders or self.directory.readers or self.directory.owed) and self._quorum.leads():
             self._tidy()
 
     def _tidy(self) -> None:
@@ -227,6 +247,11 @@ class Holders:
         for pattern, readers in [*directory.readers.items()]:
             for node in gone(readers):
                 directory.set_reader(node, pattern, False)
+        # A subscriber that was online at the last clean-up, too, has read its note.
+        notes = [(origin, NodeId.parse(node)) for node, logs in directory.owed.items() for origin in logs]
+        read, self._notes = self._notes, {each for each in notes if is_present(each[1]) or gone([each[1]])}
+        for origin, node in sorted(read & self._notes):
+            directory.set_owed(origin, node, None)
 
     # -- waiting -----------------------------------------------------------------------------------------------------
 

@@ -13,13 +13,20 @@ const LARGE_EVERY_MS = 60_000; // measuring a large space, or reading a large va
 const conflictsOf = (space) =>
   space.conflicts ? html`<span class="badge warn">${count(space.conflicts)}</span>` : count(space.conflicts);
 
+const noteOf = (holder) => (holder.state !== "alive" ? holder.state : holder.ready ? "" : "fetching");
+
+const holdersOf = (role) => (space) =>
+  space.holders
+    .filter((each) => each.role === role)
+    .map((each, at) => html`${at ? ", " : ""}<bdi>${each.name}</bdi>${noteOf(each) && ` (${noteOf(each)})`}`);
+
 export function Spaces() {
   const [limit, setLimit] = useState(FIRST);
   const found = useLive("spaces", { limit }, EVERY_MS);
   return html`<${Heading} title="State" />
     <${Card} id="spaces">
       <${Live} of=${found}>
-        ${({ spaces, has_more }) =>
+        ${({ spaces, has_more, partial }) =>
           spaces.length
             ? html`<${Table} rows=${spaces} keyOf=${(each) => each.name} columns=${[
                   ["Space", (each) => html`<a href=${link("space", { name: each.name })}>${each.name}</a>`],
@@ -30,9 +37,18 @@ export function Spaces() {
                   ["Conflicts", conflictsOf, "number"],
                 ]} />
                 ${has_more && html`<${More} shown=${limit} onMore=${setLimit} />`}`
-            : html`<${Empty} title="No shared state yet">Write a value: <code>gossamer put greeting hello</code><//>`}
+            : html`<${Empty} title=${partial ? "This node holds no space" : "No shared state yet"}>Write a value: <code>gossamer put greeting hello</code><//>`}
       <//>
-    <//>`;
+    <//>
+    ${found.data?.partial &&
+    html`<${Card} title="Spaces on some members" id="holders">
+      <${Table} rows=${found.data.partial} keyOf=${(each) => each.name} columns=${[
+        ["Space", (each) => each.name],
+        ["Kept by", holdersOf("keeper")],
+        ["Also on", holdersOf("user")],
+        ["Replicas", (each) => count(each.replicas), "number"],
+      ]} />
+    <//>`}`;
 }
 
 function OneValue({ query, isLarge }) {

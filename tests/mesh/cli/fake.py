@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import SimpleNamespace
@@ -135,6 +135,12 @@ class FakeNode:
 
     def space(self, name: str) -> FakeSpace:
         return self.spaces.setdefault(name, FakeSpace())
+
+    def _borrow(self, name: str) -> Any:
+        return nullcontext(self.space(name))
+
+    def _partial_spaces(self) -> list[Any]:
+        return []
 
     def members(self) -> list[Any]:
         if self.bug is not None:

@@ -1,0 +1,112 @@
+"""The subscriber's side of ``direct_sender.py``: answers offers, and skips or counts what it will not get."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from mesh.base.messages import TopicFetch, TopicOffer, TopicResume
+from mesh.messaging.topics.direct_sender import OFFER_NS, Reach
+from mesh.messaging.topics.readers import Readers
+from mesh.messaging.topics.runs import DIRECT, first_item
+from mesh.messaging.topics.subscribers import Subscribers
+from mesh.messaging.topics.topiclog import TOPICS, TopicLog
+from mesh.messaging.topics.topiclogs import TopicLogs
+from mesh.messaging.topics.window import Window
+from mesh.protocol.effects import Slot
+from mesh.transport.base import SECOND, Env, Lane
+from mesh.transport.frame import parse
+from mesh.transport.identity import NodeId, Origin
+
+CLOCK_MAX = (1 << 63) - 1  # on the wire
+WITNESS_NS = 5 * SECOND  # between two frames of a publisher that are shown to another subscriber
+RETURN_NS = 10 * SECOND  # without progress, after which missing direct messages are counted as lost
+
+
+class DirectReceiver:
+    """``pass_over(log, skip, lost)`` goes on after ``skip`` without counting, and then after ``lost`` with counting."""
+
+    def __init__(
+        self, env: Env, reach: Reach, subscribers: Subscribers, readers: Readers, logs: TopicLogs, window: Window,
+        pass_over: Callable[[TopicLog, int, int], None],
+    ) -> None:  # fmt: skip
+        self._env, self._reach, self._subscribers, self._readers = env, reach, subscribers, readers
+        self._logs, self._window, self._pass_over = logs, window, pass_over
+        self._me = reach.table.me
+        self._awaited: set[Origin] = set()
+        self._witnessed: set[Origin] = set()
+        self._is_closed = False
+        reach.directory.on_owed.add(self._on_owed)
+
+    def _log(self, peer: NodeId, origin: bytes) -> TopicLog | None:
+        """Only its publisher speaks for a log."""
+        if Origin(origin).node != peer or peer == self._me:
+            return None
+        log = self._logs.use(Slot(TOPICS, Origin(origin)))
+        return None if log.fork else log
+
+    def on_offer(self, peer: NodeId, offer: TopicOffer) -> None:
+        if (log := self._log(peer, offer.origin)) is not None:
+            log.offered, log.clock_offset = offer.seq, offer.clock - self._env.mono()
+            self.fetch(log)
+            if log.slot.origin not in self._witnessed:
+                self._witnessed.add(log.slot.origin)
+                self._env.call_at(self._env.mono() + WITNESS_NS, partial(self._witness, log))
+
+    def fetch(self, log: TopicLog) -> None:
+        """The offer took time to arrive, so the publisher takes the subscriptions for older, never for newer."""
+        patterns = [
+            (text, max(0, min(since + log.clock_offset, CLOCK_MAX))) for text, since in self._readers.patterns().items()
+        ]
+        log.more_after = 0
+        self._reach.tunnel.post(log.slot.origin.node, TopicFetch(log.slot.origin, log.head.seq, log.offered, patterns))
+
+    def on_gap(self, log: TopicLog) -> None:
+        """Direct frames are missing: ask for an offer."""
+        now, origin = self._env.mono(), log.slot.origin
+        if now >= log.ask_at and self._reach.table.is_present(origin.node):
+            log.ask_at = now + OFFER_NS
+            self._reach.tunnel.post(origin.node, TopicFetch(origin, log.head.seq, 0, []))
+        self._await(log)
+
+    def on_resume(self, peer: NodeId, resume: TopicResume) -> None:
+        if (log := self._log(peer, resume.origin)) is not None and resume.after <= log.head.seq:
+            log.more_after = resume.more_after
+            self._pass_over(log, resume.skip, resume.lost)
+
+    def _witness(self, log: TopicLog) -> None:
+        """Show the last frame to the next subscriber. If the publisher sent that one another, both are the proof."""
+        self._witnessed.discard(log.slot.origin)
+        raw, table = self._window.at(log.slot, log.begins), self._reach.table
+        if raw is None or self._is_closed or not (frame := parse(raw)).hlc & DIRECT:
+            return
+        others = [it for it in self._subscribers.of(first_item(frame)[0]) if it != frame.origin.node]
+        if online := [*filter(table.is_present, others)]:
+            self._reach.tunnel.post_frame(next((it for it in online if it > self._me), online[0]), Lane.SYNC, raw)
+
+    # -- publishers that do not return -------------------------------------------------------------------------------
+
+    def _on_owed(self, subscriber: str, origin: Origin) -> None:
+        # A note that arrives with the directory, at the start, is about an earlier run of this node.
+        if subscriber == str(self._me) and origin.node != self._me and self._reach.is_informed():
+            self._await(self._logs.use(Slot(TOPICS, origin)))
+
+    def _await(self, log: TopicLog) -> None:
+        if log.slot.origin not in self._awaited:
+            self._awaited.add(log.slot.origin)
+            self._env.call_at(self._env.mono() + RETURN_NS, partial(self._give_up, log, log.head.seq))
+
+    def _give_up(self, log: TopicLog, seq: int) -> None:
+        origin = log.slot.origin
+        self._awaited.discard(origin)
+        after, upto = self._reach.directory.owed.get(str(self._me), {}).get(origin, (0, 0))
+        upto = max(upto, log.offered, max(log.aside, default=1) - 1)
+        if self._is_closed or log.fork or self._logs.get(log.slot) is not log or upto <= log.head.seq:
+            return
+        if log.head.seq > seq:
+            self._await(log)
+        else:
+            self._pass_over(log, after, upto)
+
+    def close(self) -> None:
+        self._is_closed = True

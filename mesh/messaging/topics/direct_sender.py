@@ -1,0 +1,256 @@
+"""Sends a publisher's frames to its subscribers alone, while they are few and all of them answer.
+
+    publisher                     subscriber
+    TopicOffer   ───────────▶     I have published up to here
+                 ◀───────────     TopicFetch: I have this much, and these patterns since these times
+    TopicResume  ───────────▶     skip this much, count that much as lost; frames follow, and new ones as they come
+
+The offer is repeated until it is acknowledged. So a subscription counts from when it was opened, however late the
+publisher learns of it. In any other case a frame goes to the overlay, where a subscriber's neighbours keep it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+
+from mesh.base.messages import TopicFetch, TopicOffer, TopicResume
+from mesh.messaging.routing.tunnel import Tunnel
+from mesh.messaging.topics.pattern import Pattern
+from mesh.messaging.topics.publisher import Outlet
+from mesh.messaging.topics.runs import DIRECT, PAUSE_NS, SUMMARISES, Runs, topics_of, with_summary
+from mesh.messaging.topics.subscribers import Subscribers
+from mesh.messaging.topics.topiclogs import TopicLogs
+from mesh.messaging.topics.window import Window
+from mesh.protocol.members import LEFT, MemberTable
+from mesh.state.holders.directory import Directory
+from mesh.state.holders.placement import SINCE_VERSION
+from mesh.transport.base import MILLISECOND, SECOND, Env, Lane, Link, Timer
+from mesh.transport.frame import SignedFrame, span_of
+from mesh.transport.identity import NodeId
+
+DIRECT_ABOVE = 20  # members online; in a smaller mesh the overlay costs little more
+FOLLOWERS_MAX = 32  # and at most half of the members: the publisher sends each frame to each
+OFFER_NS = 500 * MILLISECOND  # between offers to a subscriber that has not acknowledged everything
+SILENT_NS = 2 * SECOND  # without an answer; later frames go to the overlay
+ABSENT_NS = 600 * SECOND  # for this long; then they are only counted for that subscriber
+BATCH_BYTES = 256 << 10  # in answer to one fetch
+STOP_LOOK_S = 0.02
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Reach:
+    """What direct topics need of their node."""
+
+    table: MemberTable
+    directory: Directory
+    tunnel: Tunnel
+    links: Mapping[NodeId, Link]
+    is_informed: Callable[[], bool]  # the directory has arrived
+    may_return: Callable[[NodeId], bool]  # of a member that is offline
+
+
+@dataclass(slots=True)
+class _Follower:
+    """A member that gets the direct frames. It is an ``Outlet``, so that it sets the publisher's pace."""
+
+    peer: NodeId
+    links: Mapping[NodeId, Link]
+    acknowledged: int
+    matched_at: int
+    sent: int = -1  # not known before its first fetch
+    unsent_bytes: int = 0
+    offered_at: int | None = None  # of the first offer without an answer
+
+    def queued(self, lane: Lane) -> int:
+        link = self.links.get(self.peer)
+        return self.unsent_bytes + (0 if link is None else link.queued(lane))
+
+
+class DirectSender:
+    """Of one node."""
+
+    def __init__(self, env: Env, reach: Reach, subscribers: Subscribers, logs: TopicLogs, window: Window) -> None:
+        self._env, self._reach, self._subscribers, self._logs, self._window = env, reach, subscribers, logs, window
+        self._table, self._tunnel = reach.table, reach.tunnel
+        self._runs = Runs()
+        self._followers: dict[NodeId, _Follower] = {}
+        self._last = self._last_at = 0  # the last direct message, and its time
+        self._has_unlisted: bool | None = None
+        self._timer: Timer | None = None
+        self._is_stopping = False
+        reach.directory.on_readers.add(self._on_directory)
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._runs.is_open
+
+    def outlets(self) -> list[Outlet]:
+        """Where frames go at present. Empty: to the overlay."""
+        followers = self._followers.values() if self._runs.is_open else ()
+        return [each for each in followers if self._silence(each) < SILENT_NS and self._table.is_present(each.peer)]
+
+    def members_changed(self) -> None:
+        self._has_unlisted = None
+
+    def renew(self) -> None:
+        """The publisher has begun a new log."""
+        self._runs, self._followers, self._last = Runs(), {}, 0
+
+    # -- which way ---------------------------------------------------------------------------------------------------
+
+    def route(self, items: list[bytes], first: int) -> int:
+        """Choose the way of the next frame, and return the bits for its stamp. This may add a summary to ``items``."""
+        if self._may_go_direct() and "" not in (topics := topics_of(items)):
+            nodes = dict.fromkeys(node for topic in topics for node in self._subscribers.of(topic))
+            if self._are_few_and_well(nodes):
+                self._last, self._last_at = first + len(items) - 1, self._env.mono()
+                self._runs.add(topics, first - 1, self._last, self._last_at)
+                self._follow(nodes, first - 1)
+                return DIRECT
+        if not self._runs.is_open:
+            return 0
+        items[0] = with_summary(items[0], self._runs.close())
+        return SUMMARISES
+
+    def _may_go_direct(self) -> bool:
+        if self._table.others < DIRECT_ABOVE or self._is_stopping or not self._reach.is_informed():
+            return False
+        if self._has_unlisted is None:  # an older release lists no subscription, and a full disk no new one
+            self._has_unlisted = any(
+                (each.record.version < SINCE_VERSION or each.record.status == "full") and self._counts(each.record.node)
+                for each in self._table
+            )
+        return not self._has_unlisted
+
+    def _counts(self, node: NodeId) -> bool:
+        member = self._table.get(node)
+        has_left = member is not None and member.state is LEFT
+        return self._table.is_present(node) or (not has_left and self._reach.may_return(node))
+
+    def _are_few_and_well(self, nodes: Iterable[NodeId]) -> bool:
+        room = min(FOLLOWERS_MAX, self._table.others // 2)
+        for node in filter(self._counts, {*nodes, *self._followers}):
+            member, follower = self._table.get(node), self._followers.get(node)
+            if member is not None and member.state.is_present:
+                room -= 1
+                if room < 0 or (follower is not None and self._silence(follower) >= SILENT_NS):
+                    return False
+            elif member is not None and self._env.mono() - member.since < ABSENT_NS:
+                return False
+        return True
+
+    def _silence(self, follower: _Follower) -> int:
+        return 0 if follower.offered_at is None else self._env.mono() - follower.offered_at
+
+    def _follow(self, nodes: Iterable[NodeId], after: int) -> None:
+        now = self._env.mono()
+        for node in filter(self._counts, nodes):
+            if node not in self._followers:
+                self._followers[node] = _Follower(node, self._reach.links, after, now)
+            self._followers[node].matched_at = now
+        if self._timer is None and self._followers:
+            self._timer = self._env.call_at(now + OFFER_NS, self._on_time)
+
+    def _on_directory(self, text: str) -> None:
+        """A new subscription may be older than some messages of the open run."""
+        listed = self._reach.directory.readers.get(text, ()) if self._runs.is_open else ()
+        if new := [node for node in listed if node not in self._followers and node != self._table.me]:
+            with suppress(ValueError):  # any member can write anything there
+                if any(map(Pattern(text).matches, self._runs.topics())):
+                    self._follow(new, self._logs.own.shared.seq)
+                    for node in filter(self._followers.__contains__, new):
+                        self._offer(self._followers[node])
+
+    # -- sending -----------------------------------------------------------------------------------------------------
+
+    def on_sealed(self, frame: SignedFrame) -> None:
+        is_direct = frame.hlc & DIRECT
+        for each in self._followers.values():
+            if each.sent == frame.first - 1 and (not is_direct or self._send(each, frame.raw)):
+                each.sent = frame.last
+            elif is_direct:
+                if not each.unsent_bytes:
+                    self._offer(each)
+                each.unsent_bytes += len(frame.raw)
+
+    def _send(self, follower: _Follower, raw: bytes) -> bool:
+        return self._tunnel.send(follower.peer, Lane.BROADCAST, raw)
+
+    def _offer(self, follower: _Follower) -> None:
+        if follower.offered_at is None:
+            follower.offered_at = self._env.mono()
+        if self._table.is_present(follower.peer):
+            self._tunnel.post(follower.peer, TopicOffer(self._logs.own.slot.origin, self._last, self._env.mono()))
+
+    def on_fetch(self, peer: NodeId, fetch: TopicFetch) -> None:
+        own = self._logs.own
+        if fetch.origin != own.slot.origin or fetch.after > own.head.seq or not self._counts(peer):
+            return
+        if peer not in self._followers:
+            self._follow([peer], fetch.after)
+        follower = self._followers[peer]
+        follower.acknowledged, follower.offered_at = fetch.after, None
+        if not fetch.offered:
+            self._offer(follower)
+            return
+        follower.sent = max(follower.sent, fetch.after)
+        if fetch.after < fetch.offered or follower.sent < self._last:
+            with suppress(ValueError):  # no correct member sends such a pattern
+                self._serve(follower, fetch, [(Pattern(text), since) for text, since in fetch.patterns])
+        if follower.sent >= self._last:
+            follower.unsent_bytes = 0
+
+    def _serve(self, follower: _Follower, fetch: TopicFetch, wants: list[tuple[Pattern, int]]) -> None:
+        own = self._logs.own
+        # Not beyond the offer: the subscriber may have opened another subscription since.
+        skip = max(fetch.after, min(fetch.offered, self._runs.skip(fetch.after, wants)))
+        lost, frames, _ = self._window.after(own.slot, skip, BATCH_BYTES)
+        last = lost = lost if frames else own.head.seq
+        for raw in frames:
+            if not self._send(follower, raw):
+                break
+            last = span_of(raw)[1]
+        follower.sent = max(follower.sent, last)
+        more_after = last if fetch.after < last < (self._last if follower.sent < self._last else fetch.offered) else 0
+        if lost > fetch.after or more_after:
+            self._tunnel.post(follower.peer, TopicResume(fetch.origin, fetch.after, skip, lost, more_after))
+
+    def _on_time(self) -> None:
+        self._timer = None
+        for node, each in [*self._followers.items()]:
+            is_behind = each.acknowledged < self._last and self._counts(node)
+            if is_behind:
+                self._offer(each)
+            else:
+                each.offered_at = None
+            is_silent = self._silence(each) >= SILENT_NS
+            if is_silent != (self._logs.own.slot.origin in self._reach.directory.owed.get(str(node), ())):
+                self._note(each, is_owed=is_silent)
+            if not is_behind and self._env.mono() - each.matched_at >= PAUSE_NS:
+                del self._followers[node]
+        self._follow((), 0)
+
+    def _note(self, follower: _Follower, *, is_owed: bool) -> None:
+        """With this note the subscriber counts what it missed, even if it never reaches this node again."""
+        owed = (follower.acknowledged, self._last) if is_owed else None
+        self._reach.directory.set_owed(self._logs.own.slot.origin, follower.peer, owed)
+
+    # -- the end -----------------------------------------------------------------------------------------------------
+
+    async def hand_over(self) -> None:
+        """The node stops: wait a moment for subscriptions that are on their way, and for acknowledgements."""
+        self._is_stopping, began = True, self._env.mono()
+        while True:
+            behind = [it for it in self._followers.values() if it.acknowledged < self._last and self._counts(it.peer)]
+            if self._env.mono() >= (began + SILENT_NS if behind else self._last_at + OFFER_NS):
+                break
+            await self._env.sleep(STOP_LOOK_S)
+        for each in behind:
+            self._note(each, is_owed=True)
+
+    def close(self) -> None:
+        self.renew()
+        if self._timer is not None:
+            self._timer.cancel()

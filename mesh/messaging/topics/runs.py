@@ -1,0 +1,120 @@
+"""Direct runs: the parts of a publisher's log that went to its subscribers only, and not to the overlay.
+
+A publisher has one log, so its messages keep their order whichever way they travel. Two bits of a frame's stamp say how
+it does. The first frame after a direct run has a ``Summary`` of it, with which the other members skip the run.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Sequence
+from typing import Annotated, NamedTuple
+
+import msgspec
+from msgspec import Meta
+
+from mesh.base.messages import SEQ, TEXT
+from mesh.messaging.topics.pattern import Pattern
+from mesh.transport.base import MILLISECOND, SECOND
+from mesh.transport.frame import SignedFrame
+
+DIRECT, SUMMARISES = 1 << 15, 1 << 14
+SUMMARY_TOPICS_MAX = 64  # of a run with more, each member with a subscription has to ask the publisher
+TOPICS_MAX = 4096  # that a publisher remembers for subscribers of which it learns late; the most recent ones
+RUNS_MAX = 1024  # for an earlier run a subscriber is sent all messages, or counts them as lost
+MARKS_MAX, MARK_NS = 4096, 5 * MILLISECOND  # when messages were published is known this exactly, for 20 s at least
+PAUSE_NS = 10 * SECOND  # after this long without a message for it, a subscriber no longer gets the publisher's others
+
+
+class Summary(NamedTuple):
+    """The messages between ``after`` and this frame were sent directly, on ``topics``; None: too many to list."""
+
+    after: SEQ
+    topics: Annotated[list[TEXT], Meta(max_length=SUMMARY_TOPICS_MAX)] | None
+
+
+class _Item(msgspec.Struct, array_like=True, gc=False):
+    topic: str
+    body: msgspec.Raw
+    about: bytes = b""
+    summary: Summary | None = None
+
+
+_item, _items = msgspec.msgpack.Decoder(_Item).decode, msgspec.msgpack.Decoder(list[_Item]).decode
+
+
+def topics_of(items: Iterable[bytes]) -> list[str]:
+    """The distinct topics of this node's own items."""
+    return [*dict.fromkeys([_item(each).topic for each in items])]
+
+
+def with_summary(item: bytes, summary: Summary) -> bytes:
+    return msgspec.msgpack.encode(msgspec.structs.replace(_item(item), summary=summary))
+
+
+def first_item(frame: SignedFrame) -> tuple[str, Summary | None]:
+    """The topic of its first message, and its summary. Neither, if it is not well formed."""
+    try:
+        item = _items(frame.body)[0]
+    except (msgspec.MsgspecError, ValueError, IndexError, RecursionError):
+        return "", None
+    return item.topic, item.summary
+
+
+class _Use(NamedTuple):
+    """A topic has no message between ``paused`` and ``resumed``, and none after ``last``."""
+
+    paused: int
+    resumed: int
+    last: int
+    at_ns: int
+
+
+class Runs:
+    """What a publisher remembers of its direct runs, to say which messages a subscriber can skip."""
+
+    def __init__(self) -> None:
+        self._runs: deque[tuple[int, int]] = deque(maxlen=RUNS_MAX)  # after, up to
+        self._topics: dict[str, _Use] = {}  # least recently used first
+        self._marks: deque[tuple[int, int]] = deque(maxlen=MARKS_MAX)  # all up to a sequence is older than a time
+        self.is_open = False  # the last frame was direct
+
+    def add(self, topics: Iterable[str], after: int, last: int, now: int) -> None:
+        """A direct frame."""
+        self._runs.append((self._runs.pop()[0] if self.is_open else after, last))
+        self.is_open = True
+        is_new = not self._marks or now >= self._marks[-1][0]
+        self._marks.append((now + MARK_NS if is_new else self._marks.pop()[0], last))
+        for topic in topics:
+            paused, resumed, before, at = self._topics.pop(topic, None) or _Use(0, after, 0, now)
+            if now - at >= PAUSE_NS:
+                paused, resumed = before, after
+            self._topics[topic] = _Use(paused, resumed, last, now)
+            if len(self._topics) > TOPICS_MAX:
+                del self._topics[next(iter(self._topics))]
+
+    def topics(self) -> list[str]:
+        """Those of the open run."""
+        found = []
+        for topic, use in reversed(self._topics.items()):
+            if not self.is_open or use.last <= self._runs[-1][0]:
+                break
+            found.append(topic)
+        return found
+
+    def close(self) -> Summary:
+        """The next frame is for all members."""
+        topics, self.is_open = self.topics(), False
+        return Summary(self._runs[-1][0], topics if len(topics) <= SUMMARY_TOPICS_MAX else None)
+
+    def skip(self, after: int, wants: Sequence[tuple[Pattern, int]]) -> int:
+        """Up to where the messages after ``after`` are direct, and match no pattern since its time."""
+        upto = next((last for begin, last in reversed(self._runs) if begin <= after < last), after)
+        newer = [each for each in self._topics.items() if each[1].last > after] if upto > after else []
+        for pattern, since in wants if newer else ():
+            older = max(after, next((seq for at, seq in reversed(self._marks) if at <= since), 0))
+            for topic, use in newer:
+                begin = max(older, use.resumed) if older >= use.paused else older
+                if begin < min(upto, use.last) and pattern.matches(topic):
+                    upto = begin
+        return upto
