@@ -49,9 +49,12 @@ class DirectReceiver:
         if (log := self._log(peer, offer.origin)) is not None:
             log.offered, log.clock_offset = offer.seq, offer.clock - self._env.mono()
             self.fetch(log)
-            if log.slot.origin not in self._witnessed:
-                self._witnessed.add(log.slot.origin)
-                self._env.call_at(self._env.mono() + WITNESS_NS, partial(self._witness, log))
+
+    def on_frame(self, log: TopicLog) -> None:
+        """A direct frame was taken."""
+        if log.slot.origin not in self._witnessed:
+            self._witnessed.add(log.slot.origin)
+            self._env.call_at(self._env.mono() + WITNESS_NS, partial(self._witness, log))
 
     def fetch(self, log: TopicLog) -> None:
         """The offer took time to arrive, so the publisher takes the subscriptions for older, never for newer."""

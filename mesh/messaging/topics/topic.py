@@ -286,6 +286,8 @@ class Topics:
         if not frame.hlc & DIRECT:
             log.shared = log.head
             self._feed(Held(log.slot, frame.first, log.head, source, len(frame.raw)))
+        elif source is not None:
+            self._receiver.on_frame(log)
         if not is_told:
             self._readers.deliver(frame, is_own=source is None)
 
