@@ -88,6 +88,7 @@ nav:
       - Choosing a level of consistency: consistency.md
       - Messages: messages.md
       - Blobs: blobs.md
+      - Spaces on some members: partial-spaces.md
       - Private records: store.md
       - The live page: web.md
       - Metrics and alerts: metrics.md

@@ -36,6 +36,7 @@ CORES = (
     "mesh/core/config.py", "mesh/base/state_config.py", "mesh/messaging/config.py", "mesh/messaging/topics/pattern.py",
     "mesh/messaging/topics/window.py", "mesh/base/errors.py", "mesh/base/messages.py",
     "mesh/base/dispatch.py", "mesh/base/wire.py",
+    "mesh/state/holders/placement.py", "mesh/state/holders/audience.py", "mesh/messaging/topics/runs.py",
     "mesh/protocol/*", "mesh/consensus/raft/*", "mesh/consensus/base/backend.py", "mesh/consensus/base/errors.py",
     "mesh/records/errors.py", "mesh/keepers/errors.py",
     *(f"mesh/consensus/group/{each}.py" for each in ("machine", "wire", "sessions")),

@@ -43,14 +43,16 @@ def is_direct(world: World) -> bool:
 
 
 def test_a_subscription_gets_all_from_its_start_and_nothing_earlier(world: World) -> None:
+    early = Subscriber(world, world.nodes[2], "b")
     publish(world, "a", *range(20), padding=100_000)
     with world.partition(world.nodes[1:2], [world.nodes[0], *world.nodes[2:]]):
         reader = Subscriber(world, world.nodes[1], "a")
-        publish(world, "b", *range(20), padding=100_000)
         publish(world, "a", 100, 101)
         world.run_for(4.0)
     world.run_until(lambda _: len(reader.numbers) >= 2, within=15.0)
     assert (reader.numbers, reader.messages.dropped) == ([100, 101], 0) and is_direct(world)
+    publish(world, "b", 102)
+    assert (early.numbers, early.messages.dropped) == ([102], 0)
 
 
 @pytest.mark.parametrize("has_link", [True, False])

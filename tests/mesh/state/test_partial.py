@@ -148,7 +148,8 @@ def test_confirm_folding_and_garbage_wait_for_holders_only(world: World) -> None
     dead.crash()
     space = opened(world, a)
     for number in range(30):
-        space.set("s", remove_wins=True).discard(number)
+        space.set("s", remove_wins=True).add(f"{number:0100}")
+        space.set("s", remove_wins=True).discard(f"{number:0100}")
         world.run(space.confirm("all"))
     world.run(space.close())
     replica = replicas(keepers[0].inside.spaces)["orders"]
@@ -240,7 +241,7 @@ def test_wrong_arguments_and_entries_change_nothing(world: World) -> None:
     assert node.spaces() == []
 
 
-@pytest.mark.parametrize("size", [pytest.param(30, marks=pytest.mark.slow), pytest.param(1000, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("size", [pytest.param(30, marks=pytest.mark.slow), pytest.param(1000, marks=[pytest.mark.soak, pytest.mark.timeout(3600)])])
 def test_a_space_that_two_use_is_on_five_nodes_and_a_write_takes_few_frames(world: World, size: int) -> None:
     start(world, size)
     world.run_for(3.0)
