@@ -13,7 +13,16 @@ from sim.world import World
 
 REPLAYS = Path(__file__).with_name("replays")  # what was found, as whole plans: the draws of a seed may change since
 CHAOS = ["chaos", "chaos-folding"]
-SLOW = {"size", "bursts", "consensus-chaos", "task-scale-down", "quota-retired", "quota-retired-too-early"}
+SLOW = {
+    "bursts",
+    "size",
+    "few-subscribers",
+    "partial-spaces",
+    "consensus-chaos",
+    "task-scale-down",
+    "quota-retired",
+    "quota-retired-too-early",
+}
 STORIES = sorted(set(shipped()) - {*CHAOS, "hour", "hundred", "mass-failure", "thousand"})  # these take long
 
 
