@@ -197,7 +197,7 @@ class Runtime:
         )  # fmt: skip
         self.topics = Topics(
             env, identity, mesh, config.messaging, config.state, feed=self.feed, tell=self.tell,
-            on_fault=self._on_fault, send=self._send, outlets=self.dialer.links.values, is_asked=self._is_asked,
+            on_fault=self._on_fault, send=self._send, outlets=self.neighbours.values, is_asked=self._is_asked,
             forget=self.stack.forget, on_broadcast=self.delivery.handlers.on_send_of, drop=drop, reach=reach,
         )  # fmt: skip
         self.on_members.add(self.topics.members_changed)
