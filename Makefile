@@ -45,7 +45,8 @@ soak: $(VENV)/.adapters
 	GOSSAMER_PATIENCE=1 GOSSAMER_KILLS=100 GOSSAMER_TASKS=10000 $(BIN)/python -m pytest -m 'services or not services' \
 	  tests/deploy tests/mesh/adapters \
 	  tests/lan tests/mesh/messaging tests/mesh/tasks tests/mesh/gateway tests/mesh/web tests/crdt tests/fuzz \
-	  tests/mesh/protocol/test_laws.py tests/sim/test_scenarios.py
+	  tests/mesh/protocol/test_laws.py tests/sim/test_scenarios.py \
+	  tests/sim/test_size.py tests/mesh/test_fifty_processes.py
 
 fuzz: $(STAMP)
 	$(BIN)/python -m tests.fuzz --seconds $${FUZZ_SECONDS:-600}

@@ -27,7 +27,6 @@ from mesh.core.node import CoreNode
 from mesh.keepers.base import Record
 from mesh.keepers.base import Records as Format2Records
 from mesh.messaging.content.received import Request
-from mesh.protocol.members import MEMBERS_FEW
 from mesh.records.members import UNKNOWN_S, VERSION
 from mesh.records.wire import CREATED, Header, Row, encode
 from mesh.tasks import format_2
@@ -44,6 +43,7 @@ from mesh.tasks.store import TaskStore
 from mesh.tasks.wire import FREE, HELD, HELD_MAX, OFFER, OFFERS_MAX, Free, Offer, Offers, Order, Taken
 from mesh.transport.identity import NodeId
 
+MEMBERS_FEW = 32  # above this, changes of members are looked at only while there is a task
 LOOK_EVERY_S = 1.0  # at agents, and at tasks whose time may have come
 LOOK_GAP_S = 0.05  # start times that are closer together are looked at together
 ASK_EVERY_S = 5.0  # owners, whether they still run what they own
@@ -154,7 +154,7 @@ class Assigner:
                     await self._wake.wait()
             self._wake.clear()
             if len(self._incarnations) > MEMBERS_FEW and not (self._records.keeper.store.open or self._old):
-                continue  # without a task, it need not look at all members each time one changes
+                continue
             if self._has_other_members:
                 self._has_other_members = False
                 self._look_at_all()

@@ -21,6 +21,7 @@ from sim.scenario import scenario
 from sim.world import World
 
 FIRST_CALL_FRAMES, REPEATED_CALL_FRAMES = 20, 4
+IDLE_BYTES_AT_30 = 255  # for each node and second, as ``gossamer bench size`` counts them
 CRASH_S, HEAL_S = 3.0, 10.0
 
 
@@ -216,16 +217,19 @@ def size(world: World) -> None:
 
 @scenario(nodes=100, program=worker, seeds=range(4))
 def mass_failure(world: World) -> None:
-    """After 80 of 100 nodes have ended at once, the rest is one mesh within 10 s. Split in halves, it heals too."""
+    """A hundred nodes heal a split in halves. After 80 have ended at once, the rest is one mesh within 10 s."""
     settle(world)
-    check_mass_failure(world)
     check_halves(world)
+    world.run_for(HEAL_S)
+    check_mass_failure(world)
 
 
 @scenario(nodes=1000, program=worker, seeds=range(1))
 def thousand(world: World) -> None:
     """A thousand nodes answer 5,000 calls and run 500 tasks, also while 5 % of them are replaced in a minute."""
     settle(world)
+    if (idle := idle_cost(world)).bytes > 1.5 * IDLE_BYTES_AT_30:
+        raise Violated(f"an idle node sends {idle} a second")
     check_call_costs(world)
     check_calm(world, calls=5000, tasks=500)
     check_crash(world)

@@ -14,12 +14,16 @@ from mesh import AnswerLost, Node
 from mesh.core.config import NodeConfig
 from mesh.protocol.hyparview import HyParViewConfig
 from mesh.protocol.stack import StackConfig
+from mesh.protocol.swim import SwimConfig
 from mesh.transport.config import DialerConfig
 from sim.node import SimNode
 from sim.scenarios.size import is_one_mesh
 from sim.world import World
 
-FEW_LINKS = StackConfig(hyparview=HyParViewConfig(full_members_max=3, active_min=3, active_max=3, links_max=4))
+FEW_LINKS = StackConfig(
+    hyparview=HyParViewConfig(full_members_max=3, active_min=3, active_max=3, links_max=4),
+    swim=SwimConfig(unlinked_members_max=2),
+)
 SEEDS = [0, *(pytest.param(each, marks=pytest.mark.soak) for each in range(1, 12))]
 
 

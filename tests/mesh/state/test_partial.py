@@ -241,7 +241,10 @@ def test_wrong_arguments_and_entries_change_nothing(world: World) -> None:
     assert node.spaces() == []
 
 
-@pytest.mark.parametrize("size", [pytest.param(30, marks=pytest.mark.slow), pytest.param(1000, marks=[pytest.mark.soak, pytest.mark.timeout(3600)])])
+@pytest.mark.parametrize(
+    "size",
+    [pytest.param(30, marks=pytest.mark.slow), pytest.param(1000, marks=[pytest.mark.soak, pytest.mark.timeout(3600)])],
+)
 def test_a_space_that_two_use_is_on_five_nodes_and_a_write_takes_few_frames(world: World, size: int) -> None:
     start(world, size)
     world.run_for(3.0)
