@@ -108,7 +108,11 @@ def _call_cost(world: World, one: SimNode, other: SimNode) -> Cost:
     paths = world.network.path(one.machine, other.machine), world.network.path(other.machine, one.machine)
     for each in paths:
         each.frames = each.bytes = 0
-    world.run_in(one, one.node.call("double", 1, agent=other.name))
+
+    async def call() -> None:
+        await one.node.call("double", 1, agent=other.name)
+
+    world.run_in(one, call())
     if not all(each.frames for each in paths):
         raise Violated(f"a call from {one.name} to {other.name} was relayed")
     return Cost(sum(each.frames for each in paths), sum(each.bytes for each in paths))

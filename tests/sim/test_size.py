@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
 
 from gossamer.bench import size as bench
+from mesh import Agent, Node
 from mesh.core.config import NodeConfig
 from sim.scenario import find
 from sim.scenarios.size import check_halves, check_mass_failure, idle_cost, is_one_mesh, living
@@ -44,6 +46,32 @@ def test_members_that_failed_with_all_their_neighbours_are_found_and_then_cost_l
         assert dials(world, 5.0) <= 5.0 * 8 * len(living(world))
         assert idle_cost(world, 2.0).frames > 6, "it probes as often as any small mesh"
         check_halves(world)
+
+
+def test_of_many_providers_a_node_calls_few_unless_it_needs_more() -> None:
+    def agent(name: str) -> Agent:
+        made = Agent(name)
+
+        @made.capability("name")
+        async def answer() -> str:
+            await asyncio.sleep(0.01)
+            return name
+
+        return made
+
+    async def call(node: Node) -> None:
+        assert len({await node.call("name") for _ in range(60)}) <= 16
+        assert len({*await asyncio.gather(*(node.call("name") for _ in range(50)))}) == 50
+
+    async def add(node: Node) -> None:
+        for number in range(35):
+            node.add(agent(f"{node.name}-{number}"))
+
+    with World(0) as world:
+        for each in world.spawn(2):
+            world.run_in(each, add(each.node))
+        world.run_for(2.0)
+        world.run_in(each, call(each.node))
 
 
 def test_the_bench_draws_what_it_has_counted(tmp_path: Path) -> None:

@@ -133,12 +133,14 @@ def test_a_dead_nodes_agents_get_no_calls_and_leave_the_list(world: World, mesh)
         each.node.add(translator(name))
     world.run_for(0.5)
     mesh[0].kill()
+    killed = world.now
     world.run_for(1.0)
     caller = mesh[2].node
     for _ in range(20):
         assert world.run(caller.call("translate", {"text": "tea"})).endswith("by b")
     gone, _ = caller.agents()
-    assert (gone.name, gone.state, gone.stale) == ("a", "disconnected", True) and 0 < gone.age_s < 1.1
+    assert (gone.name, gone.state, gone.stale) == ("a", "disconnected", True)
+    assert gone.age_s == pytest.approx(world.now - killed, abs=0.1)
     world.run_for(601.0)
     assert [each.name for each in caller.agents()] == ["b"]
 

@@ -161,9 +161,10 @@ def test_an_evicted_link_costs_no_answer(world: World) -> None:
         asking = asyncio.ensure_future(a.node.request(peer, "slow"))
         await asyncio.sleep(0.5)
         link = inside.links(a.node)[peer]
+        assert not link.is_on_demand
         world.start_in(b, evict())
         await asyncio.sleep(0.2)
-        assert inside.links(a.node).get(peer) is not link
+        assert link.is_on_demand, "it has left the overlay"
         return await asking
 
     assert world.run_in(a, story()) == b.name and len(ran) == 1
