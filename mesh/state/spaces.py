@@ -349,7 +349,7 @@ class Spaces:
         if replica.writer.is_closed:
             return
         await replica.writer.flush()
-        holding = self._holdings.get(replica.name)
+        holding = self._holdings.get(replica.name) if self._audience.fixed(replica.name) is None else None
         if holding is not None and holding.replica is replica and self._spaces.get(replica.title, space) is space:
             self._spaces.pop(replica.title, None)
             replica.watches.end()

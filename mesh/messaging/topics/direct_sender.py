@@ -26,7 +26,7 @@ from mesh.messaging.topics.window import Window
 from mesh.protocol.members import LEFT, MemberTable
 from mesh.state.holders.directory import Directory
 from mesh.state.holders.placement import SINCE_VERSION
-from mesh.transport.base import MILLISECOND, SECOND, Env, Lane, Link, Timer
+from mesh.transport.base import MILLISECOND, SECOND, Env, Lane, Timer
 from mesh.transport.frame import SignedFrame, span_of
 from mesh.transport.identity import NodeId
 
@@ -46,7 +46,7 @@ class Reach:
     table: MemberTable
     directory: Directory
     tunnel: Tunnel
-    links: Mapping[NodeId, Link]
+    links: Mapping[NodeId, Outlet]
     is_informed: Callable[[], bool]  # the directory has arrived
     may_return: Callable[[NodeId], bool]  # of a member that is offline
 
@@ -56,7 +56,7 @@ class _Follower:
     """A member that gets the direct frames. It is an ``Outlet``, so that it sets the publisher's pace."""
 
     peer: NodeId
-    links: Mapping[NodeId, Link]
+    links: Mapping[NodeId, Outlet]
     acknowledged: int
     matched_at: int
     sent: int = -1  # not known before its first fetch

@@ -86,7 +86,7 @@ class Runs:
         is_new = not self._marks or now >= self._marks[-1][0]
         self._marks.append((now + MARK_NS if is_new else self._marks.pop()[0], last))
         for topic in topics:
-            paused, resumed, before, at = self._topics.pop(topic, None) or _Use(0, after, 0, now)
+            paused, resumed, before, at = self._topics.pop(topic, _Use(0, after, 0, now))
             if now - at >= PAUSE_NS:
                 paused, resumed = before, after
             self._topics[topic] = _Use(paused, resumed, last, now)

@@ -5,12 +5,13 @@ from __future__ import annotations
 import gc
 import weakref
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
 import pytest
 
-from gossamer import Closed, NotConfirmed, NotHandedOver, SpaceDropped, SpaceNotReady
+from gossamer import Closed, Node, NotConfirmed, NotHandedOver, SpaceDropped, SpaceNotReady
 from mesh.base.messages import Digest, Probe, ProbeAck, Shuffle
 from mesh.base.wire import decode
 from mesh.control.state_requests import Get
@@ -227,6 +228,30 @@ def test_commands_fetch_a_space_for_a_moment_and_show_its_holders(world: World) 
     (row,) = world.run_in(a, Spaces().answer(a.node))["partial"]
     assert [(each["name"], each["role"]) for each in row["holders"]] == [(keeper.name, "keeper"), (a.name, "user")]
     world.run_until(lambda _: holders(world) == [keeper], within=12.0)
+
+
+def test_a_keeper_that_closes_keeps_the_space_and_takes_no_writes(world: World) -> None:
+    (keeper,), _ = kept(world, 1, 1)
+    space = opened(world, keeper)
+    world.run(space.close())
+    with pytest.raises(Closed):
+        space.counter("n").increment()
+    opened(world, keeper).counter("n").increment()
+    assert opened(world, keeper).get("n") == 2
+
+
+@pytest.mark.slow
+def test_real_nodes_without_asyncio(tmp_path: Path) -> None:
+    options: dict[str, Any] = {"listen": "127.0.0.1:0", "discovery": False}
+    with Node("keeper", data=tmp_path, **options) as keeper:
+        for count in range(2):
+            with Node("user", bootstrap=keeper.addresses, **options) as user:
+                space = user.space("orders", replicas=1)
+                space.ready()
+                assert space.counter("n").value == count
+                space.counter("n").increment()
+                space.close()
+                assert (user.spaces(), keeper.spaces()) == ([], ["orders"])
 
 
 def test_wrong_arguments_and_entries_change_nothing(world: World) -> None:

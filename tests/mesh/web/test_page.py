@@ -14,6 +14,7 @@ import pytest
 from msgspec import Meta
 
 from mesh import Agent, Fatal, TaskContext, TaskFailed
+from mesh.cli.__main__ import run
 from mesh.cli.demo_nodes import Cluster
 from mesh.cli.demo_web import Playground
 from mesh.cli.web import WebOptions, open_page
@@ -190,6 +191,18 @@ async def test_a_double_click_counts_once_and_a_closed_question_says_so(tab: Tab
         await tab.counts("#error pre", 0)
         await tab.use(".side a", "Traces")
         await tab.shows("#traces .badge", "canceled")
+
+
+async def test_the_holders_of_a_partial_space_appear_in_the_page_and_in_status(
+    tab: Tab, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with served(tmp_path, names=("ann", "ben")) as page:
+        await page.nodes[1].space(marked("orders"), replicas=2).ready()
+        await tab.open(page.url + "#/state")
+        await tab.shows("#holders", "ann, ben")
+        await tab.shows("#holders", marked("orders"))
+        await asyncio.to_thread(run, ["status", "--data", str(tmp_path)])
+        assert "(replicas=2): kept by ann, ben" in " ".join(capsys.readouterr().out.split())
 
 
 async def test_a_node_that_does_not_answer_is_not_live(tab: Tab, tmp_path: Path) -> None:
