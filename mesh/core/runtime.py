@@ -182,6 +182,7 @@ class Runtime:
         self.tunnel = Tunnel(
             env, self.delivery.out, self.dialer.links, deliver=self._on_tunnelled, on_space=self._on_tunnel_space
         )
+        self.delivery.out.link_soon.holders.append(self.spaces.holders.partners)
         self.is_joining: Callable[[], bool] = lambda: True  # the node still looks for its mesh
         self._is_informed = False
         self._is_limited = self.stack.logs.is_withheld = self.spaces.holders.audience.is_limited

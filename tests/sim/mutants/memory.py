@@ -109,7 +109,8 @@ def lost_writes_stay_shown() -> Iterator[None]:
 def fold_below_an_unstable_cut() -> Iterator[None]:
     """A node folds what it has on disk itself, whatever the others have."""
 
-    def stable(self: Any, logs: Any) -> Any:
+    def stable(self: Any, replica: Any) -> Any:
+        logs = replica.logs.values()
         return {log.slot.origin: log.saved for log in logs if log.saved.seq > log.floor.seq}
 
     with patch.object(Reports, "stable", stable):
