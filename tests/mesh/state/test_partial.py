@@ -12,7 +12,7 @@ from unittest.mock import patch
 import pytest
 
 from gossamer import Closed, Node, NotConfirmed, NotHandedOver, SpaceDropped, SpaceNotReady
-from mesh.base.messages import Digest, Probe, ProbeAck, Shuffle
+from mesh.base.messages import Digest, Listen, Probe, ProbeAck, Shuffle
 from mesh.base.wire import decode
 from mesh.control.state_requests import Get
 from mesh.core.config import NodeConfig
@@ -26,6 +26,7 @@ from sim.scenarios.split import everybody_sees_everybody
 from tests.inside import replicas
 from tests.mesh.keepers.conftest import version_1  # noqa: F401
 
+PERIODIC = (Probe, ProbeAck, Shuffle, Digest, Listen)  # what the overlay sends while nothing is written
 FOLDING = NodeConfig(state=CONFIG.state)
 
 
@@ -69,7 +70,7 @@ def frames_for(world: World, act: Callable[[], object], times: int, every_s: flo
     sent, send = [], EstablishedLink.try_send
 
     def counting(link: EstablishedLink, lane: Any, raw: bytes, *more: Any) -> bool:
-        is_idle = not is_signed_frame(raw) and isinstance(decode(link.peer, raw), Probe | ProbeAck | Shuffle | Digest)
+        is_idle = not is_signed_frame(raw) and isinstance(decode(link.peer, raw), PERIODIC)
         sent.append(not is_idle or id(link) not in overlay)
         return send(link, lane, raw, *more)
 
