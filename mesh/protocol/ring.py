@@ -32,6 +32,7 @@ class RingCheck:
         self._until: int | None = None
         self._failed: set[NodeId] = set()  # in this check
         self._unreachable: list[NodeId] = []
+        self.health = 0  # as in ``Prober``: a node that is slow itself waits longer
         self.dialled: dict[NodeId, int] = {}
 
     def on_link_lost(self, now: int) -> None:
@@ -49,7 +50,7 @@ class RingCheck:
         if self._until is None:
             return [], []
         waiting = {node: since for node, since in self.dialled.items() if node not in links}
-        failed = [node for node, since in waiting.items() if now - since >= DIAL_NS]
+        failed = [node for node, since in waiting.items() if now - since >= DIAL_NS * (1 + self.health)]
         self.dialled = {node: since for node, since in waiting.items() if node not in failed}
         self._failed.update(failed)
         self._unreachable += failed

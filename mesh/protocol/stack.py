@@ -216,6 +216,7 @@ class Stack:
             case "repair":
                 return self.repair.handle(event, now)
             case "overlay":
+                self.overlay.ring.health = self.swim.health
                 out = self.overlay.handle(event, now)
                 for member in self.overlay.ring.take_unreachable():
                     out += self._swim(Unreachable(member), now)

@@ -129,6 +129,11 @@ class Swim:
         """This node's own, as last signed."""
         return self._roster.incarnation
 
+    @property
+    def health(self) -> int:
+        """Lifeguard's local health: above 0 while this node is slow."""
+        return self._prober.health
+
     def rtt_ns(self, peer: NodeId) -> int:
         """Smoothed round trip to a linked peer; a cautious guess for others."""
         watch = self._watches.get(peer)

@@ -19,6 +19,7 @@ from mesh.transport.identity import NodeId
 
 PATIENCE_NS = SECOND // 2  # for a dial, before relays are used: it takes 20 ms on a LAN
 EXTENSIONS_MAX = 5  # it is waited for so many times more while it makes progress
+LATE_NS = SECOND // 20  # or while this node runs so late: relaying would add to its load
 AGAIN_NS = 10 * SECOND  # between dials of a member that was not reached; messages do not wait for these
 FAILED_MAX = 4096  # such members that are remembered; the oldest is forgotten first
 
@@ -71,12 +72,12 @@ class LinkOnDemand:
         return again is None
 
     def _wait(self, peer: NodeId, extensions: int) -> None:
-        on_due = partial(self._on_due, peer, extensions, self._opened)
-        self._dials[peer] = self._env.call_at(self._env.mono() + PATIENCE_NS, on_due)
+        due = self._env.mono() + PATIENCE_NS
+        self._dials[peer] = self._env.call_at(due, partial(self._on_due, peer, extensions, self._opened, due))
 
-    def _on_due(self, peer: NodeId, extensions: int, opened: int) -> None:
-        stage = self._dialer.stage(peer)
-        if extensions and (stage == "handshake" or (stage == "queued" and self._opened > opened)):
+    def _on_due(self, peer: NodeId, extensions: int, opened: int, due: int) -> None:
+        stage, is_late = self._dialer.stage(peer), self._env.mono() - due > LATE_NS
+        if extensions and (is_late or stage == "handshake" or (stage == "queued" and self._opened > opened)):
             self._wait(peer, extensions - 1)
         else:
             self.unreached(peer)
