@@ -11,6 +11,7 @@ from mesh import Agent, AnotherThread, Node, Space
 from mesh.messaging.topics.group import Group
 
 ARGUMENTS: dict[str, tuple[Any, ...]] = {
+    "bridge": ("redis://127.0.0.1:1/0?stream=orders", "task:order"),
     "add": (Agent("a"),), "broadcast": (1,), "call": ("x",), "chaos_cut": ((),), "discard_letters": ("n",),
     "drop_space": ("s",), "explain_call": ("x",), "group": ("cooks",), "publish": ("orders", 1), "redeliver": ("1",),
     "request": ("n", "x"), "retire": ("n",), "send": ("n", 1), "store": ("jobs",), "stream": ("n", "x"),
