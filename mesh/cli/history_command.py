@@ -109,6 +109,7 @@ def _source(archive: str | None, data: Path | None, mesh: str | None) -> Iterato
             yield lambda **fields: client.ask("history", wait=TASK_WAIT_S, **fields)
         return
     import asyncio
+    from urllib.parse import quote
 
     from mesh.adapters.archive.control import as_answer
     from mesh.adapters.archive.drivers import DRIVERS
@@ -120,7 +121,8 @@ def _source(archive: str | None, data: Path | None, mesh: str | None) -> Iterato
     if ctx.meta.get("gossamer.join") or ctx.get_parameter_source("data") is ParameterSource.COMMANDLINE:
         raise click.UsageError("--archive asks no node, so it cannot be combined with --data or --join")
     try:
-        url = DRIVERS.parse(archive)
+        is_file = "://" not in archive and Path(archive).is_file()
+        url = DRIVERS.parse(f"sqlite:///{quote(archive)}" if is_file else archive)
         yield lambda **fields: as_answer(asyncio.run(read_archive(url, checked_query(0, **fields))))
     except InvalidUrl as wrong:
         raise click.BadParameter(str(wrong), param_hint="--archive") from None

@@ -321,7 +321,7 @@ async def test_the_default_archive_can_be_read_without_a_node_and_is_rebuilt(tmp
     done = await asyncio.to_thread(command, first.id[:8], "--archive", f"sqlite:///{file}", "--json", "--since", "7d")
     [task] = json.loads(done.stdout)
     assert (task["result"], [each["seq"] for each in task["events"]]) == (plain(VALUE), [1, 2, 3])
-    done = await asyncio.to_thread(command, first.id, "--archive", f"sqlite:///{file}")
+    done = await asyncio.to_thread(command, first.id, "--archive", str(file))
     assert "completed" in done.stdout and "\0" not in done.stdout
     with closing(sqlite3.connect(file)) as db, db:
         db.execute("UPDATE node_items SET body = x'c1' WHERE row_id = ?", (second.row_id,))
