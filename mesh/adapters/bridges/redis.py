@@ -16,8 +16,9 @@ from typing import Any, Self
 
 import msgspec
 from redis.asyncio.connection import Connection
-from redis.exceptions import RedisError
+from redis.exceptions import RedisError, ResponseError
 
+from mesh.adapters.base.errors import AdapterError
 from mesh.adapters.base.url import Url
 from mesh.adapters.bridges.broker import NO_HEADERS, RECEIVE_S, Broker, Record
 from mesh.transport.tasks import start_later
@@ -34,6 +35,11 @@ ID, SUBJECT = "message.id", "message.subject"
 TRACE = (b"traceparent", b"tracestate")
 PLAIN_HEADERS = frozenset((*TRACE, b"content-type", b"via", ID.encode(), SUBJECT.encode()))
 HEADERS_CHANNEL = "gossamer.headers:"
+
+_REMEDIES = {
+    "WRONGTYPE": "That key is no stream, and lists are not supported. Name another one in stream=",
+    "DB index is out of range": "Give a lower number of a database in the path of the URL",
+}
 
 # Creates the group, removes the consumers of ended connections that hold nothing, and returns the id of the stream.
 # Redis has no such id, so it is the name of a consumer that never reads: that exists as long as the stream's groups.
@@ -100,8 +106,9 @@ class _Redis(Broker):
         try:
             await made.connect()
             await _ask(made, ("PING",))  # a server that wants a password accepts the connection
-        except BaseException:
+        except BaseException as failed:
             await made.disconnect(nowait=True)
+            _raise_with_remedy(failed)
             raise
         self._opened.append(made)
         return made
@@ -118,9 +125,17 @@ async def _ask(connection: _Connection, *commands: Sequence[Any]) -> Any:
     try:
         await connection.send_packed_command(connection.pack_commands(commands), check_health=False)
         return [await connection.read_response() for _ in commands][-1]
-    except BaseException:
+    except BaseException as failed:
         await connection.disconnect(nowait=True)  # further replies are unread
+        _raise_with_remedy(failed)
         raise
+
+
+def _raise_with_remedy(failed: BaseException) -> None:
+    """Raise ``AdapterError`` if this is the server's answer to a mistake in the URL."""
+    for words, remedy in _REMEDIES.items():
+        if isinstance(failed, ResponseError) and words in str(failed):
+            raise AdapterError(str(failed), remedy) from None
 
 
 def _headers_of(record: Record) -> dict[str, str]:
@@ -140,7 +155,7 @@ class RedisStream(_Redis):
     async def __aexit__(self, *error: object) -> None:
         try:
             if self._held:
-                with suppress(RedisError, OSError):
+                with suppress(AdapterError, RedisError, OSError):
                     await self._renew([*self._held], idle_s=CLAIM_AFTER_S)
         finally:
             await super().__aexit__(*error)
@@ -252,6 +267,8 @@ class RedisChannel(_Redis):
         super().__init__(url)
         url.check_options("channel")
         self._channel = url.options["channel"]
+        if "*" in self._channel:
+            raise url.invalid("has a pattern in channel=", "Name one channel, and add a route for each further one")
         self._queued: deque[Record] = deque()
         self._bytes, self._arrived = 0, asyncio.Event()
         self._listening: asyncio.Task[None] | None = None

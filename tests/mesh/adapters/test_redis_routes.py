@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from gossamer import Agent, Node
+from gossamer import AdapterError, Agent, Node, Url
 from tests.services import Redis
 
 pytestmark = pytest.mark.services
@@ -165,3 +165,15 @@ async def test_the_command_runs_beside_a_node_until_a_signal(server: Redis, clie
             out, err = await child.communicate()
     assert (child.returncode, err) == (0, b"") and b'"delivered":1' in out.replace(b" ", b"")
     assert [fields[b"body"] for _, fields in client.xrange("out")] == [b'{"n":1}']
+
+
+@pytest.mark.parametrize(
+    ("place", "words"), [("?stream=jobs", "no stream"), ("/99?stream=a", "lower number"), ("?channel=a.*", "pattern")]
+)
+async def test_a_wrong_place_names_its_remedy(server: Redis, client: Any, place: str, words: str) -> None:
+    from mesh.adapters.bridges.redis import create
+
+    client.rpush("jobs", "a")
+    with pytest.raises(AdapterError, match=words):
+        async with create(Url.parse(f"redis://:{server.password}@{server.address}{place}")) as broker:
+            await broker.subscribe(1)
