@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from codecs import BOM_UTF8
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from operator import attrgetter
@@ -18,6 +20,9 @@ ANY_KIND = frozenset(("string", "object", "array", "integer", "number", "boolean
 SCHEMA_OPTIONS_MAX = 64  # a peer wrote the schema, and it may refer to itself
 
 _RAW_KINDS = frozenset(("string", "bytes", "null"))
+_FLAGS = {b"true": True, b"false": False, b"1": True, b"0": False}
+_INTEGER = re.compile(rb"[+-]?\d+")
+_DECIMAL = re.compile(rb"[+-]?(\d{1,99}\.\d*|\.\d+)")
 _NOT_JSON = (ValueError, RecursionError)
 _headers = attrgetter("headers")
 _parse = msgspec.json.Decoder().decode
@@ -70,6 +75,11 @@ class Shape:
         """The parameter that gets a value which is not an object."""
         return self.field(*self._parts) if self._is_parameters and len(self._parts) == 1 else None
 
+    def object_parameter(self) -> str | None:
+        """The name of the only parameter, if it takes nothing but an object, as a ``dict`` does."""
+        only = self.only_parameter()
+        return next(iter(self._parts)) if only is not None and only.kinds - {"null"} == {"object"} else None
+
     def item(self) -> Shape:
         """What each item of the only parameter takes, which is a list."""
         lists = (self.only_parameter() or ANYTHING)._options
@@ -83,6 +93,9 @@ class Shape:
                 for name in sorted(self._parts.keys() - (arguments or ())):
                     if all(isinstance(it := each.get("required"), list) and name in it for each, _ in self._options):
                         raise Unusable(f"its body lacks the field {name!r}")
+                unknown = [name for name in arguments or () if name not in self._parts]
+                if unknown and all(each.get("additionalProperties") is False for each, _ in self._options):
+                    raise Unusable(f"its body has the field {unknown[0]!r:.80}, which the function does not take")
         elif only is None and self.kinds == {"object"}:
             if not self._is_parameters or all(len(each.get("properties") or ()) != 1 for each, _ in self._options):
                 raise Unusable("its body is not a JSON object, and the function takes named arguments")
@@ -126,6 +139,12 @@ def decode(records: Sequence[Record], shape: Shape | None) -> list[Any]:
     only = shape and shape.only_parameter()
     if shape is not None and (only or shape).kinds <= _RAW_KINDS:
         return [_as_it_is(each, shape, only) for each in records]
+    if shape is not None and (name := shape.object_parameter()):
+        return [_for_object_parameter(each, shape, name) for each in records]
+    return _values(records, shape)
+
+
+def _values(records: Sequence[Record], shape: Shape | None) -> list[Any]:
     if not any(map(_headers, records)):
         try:
             return [_parse(each.body) for each in records]  # type: ignore[arg-type]
@@ -139,11 +158,19 @@ def decode(records: Sequence[Record], shape: Shape | None) -> list[Any]:
     ]
 
 
+def _for_object_parameter(record: Record, shape: Shape, name: str) -> Any:
+    """The whole object goes to the parameter ``name``, unless it has only that field."""
+    if not isinstance(record.body, bytes) and record.body.keys() != {name.encode()}:
+        shape = shape.field(name)
+    (value,) = _values((record,), shape)
+    return {name: value} if isinstance(value, dict) and value.keys() != {name} else value
+
+
 def _as_it_is(record: Record, shape: Shape, only: Shape | None) -> Any:
     """For a function that takes only text or bytes. An object that names its parameter is still its arguments."""
     if only is not None:
         with suppress(*_NOT_JSON):
-            named = _parse(record.body) if isinstance(record.body, bytes) else _of_fields(record.body, shape)
+            named = _json(record.body) if isinstance(record.body, bytes) else _of_fields(record.body, shape)
             if isinstance(named, dict) and any(shape.field(each) is only for each in named):
                 return named
     return _plain(as_bytes(record.body), only or shape)
@@ -153,13 +180,13 @@ def _of_bytes(raw: bytes, content_type: str) -> Any:
     kind = content_type.partition(";")[0].strip().lower()
     try:
         if kind.endswith(("/json", "+json")):
-            return _parse(raw)
+            return _json(raw)
         if kind.startswith("text/"):
             return raw.decode()
     except _NOT_JSON as wrong:
         raise Unusable(f"its body is not valid {kind[:80]}: {wrong}") from None
     try:
-        return raw if kind else _parse(raw)
+        return raw if kind else _json(raw)
     except _NOT_JSON:
         return _text(raw) if raw else None
 
@@ -177,7 +204,7 @@ def _of_fields(fields: dict[bytes, bytes], shape: Shape | None) -> dict[str, Any
             value[name] = _plain(raw, wanted)
             continue
         try:
-            value[name] = _parse(raw)
+            value[name] = _of_field(raw, wanted)
         except _NOT_JSON:
             if shape is not None:
                 raise Unusable(f"its field {name!r:.80} is not JSON, and the function takes no text there") from None
@@ -186,6 +213,24 @@ def _of_fields(fields: dict[bytes, bytes], shape: Shape | None) -> dict[str, Any
             if shape is None:
                 raise NotNow(f"the type of the field {name!r:.80} is not known until an agent offers the function")
     return value
+
+
+def _of_field(raw: bytes, shape: Shape) -> Any:
+    """JSON, or a flag or number as programs write it into a text. Raises one of ``_NOT_JSON``."""
+    if shape.kinds - {"null"} == {"boolean"} and (flag := _FLAGS.get(raw.lower())) is not None:
+        return flag
+    try:
+        return _json(raw)
+    except _NOT_JSON:
+        if shape.kinds & {"integer", "number"} and _INTEGER.fullmatch(raw):
+            return int(raw)
+        if "number" in shape.kinds and _DECIMAL.fullmatch(raw):
+            return float(raw)
+        raise
+
+
+def _json(raw: bytes) -> Any:
+    return _parse(raw.removeprefix(BOM_UTF8))
 
 
 def _plain(raw: bytes, shape: Shape) -> str | bytes:

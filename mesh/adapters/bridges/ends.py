@@ -30,6 +30,9 @@ TOPIC_BATCH = 256  # messages that are acknowledged together
 CALL_S = 300.0  # as the default limit of a function
 RETRIES = 3
 
+_USUAL_PORTS = {"amqp": (5671, 5672), "kafka": (9092,), "redis": (6379,)}
+_USUAL_PATHS = {"amqp": "/", "redis": "0"}
+_LOOPBACK = {"127.0.0.1": "localhost", "::1": "localhost"}
 _OPTIONS = {"task": ("namespace",), "call": ("namespace", "batch", "parallel", "timeout", "retries")}
 
 
@@ -66,9 +69,14 @@ class BrokerEnd:
 
     @property
     def mark(self) -> str:
-        """The same for the URLs by which it is read and written."""
+        """The same for the URLs by which it is read and written, whether or not they spell out the defaults."""
         url = self.url
-        place = url.scheme, sorted(map(str, url.hosts)), url.path, [url.options.get(each) for each in PLACE_OPTIONS]
+        usual = _USUAL_PORTS.get(url.scheme, ())
+        hosts = {(_LOOPBACK.get(host, host), None if port in usual else port) for host, port in url.hosts}
+        path = url.path or _USUAL_PATHS.get(url.scheme, "")
+        if url.scheme == "redis" and "channel" in url.options:
+            path = ""  # all databases have the same channels
+        place = url.scheme, sorted(map(str, hosts)), path, [url.options.get(each) for each in PLACE_OPTIONS]
         return digest(repr(place).encode())
 
     def __str__(self) -> str:

@@ -10,8 +10,9 @@ import pytest
 
 from gossamer import Agent, Fact, MemoryBroker, Record, Route, RouteCounts, RouteStopped
 from gossamer.sim import SimNode, World
+from mesh.adapters.base.url import Url
 from mesh.adapters.bridges import bodies
-from mesh.adapters.bridges.ends import Ends
+from mesh.adapters.bridges.ends import BrokerEnd, Ends
 from mesh.adapters.bridges.errors import NotNow, Unusable
 from mesh.agents.parameters import Parameters
 
@@ -69,6 +70,7 @@ def test_a_message_that_cannot_be_used_is_a_dead_letter_or_stops_the_route(world
     (one,), queue, dead = world.spawn(1), MemoryBroker(), MemoryBroker("dead")
     handled, events = shop(world, one), events_of(one)
     bad = [b"\xff{", b'{"m":1}', b'{"n":1%s}' % (b"0" * 30), *[b'{"n":-1}', b'{"n":"x"}'] * (kind == "call")]
+    bad.append(b'{"n":3,"m":1}')
     for each in ({"n": 1}, *bad, {"n": 2}):
         queue.put(each)
     route = bridge(world, one, queue, f"{kind}:order")
@@ -289,3 +291,45 @@ def test_a_wrong_route_is_refused_with_its_remedy(ends: tuple[Any, ...], words: 
     with pytest.raises(ValueError, match=words) as raised:
         Ends.parse(*ends)
     assert "hush" not in str(raised.value)
+
+
+def whole(event: dict[str, Any]) -> None: ...
+def typed(text: str = "", n: int = 0, x: float = 0, flag: bool | None = None) -> None: ...
+def worded(text: str) -> None: ...
+
+
+@pytest.mark.parametrize(
+    ("function", "body", "arguments"),
+    [
+        (whole, b'{"a":1}', {"event": {"a": 1}}),
+        (whole, b"{}", {"event": {}}),
+        (whole, b'{"event":{"a":1}}', {"event": {"a": 1}}),
+        (whole, {b"event": b'{"a":1}'}, {"event": {"a": 1}}),
+        (whole, {b"event": b"click", b"a": b"1"}, {"event": {"event": "click", "a": "1"}}),
+        (typed, {b"text": b"007", b"n": b"007", b"x": b".5"}, {"text": "007", "n": 7, "x": 0.5}),
+        (typed, {b"flag": b"True"}, {"flag": True}),
+        (typed, {b"flag": b"0"}, {"flag": False}),
+        (typed, '{"n":1}'.encode("utf-8-sig"), {"n": 1}),
+        (worded, '{"text":"a"}'.encode("utf-8-sig"), {"text": "a"}),
+    ],
+)
+def test_bodies_as_other_programs_write_them_reach_the_function(function: Any, body: Any, arguments: Any) -> None:
+    parameters = Parameters(function)
+    shape = bodies.Shape.of([parameters.schema])
+    (value,) = bodies.decode([Record(body)], shape)
+    shape.check(value)
+    assert parameters.read(value, None) == arguments
+
+
+@pytest.mark.parametrize(
+    ("one", "same", "other"),
+    [
+        ("redis://localhost?stream=a", "redis://127.0.0.1:6379/0?stream=a", "redis://localhost/1?stream=a"),
+        ("redis://h?channel=a", "redis://h/1?channel=a", "redis://h:6380?channel=a"),
+        ("amqp://h?queue=a", "amqp://h:5672/%2F?queue=a", "amqp://h/shop?queue=a"),
+        ("kafka://h/a", "kafka://h:9092/a", "kafka://h/b"),
+    ],
+)
+def test_a_place_is_recognized_with_and_without_its_defaults(one: str, same: str, other: str) -> None:
+    marks = [BrokerEnd(Url.parse(each), lambda _: MemoryBroker(), True).mark for each in (one, same, other)]
+    assert marks[0] == marks[1] != marks[2]
