@@ -13,11 +13,13 @@ from mesh.adapters.archive.drivers import checked_prefix
 from mesh.adapters.archive.errors import RowRefused
 from mesh.adapters.archive.interface import ArchiveQuery, ArchiveRow, Kind
 from mesh.adapters.archive.sql import Statements, parameters
+from mesh.adapters.base.errors import AdapterError
 from mesh.adapters.base.url import Url
 
 PORT = 5432
 PRUNE_ROWS = 5000  # in one transaction
 CREATION_LOCK = 0x676F7373616D6572  # "gossamer". Concurrent CREATE TABLE IF NOT EXISTS fail without a lock
+ENCODINGS = ("UTF8", "SQL_ASCII")  # any other refuses each row with a character that it lacks
 SSL_MODES = ("disable", "allow", "prefer", "require", "verify-ca", "verify-full")
 
 # Classes of SQLSTATE: invalid data, a violated constraint, a limit such as the size of an index entry, and a trigger.
@@ -57,6 +59,12 @@ class PostgresArchive:
             target_session_attrs="read-write" if len(hosts) > 1 else "any",
             server_settings={"application_name": "gossamer"},
         )
+        if (encoding := self._db.get_settings().server_encoding) not in ENCODINGS:
+            self._db.terminate()
+            raise AdapterError(
+                f"the database has the encoding {encoding}, which cannot store all text",
+                "Use one made with CREATE DATABASE NAME ENCODING 'UTF8' TEMPLATE template0",
+            )
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -162,6 +162,19 @@ async def test_a_mirror_can_be_queried_in_the_language_of_its_database(archive: 
         assert found == ["k"]
 
 
+async def test_a_database_that_would_lose_rows_by_its_encoding_is_refused(url: Url) -> None:
+    if url.scheme != "postgresql":
+        return
+    import asyncpg
+
+    [(host, port)] = url.hosts
+    db = await asyncpg.connect(host=host, port=port, user=url.user, password=PASSWORD, database=url.path, ssl=url.tls())
+    await db.execute("CREATE DATABASE latin ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0")
+    await db.close()
+    with pytest.raises(AdapterError, match=r"LATIN1.*ENCODING 'UTF8'"):
+        await read_archive(with_options(url, path="latin"), ArchiveQuery())
+
+
 async def test_wrong_credentials_are_refused_and_not_shown(url: Url, tmp_path: Path) -> None:
     if not url.has_tls:
         return
