@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import re
-from codecs import BOM_UTF8
+from base64 import b64decode
+from codecs import BOM_UTF8, lookup
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from operator import attrgetter
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from mesh.adapters.bridges.broker import Record
 from mesh.adapters.bridges.errors import NotNow, Unusable
 
 CONTENT_TYPE = "content-type"
+FIELDS = "gossamer-fields"  # a header: the body was made of fields. It lists those that are now Base64
 JSON, TEXT, BYTES = "application/json", "text/plain; charset=utf-8", "application/octet-stream"
 ANY_KIND = frozenset(("string", "object", "array", "integer", "number", "boolean", "null"))
 SCHEMA_OPTIONS_MAX = 64  # a peer wrote the schema, and it may refer to itself
@@ -24,6 +27,8 @@ _FLAGS = {b"true": True, b"false": False, b"1": True, b"0": False}
 _INTEGER = re.compile(rb"[+-]?\d+")
 _DECIMAL = re.compile(rb"[+-]?(\d{1,99}\.\d*|\.\d+)")
 _NOT_JSON = (ValueError, RecursionError)
+_CHARSET = re.compile(r';\s*charset\s*=\s*"?([\w.:-]{1,40})', re.IGNORECASE)
+_NOT_CHARSETS = ("idna", "punycode", "unicode-escape", "raw-unicode-escape")  # Python's own; some take quadratic time
 _headers = attrgetter("headers")
 _parse = msgspec.json.Decoder().decode
 
@@ -40,6 +45,14 @@ def as_bytes(body: bytes | dict[bytes, bytes]) -> bytes:
     if isinstance(body, bytes):
         return body
     return msgspec.json.encode({name.decode(errors="backslashreplace"): _text(raw) for name, raw in body.items()})
+
+
+def fields_header(body: bytes | dict[bytes, bytes]) -> dict[str, str]:
+    """The header with which ``decode`` reads the result of ``as_bytes`` as fields again."""
+    if isinstance(body, bytes):
+        return {}
+    binary = [name.decode(errors="backslashreplace") for name, raw in body.items() if isinstance(_text(raw), bytes)]
+    return {FIELDS: msgspec.json.encode(binary).decode()}
 
 
 class Shape:
@@ -137,6 +150,8 @@ def decode(records: Sequence[Record], shape: Shape | None) -> list[Any]:
     or a number, which raises ``NotNow``.
     """
     only = shape and shape.only_parameter()
+    if any(map(_headers, records)):
+        records = [_restore_fields(each) if FIELDS in each.headers else each for each in records]
     if shape is not None and (only or shape).kinds <= _RAW_KINDS:
         return [_as_it_is(each, shape, only) for each in records]
     if shape is not None and (name := shape.object_parameter()):
@@ -166,23 +181,49 @@ def _for_object_parameter(record: Record, shape: Shape, name: str) -> Any:
     return {name: value} if isinstance(value, dict) and value.keys() != {name} else value
 
 
+def _restore_fields(letter: Record) -> Record:
+    """A dead letter as the entry that it was. One that was edited into other JSON stays as it is."""
+    try:
+        binary = msgspec.json.decode(letter.headers[FIELDS], type=set[str])
+        texts = msgspec.json.decode(as_bytes(letter.body), type=dict[str, str])
+        fields = {name.encode(): b64decode(text) if name in binary else text.encode() for name, text in texts.items()}
+    except _NOT_JSON:
+        return letter
+    return replace(letter, body=fields)
+
+
+def _as_utf8(raw: bytes, content_type: str) -> bytes:
+    """Text in the charset that its content type names, as UTF-8 without a byte order mark. Raises ``Unusable``."""
+    if named := _CHARSET.search(content_type):
+        try:
+            if lookup(named[1]).name in _NOT_CHARSETS:
+                raise LookupError("it is not a charset")
+            raw = raw.decode(named[1]).encode()
+        except (LookupError, ValueError) as wrong:
+            raise Unusable(f"its body cannot be read as {named[1]}: {wrong}") from None
+    return raw.removeprefix(BOM_UTF8)
+
+
 def _as_it_is(record: Record, shape: Shape, only: Shape | None) -> Any:
     """For a function that takes only text or bytes. An object that names its parameter is still its arguments."""
+    body = record.body
+    if isinstance(body, bytes) and "bytes" not in (only or shape).kinds:
+        body = _as_utf8(body, record.headers.get(CONTENT_TYPE, ""))
     if only is not None:
         with suppress(*_NOT_JSON):
-            named = _json(record.body) if isinstance(record.body, bytes) else _of_fields(record.body, shape)
+            named = _json(body) if isinstance(body, bytes) else _of_fields(body, shape)
             if isinstance(named, dict) and any(shape.field(each) is only for each in named):
                 return named
-    return _plain(as_bytes(record.body), only or shape)
+    return _plain(as_bytes(body), only or shape)
 
 
 def _of_bytes(raw: bytes, content_type: str) -> Any:
     kind = content_type.partition(";")[0].strip().lower()
     try:
         if kind.endswith(("/json", "+json")):
-            return _json(raw)
+            return _parse(_as_utf8(raw, content_type))
         if kind.startswith("text/"):
-            return raw.decode()
+            return _as_utf8(raw, content_type).decode()
     except _NOT_JSON as wrong:
         raise Unusable(f"its body is not valid {kind[:80]}: {wrong}") from None
     try:

@@ -12,7 +12,7 @@ from math import inf
 from mesh.adapters.base.errors import AdapterError
 from mesh.adapters.base.extension import AdaptersExtension
 from mesh.adapters.base.supervisor import Supervisor
-from mesh.adapters.bridges.bodies import as_bytes
+from mesh.adapters.bridges.bodies import as_bytes, fields_header
 from mesh.adapters.bridges.broker import Broker, Record, RecordsRefused
 from mesh.adapters.bridges.ends import BrokerEnd, Ends
 from mesh.adapters.bridges.errors import RouteStopped
@@ -24,6 +24,8 @@ from mesh.protocol.facts import Fact
 REASON_CHARS_MAX = 500
 REPORT_EVERY_S = 1.0  # at most one event of a kind in this time; the counts have all
 FIRST_VALID_S = 0.05  # how long an answer of the table is used
+REJECTIONS = "gossamer-rejections"  # a header: how often the message has become a dead letter
+REJECTIONS_MAX = 100  # a route stops at each multiple, so it can start again with that message still in its source
 ADD_REJECTED = "Give the route a place for such messages: --rejected URL, or rejected=URL in node.bridge"
 
 
@@ -133,11 +135,19 @@ class Flow(ABC):
         reason, trouble = _line(reason), "the route has no dead-letter target"
         if self._dead_letters is not None:
             headers = {**record.headers, "gossamer-error": reason, "gossamer-route": self.name}
+            before = record.headers.get(REJECTIONS, "")[:9]
+            rejections = int(before) + 1 if before.isdecimal() else 1
+            headers |= {REJECTIONS: str(rejections), **fields_header(record.body)}
             letter = Record(as_bytes(record.body), record.id, subject=record.subject, key=record.key, headers=headers)
             async with self._rejecting:
                 while (refused := await send(self._dead_letters, [letter])) is None:
                     pass
             trouble = f"the dead-letter target refuses it: {refused[0]}" if refused else ""
+            if rejections % REJECTIONS_MAX == 0:
+                self.fail(
+                    f"its dead letters return to it: one message was rejected {rejections} times ({reason:.300})",
+                    "Name a dead-letter target that does not lead to the source of the route",
+                )
         if trouble and self.ends.is_inbound and self.ends.broker.is_durable:
             remedy = ADD_REJECTED if self._dead_letters is None else "Raise the limits of that target"
             self.fail(

@@ -31,7 +31,7 @@ ALONE_BYTES = 64 * 1024  # a larger body is sent alone, since one that is too la
 HEARTBEAT_S = 15  # the client gives up on a silent server after three of them
 BURST_LOOKS, BURST_LOOK_S = 20, 0.001  # messages come one by one; while more arrive, they are returned together
 PERSISTENT = 2
-NOT_HEADERS = ("content-type", "CC", "BCC")  # a property, and more routing keys
+NOT_HEADERS = ("content-type", "content-encoding", "CC", "BCC")  # properties, and more routing keys
 
 _is_ours = ContextVar("is_ours", default=False)  # the tasks of a connection inherit it
 
@@ -218,6 +218,7 @@ class RabbitBroker(Broker):
         for what, text, bytes_max in (
             ("routing key has", self._key_of(record), NAME_BYTES_MAX),
             ("content type has", record.headers.get("content-type", ""), NAME_BYTES_MAX),
+            ("content encoding has", record.headers.get("content-encoding", ""), NAME_BYTES_MAX),
             *(("header has a name of", name, HEADER_NAME_BYTES_MAX) for name in record.headers),
             ("headers have", "".join(f"{name}......{text}" for name, text in record.headers.items()), HEADER_BYTES_MAX),
         ):
@@ -229,6 +230,7 @@ class RabbitBroker(Broker):
         is_long = len(record.id.encode()) > NAME_BYTES_MAX
         properties = aiormq.spec.Basic.Properties(
             content_type=record.headers.get("content-type"),
+            content_encoding=record.headers.get("content-encoding"),
             headers={name: text for name, text in record.headers.items() if name not in NOT_HEADERS},
             delivery_mode=PERSISTENT,
             message_id=hashlib.sha256(record.id.encode()).hexdigest() if is_long else record.id,
@@ -247,6 +249,8 @@ class RabbitBroker(Broker):
         headers = {name: _text(value) for name, value in (properties.headers or {}).items()}
         if properties.content_type:
             headers["content-type"] = properties.content_type
+        if properties.content_encoding:
+            headers["content-encoding"] = properties.content_encoding
         id = self._origin + properties.message_id if properties.message_id else ""
         self._delivered.append(Record(message.body, id, 0, delivery.routing_key, None, headers, delivery.delivery_tag))
         self._has_news.set()

@@ -177,3 +177,21 @@ async def test_a_wrong_place_names_its_remedy(server: Redis, client: Any, place:
     with pytest.raises(AdapterError, match=words):
         async with create(Url.parse(f"redis://:{server.password}@{server.address}{place}")) as broker:
             await broker.subscribe(1)
+
+
+async def test_dead_letters_that_return_stop_the_route_and_can_be_tried_again(server: Redis, client: Any) -> None:
+    node, handled = shop()
+    source, dead = url(server, "stream=orders"), url(server, "stream=dead")
+    async with node:
+        client.xadd("orders", {"n": "2"})
+        route = node.bridge(source, "task:order", rejected=source.replace("127.0.0.1", "127.1"))  # another name for it
+        await until(lambda: not route.is_running or route.counts.rejected > 101)
+        assert route.counts.rejected in (100, 101)  # the last letter may be under way when the route stops
+        assert "dead letters return" in route.problem
+
+        route = node.bridge(source, "task:order", rejected=dead)
+        await until(lambda: route.counts.rejected)
+        ((_, letter),) = client.xrange("dead")
+        client.xadd("orders", letter | {b"body": b'{"id":"7","n":"2"}'})
+        await until(lambda: handled)
+        assert handled == [("7", 2)]

@@ -247,6 +247,14 @@ def binary(data: bytes) -> None: ...
         (None, b"\xff", "text/plain", Unusable),
         (None, b"1", "application/octet-stream", b"1"),
         (None, b"1", "application/cloudevents+json", 1),
+        (None, b'\xef\xbb\xbf{"a":1}', "", {"a": 1}),
+        (None, b'\xef\xbb\xbf{"a":1}', "application/json", {"a": 1}),
+        (None, '["é"]'.encode("utf-16"), 'application/json;Charset="UTF-16"', ["é"]),
+        (None, b"caf\xe9", "text/plain; charset=ISO-8859-1", "café"),
+        *((None, b"a-", f"text/plain; charset={each}", Unusable) for each in ("unknown", "zlib", "punycode", "utf-32")),
+        (text, b"h\0i\0", "text/plain; charset=utf-16le", "hi"),
+        (text, b'\xef\xbb\xbf{"line":"a"}', "", {"line": "a"}),
+        (binary, b"\xef\xbb\xbf\xe9", "text/plain; charset=latin1", b"\xef\xbb\xbf\xe9"),
         (text, b"1", "", "1"),
         (text, b'{"line":"a"}', "", {"line": "a"}),
         (text, b'{"a":1}', "application/json", '{"a":1}'),
@@ -266,6 +274,13 @@ def test_a_body_becomes_what_the_function_takes(function: Any, body: Any, conten
             bodies.decode(records, shape)
     else:
         assert bodies.decode(records, shape) == [value]
+
+
+@pytest.mark.parametrize("blob", [b"abcd", b"\xff", b""])
+def test_a_dead_letter_has_the_value_of_its_fields(blob: bytes) -> None:
+    entry, shape = {b"id": b"7", b"n": b"7", b"blob": blob}, bodies.Shape.of([Parameters(fields).schema])
+    letters = [Record(each, headers=bodies.fields_header(entry)) for each in (bodies.as_bytes(entry), b'{"n":8}')]
+    assert bodies.decode(letters, shape) == [{"id": "7", "n": 7, "blob": blob}, {"n": 8}]
 
 
 QUEUE = MemoryBroker()

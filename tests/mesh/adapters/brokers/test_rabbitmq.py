@@ -168,3 +168,16 @@ async def test_a_message_that_is_held_beyond_the_consumer_timeout_comes_again() 
                     await receiver.acknowledge(held)
             async with place.receiver() as receiver:
                 assert (await take(receiver, 1))[0].id == held[0].id
+
+
+async def test_a_message_that_is_sent_on_keeps_its_content_encoding(place: Place) -> None:
+    from aio_pika import Message
+
+    channel, name = place.plain.channel, place.plain.name
+    await channel.default_exchange.publish(Message(b"x", content_encoding="gzip"), name)
+    async with place.receiver() as receiver:
+        await receiver.acknowledge(records := await take(receiver, 1))
+    async with place.connect() as sender:
+        await sender.send(records)
+    message = await (await channel.get_queue(name)).get(no_ack=True)
+    assert (message.content_encoding, message.redelivered) == ("gzip", False)
