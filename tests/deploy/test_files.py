@@ -74,6 +74,17 @@ def test_a_wrong_value_is_named(name: str, value: object) -> None:
         render(**{name: value})
 
 
+def test_numbers_and_flags_become_the_text_that_was_written() -> None:
+    values = {"args": ["--limit", 10_000_000, 0.5], "podAnnotations": {"scrape": True, "port": 8088, "a": 'b: "c"'}}
+    pod = render(**values)["StatefulSet"]["spec"]["template"]
+    assert pod["spec"]["containers"][0]["args"][-3:] == ["--limit", "10000000", "0.5"]
+    assert pod["metadata"]["annotations"] == {"scrape": "true", "port": "8088", "a": 'b: "c"'}
+
+
+def test_the_chart_takes_the_values_that_a_parent_chart_passes() -> None:
+    assert "StatefulSet" in render(**{"enabled": True, "global": {"region": "eu"}})
+
+
 def test_compose_reads_its_file(tmp_path: Path) -> None:
     command = [program("docker-compose"), "--file", ROOT / "compose.yaml", "config", "--format=json"]
     ((name, service),) = json.loads(subprocess.check_output(command, env={"HOME": str(tmp_path)}))["services"].items()

@@ -16,7 +16,10 @@ spec:
     metadata:
       labels:
         {{- include "gossamer.selector" . | nindent 8 }}
-      annotations: {{ toJson .Values.podAnnotations }}
+      annotations:
+        {{- range $name, $value := .Values.podAnnotations }}
+        {{ quote $name }}: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}
+        {{- end }}
     spec:
       terminationGracePeriodSeconds: {{ add .Values.graceSeconds 90 }}
       automountServiceAccountToken: false
@@ -61,7 +64,7 @@ spec:
             - --web-tokens=/run/secrets/gossamer/web-tokens
             - --log-format=json
             {{- range .Values.args }}
-            - {{ quote . }}
+            - {{ ternary . (toJson .) (kindIs "string" .) | quote }}{{/* quote alone writes 1e+07 */}}
             {{- end }}
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
