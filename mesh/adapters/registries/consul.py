@@ -5,10 +5,12 @@ Source  Consul's HTTP API: ``/agent/service``, ``/agent/check`` and ``/health``.
 
 from __future__ import annotations
 
+import asyncio
 import math
 import os
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Self
 
 import aiohttp
@@ -22,6 +24,7 @@ from mesh.transport.address import join_address, split_address
 PORT, TLS_PORT = 8500, 8501
 TOKEN_VARIABLE = "CONSUL_HTTP_TOKEN"  # as Consul's own tools read it
 CONNECT_S = 2.0  # then the next host of the URL is tried
+ANSWER_S = 2.0  # the same, unless no host is faster
 ANSWER_BYTES_MAX = 32 << 20  # an instance takes about 2 kB
 META_CHARS_MAX = 512  # Consul's limit for one value
 REMOVE_AFTER_S = 60  # an expired instance stays in the catalog for this time, which is Consul's minimum
@@ -105,18 +108,28 @@ class ConsulRegistry(Registry):
         return f"{self._service}-{entry.node}"
 
     async def _ask(self, method: str, path: str, body: Any = None) -> bytes:
-        status, raw = await self._request(method, path, body)
+        status, raw = await self._request(method, path, body, must_succeed=True)
         if status != 200:
             raise self._refusal(status, raw)
         return raw
 
-    async def _request(self, method: str, path: str, body: Any = None) -> tuple[int, bytes]:
-        """All requests go to one agent until it cannot be reached, and then to the next one in the URL."""
-        for _ in self._addresses[1:]:
-            try:
-                return await self._request_first(method, path, body)
-            except aiohttp.ClientConnectionError:
-                self._addresses.append(self._addresses.pop(0))
+    async def _request(
+        self, method: str, path: str, body: Any = None, *, must_succeed: bool = False
+    ) -> tuple[int, bytes]:
+        """All requests go to one agent until it fails, and then to the next one in the URL. A second round waits for
+        slow agents.
+
+        An agent that is cut off from its cluster answers with 500. Old versions do so for an unknown id too, so that
+        status is a failure of the agent only with ``must_succeed``.
+        """
+        others = len(self._addresses) - 1
+        for limit_s in [*[ANSWER_S] * (others + 1), *[None] * others] if others else []:
+            with suppress(aiohttp.ClientError, TimeoutError):
+                async with asyncio.timeout(limit_s):
+                    status, raw = await self._request_first(method, path, body)
+                if status < 500 or not must_succeed:
+                    return status, raw
+            self._addresses.append(self._addresses.pop(0))
         return await self._request_first(method, path, body)
 
     async def _request_first(self, method: str, path: str, body: Any) -> tuple[int, bytes]:

@@ -7,9 +7,9 @@ import json
 import logging
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, closing, suppress
 from dataclasses import replace
-from itertools import count
+from itertools import count, permutations
 from pathlib import Path
 
 import pytest
@@ -284,3 +284,29 @@ def test_commands_with_consul(tmp_path: Path) -> None:
         refused = nodes.run("members", "--join", url)
         assert refused.returncode == 3 and "lists no node of this mesh" in " ".join(refused.stderr.split())
         assert PASSWORD not in json.dumps(status) + doctor + refused.stderr
+
+
+@services
+@pytest.mark.parametrize("answer", [b"", b"SSH-2.0\r\n\r\n", b"HTTP/1.0 500 No leader\r\nContent-Length: 0\r\n\r\n"])
+async def test_the_next_consul_agent_is_used_if_one_hangs_or_fails(answer: bytes) -> None:
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(ConnectionError):
+            await reader.readline()
+            writer.write(answer)
+            await reader.read()
+
+    with Consul() as consul:
+        async with await asyncio.start_server(serve, "127.0.0.1", 0) as broken, asyncio.timeout(NEVER_S):
+            url = f"consul://127.0.0.1:{broken.sockets[0].getsockname()[1]},{consul.address}"
+            async with opened(url) as writing, opened(url) as reading:
+                await writing.announce(ONE, 60)
+                await until_listed(reading, ONE)
+
+
+@services
+async def test_a_slow_consul_agent_is_used_if_no_other_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.adapters.registries.consul.ANSWER_S", 0)
+    with Consul() as consul:
+        for hosts in permutations([consul.address, f"127.0.0.1:{free_port()}"]):
+            async with opened(f"consul://{','.join(hosts)}") as registry:
+                assert await registry.entries() == []
