@@ -93,6 +93,15 @@ class Shape:
         only = self.only_parameter()
         return next(iter(self._parts)) if only is not None and only.kinds - {"null"} == {"object"} else None
 
+    def null_arguments(self) -> dict[str, None] | None:
+        """The arguments for a body that is empty or ``null``: none, unless the only parameter needs to get None."""
+        only = self.only_parameter()
+        takes_none = only is not None and "null" in only.kinds
+        return dict.fromkeys(self._parts) if takes_none and self._is_required(*self._parts) else None
+
+    def _is_required(self, name: str) -> bool:
+        return all(isinstance(it := each.get("required"), list) and name in it for each, _ in self._options)
+
     def item(self) -> Shape:
         """What each item of the only parameter takes, which is a list."""
         lists = (self.only_parameter() or ANYTHING)._options
@@ -104,14 +113,15 @@ class Shape:
         if arguments is None or isinstance(arguments, dict):
             if self._is_parameters and not (only and "object" in only.kinds):
                 for name in sorted(self._parts.keys() - (arguments or ())):
-                    if all(isinstance(it := each.get("required"), list) and name in it for each, _ in self._options):
+                    if self._is_required(name):
                         raise Unusable(f"its body lacks the field {name!r}")
                 unknown = [name for name in arguments or () if name not in self._parts]
                 if unknown and all(each.get("additionalProperties") is False for each, _ in self._options):
                     raise Unusable(f"its body has the field {unknown[0]!r:.80}, which the function does not take")
         elif only is None and self.kinds == {"object"}:
             if not self._is_parameters or all(len(each.get("properties") or ()) != 1 for each, _ in self._options):
-                raise Unusable("its body is not a JSON object, and the function takes named arguments")
+                names = f"{[*self._parts]!r:.200}"
+                raise Unusable(f"its body is not a JSON object, and the function takes named arguments: {names}")
         elif only is not None and isinstance(arguments, str | bytes) and not only.kinds & {"string", "bytes"}:
             raise Unusable("its body is not JSON, and the function takes neither text nor bytes")
 
@@ -155,8 +165,12 @@ def decode(records: Sequence[Record], shape: Shape | None) -> list[Any]:
     if shape is not None and (only or shape).kinds <= _RAW_KINDS:
         return [_as_it_is(each, shape, only) for each in records]
     if shape is not None and (name := shape.object_parameter()):
-        return [_for_object_parameter(each, shape, name) for each in records]
-    return _values(records, shape)
+        values = [_for_object_parameter(each, shape, name) for each in records]
+    else:
+        values = _values(records, shape)
+    if shape is None or only is None:
+        return values
+    return [shape.null_arguments() if each is None else each for each in values]
 
 
 def _values(records: Sequence[Record], shape: Shape | None) -> list[Any]:

@@ -29,6 +29,7 @@ class Record(msgspec.Struct, gc=False):
     - ``key``: what the broker chooses a partition by.
     - ``headers``: such as ``content-type``, ``traceparent`` and ``via``. Without ``via`` routes may form a loop.
     - ``receipt``: whatever the driver needs to acknowledge it. Routes do not read it.
+    - ``raw_headers``: the headers as received, where they may be binary or repeated. A dead letter has them too.
     """
 
     body: bytes | dict[bytes, bytes]
@@ -38,6 +39,7 @@ class Record(msgspec.Struct, gc=False):
     key: bytes | None = None
     headers: Mapping[str, str] = NO_HEADERS
     receipt: Any = None
+    raw_headers: Sequence[tuple[str, bytes | None]] | None = None
 
 
 class Broker(ABC):

@@ -139,6 +139,7 @@ class Flow(ABC):
             rejections = int(before) + 1 if before.isdecimal() else 1
             headers |= {REJECTIONS: str(rejections), **fields_header(record.body)}
             letter = Record(as_bytes(record.body), record.id, subject=record.subject, key=record.key, headers=headers)
+            letter.raw_headers = record.raw_headers
             async with self._rejecting:
                 while (refused := await send(self._dead_letters, [letter])) is None:
                     pass

@@ -46,6 +46,7 @@ class Inbound(Flow):
         self.target = TARGETS[ends.mesh.kind](context, ends)
         self.window = min(WINDOW_MAX, max(WINDOW_LEAST, ROUNDS_AHEAD * ends.mesh.batch * ends.mesh.parallel))
         self.joined = asyncio.Event()
+        self._group = _group_of(context.node.mesh_name, str(ends.mesh))
         self._session: _Session | None = None
         self._delivered_at = context.clock()
 
@@ -57,7 +58,7 @@ class Inbound(Flow):
             was_subscribed = False
             with suppress(AdapterError):  # the supervisor has reported it, and pauses before it connects again
                 async with self.broker.use(None) as broker:
-                    await _in_time(broker.subscribe(self.window, _group_of(str(self.ends.mesh))))
+                    await _in_time(broker.subscribe(self.window, self._group))
                     was_subscribed = True
                     await self._read(broker)
             if was_subscribed and not self.ends.broker.is_durable:
@@ -269,8 +270,9 @@ class _Session:
                 self._has_space.set()
 
 
-def _group_of(target: str) -> str:
-    """Each target has its own consumer group, so that two routes from one stream both get all of it."""
+def _group_of(mesh: str, target: str) -> str:
+    """Each target of each mesh has its own consumer group, so that two routes from one stream both get all of it."""
+    target = target if mesh == "default" else f"{mesh}.{target}"
     name = target.replace(":", ".", 1)
     is_plain = re.fullmatch(r"[\w.-]{1,100}", name, re.ASCII)
     return f"gossamer.{name if is_plain else digest(target.encode())}"

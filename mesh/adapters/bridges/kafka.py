@@ -203,13 +203,15 @@ class KafkaBroker(Broker):
                 failures[at] = error
 
         for at, each in records.items():
-            texts = {"message.id": each.id, **each.headers} if each.id else each.headers
-            headers = [(name, text.encode()) for name, text in texts.items()]  # the client cuts a str at NUL
+            headers = _headers_to_send(each)
             key = each.key if each.key is not None else each.subject.encode() or None
             try:
                 self._client.produce(self._topic, each.body, key, headers=headers, on_delivery=partial(on_delivery, at))
             except KafkaException as failed:
                 failures[at] = failed.args[0]
+                if (code := failures[at].code()) == KafkaError.MSG_SIZE_TOO_LARGE:  # the client blames the broker
+                    reason = f"with its headers it is too large for bytes_max={self._bytes_max}, an option of the URL"
+                    failures[at] = KafkaError(code, reason)
 
     def _poll(self, limit: int) -> None:
         """Fetch up to ``limit`` records. With 0, only stay in the group, which excludes a member that does not poll."""
@@ -237,6 +239,7 @@ class KafkaBroker(Broker):
             self._count_deleted(partition, offsets)
             # The time distinguishes a record from that of an earlier topic with the same name.
             prefix, times = f"{self._origin}/{partition}/", map(Message.timestamp, some)
+            headers = [*map(Message.headers, some)]
             records += map(
                 Record,
                 [each or b"" for each in map(Message.value, some)],
@@ -244,8 +247,9 @@ class KafkaBroker(Broker):
                 repeat(partition),
                 repeat(self._topic),
                 map(Message.key, some),
-                [_as_text(each) if each else NO_HEADERS for each in map(Message.headers, some)],
+                [_as_text(each) if each else NO_HEADERS for each in headers],
                 offsets,
+                headers,
             )
         self._fetched += records
 
@@ -298,3 +302,11 @@ def _choice(url: Url, name: str, choices: Sequence[str]) -> str:
 
 def _as_text(headers: Sequence[tuple[str, bytes | None]]) -> dict[str, str]:
     return {name: (value or b"").decode(errors="replace") for name, value in headers}
+
+
+def _headers_to_send(record: Record) -> list[tuple[str, bytes | None]]:
+    """Those that the route has not changed are sent as they were received. The client would cut a str at NUL."""
+    texts = {"message.id": record.id, **record.headers} if record.id else record.headers
+    received = _as_text(raw := record.raw_headers or ())
+    kept = [(name, value) for name, value in raw if texts.get(name) == received[name]]
+    return [*kept, *((name, text.encode()) for name, text in texts.items() if text != received.get(name))]

@@ -11,9 +11,10 @@ from typing import Any
 
 import pytest
 
+from gossamer import Agent, Node
 from mesh.adapters.base.errors import AdapterError, InvalidUrl
 from mesh.adapters.base.url import Url
-from mesh.adapters.bridges.broker import Record
+from mesh.adapters.bridges.broker import Record, RecordsRefused
 from tests.mesh.adapters.brokers.support import Place, bodies, driver, numbered, take, until
 from tests.mesh.gateway.certificates import Authority
 from tests.services import Kafka, need_client
@@ -188,3 +189,29 @@ async def test_a_user_logs_in_with_sasl(kafka: Kafka, monkeypatch: pytest.Monkey
         with pytest.raises(ConnectionError, match="SASL") as failed:
             await driver(f"kafka://ann@{kafka.address}/t?mechanism={mechanism.lower()}").__aenter__()
         assert "s3cret" not in str(failed.value)
+
+
+async def test_a_dead_letter_keeps_binary_empty_and_repeated_headers(place: Place, kafka: Kafka) -> None:
+    headers = [("none", None), ("raw", b"\xff\0"), ("twice", b"1"), ("twice", b"2")]
+    source = f"{place.plain.name}-source"
+    place.plain.producer.produce(source, b"text", headers=[*headers, ("gossamer-rejections", b"1")])
+    await place.plain.put([])
+    agent = Agent("shop")
+
+    @agent.capability("order")
+    async def order(n: int) -> None: ...
+
+    async with Node(listen="127.0.0.1:0", discovery=False) as node:
+        node.add(agent)
+        base = f"kafka://{kafka.address}"
+        node.bridge(f"{base}/{source}", "call:order", rejected=f"{base}/{place.plain.name}")
+        await asyncio.to_thread(place.plain.read_messages, 1, (letters := list[Any]()).extend)
+    assert letters[0].headers()[:4] == headers
+    assert [value for name, value in letters[0].headers() if name == "gossamer-rejections"] == [b"2"]
+
+
+async def test_a_record_above_the_limit_of_the_url_names_that_option(place: Place, kafka: Kafka) -> None:
+    async with driver(f"kafka://{kafka.address}/{place.plain.name}?bytes_max=1000") as sender:
+        with pytest.raises(RecordsRefused) as refused:
+            await sender.send([Record(bytes(1000))])
+    assert "bytes_max=1000" in refused.value.reasons[0]
