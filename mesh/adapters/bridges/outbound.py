@@ -12,7 +12,7 @@ from mesh.adapters.bridges.broker import Record
 from mesh.adapters.bridges.ends import Ends
 from mesh.adapters.bridges.errors import Unusable
 from mesh.adapters.bridges.flow import Flow, send
-from mesh.adapters.bridges.table import RouteTable
+from mesh.adapters.bridges.table import LOOK_S, SPREAD_S, RouteTable
 from mesh.agents.agent import Agent
 from mesh.agents.call import Call
 from mesh.agents.extension import AgentsExtension
@@ -84,7 +84,10 @@ def _record(value: Any, id: str, subject: str, marks: str, trace: Any) -> Record
 
 
 class FromTopics(_Outbound):
-    """Every node with this route subscribes, and one of them sends."""
+    """Every node with this route subscribes, and one of them sends.
+
+    When that one stops in order, the others pause. It then notes how far it has read, and the next one continues there.
+    """
 
     def __init__(self, context: Context, ends: Ends, table: RouteTable) -> None:
         super().__init__(context, ends, table)
@@ -92,6 +95,9 @@ class FromTopics(_Outbound):
         self._subscribed, self._has_ended = AsyncExitStack(), asyncio.Event()
         self._mark, self._broker_mark = via.topic_mark(context.mesh.id, ends.mesh.name), ends.broker.mark
         self._dropped = 0
+        self._taken: dict[str, int] = {}  # ``Row.taken`` of the node that sent before
+        self._last: dict[str, int] = {}  # the same of this one, while it stops
+        self._is_leaving = False
 
     def loops(self) -> list[Callable[[], Awaitable[None]]]:
         return [self._take, *super().loops()]
@@ -101,12 +107,34 @@ class FromTopics(_Outbound):
             await self._subscribed.enter_async_context(self._messages)
             await self.enter()
             async for message in self._messages:
-                if self.is_first():
+                if self.context.clock() >= self._first_until:
+                    await self._follow_hand_over()
+                if self._is_first:
                     self._count_dropped()
-                    await self._forward(message)
+                    if self._claim(message):
+                        await self._forward(message)
                 else:
                     self._dropped = self._messages.dropped
         self._has_ended.set()
+
+    async def _follow_hand_over(self) -> None:
+        """Find out whether this node sends. While another one stops, messages wait in the subscription."""
+        while any(each.is_leaving for each in self._table.others(self.name)) and not self._is_leaving:
+            if self.stopping.is_set():
+                break
+            await asyncio.sleep(LOOK_S)
+        if not self._is_first:
+            for each in self._table.others(self.name):
+                self._taken = {**(each.taken or self._taken)}
+        self.is_first()
+
+    def _claim(self, message: TopicMessage) -> bool:
+        """False if the node that sent before has taken it."""
+        if self._taken and message.seq <= self._taken.get(str(message.origin), -1):
+            return False
+        if self._is_leaving:
+            self._last[str(message.origin)] = message.seq
+        return True
 
     async def _forward(self, message: TopicMessage) -> None:
         context = message.context
@@ -127,11 +155,27 @@ class FromTopics(_Outbound):
             self.lose(count, "the broker was slower than the publishers, or this node has missed them in the mesh")
 
     async def drain(self) -> None:
+        if not self._table.is_first(self.name):
+            self._table.update(self.name, rank=0)
+        elif self._has_successor():
+            self._is_leaving = True
+            self._table.update(self.name, is_leaving=True)
         await asyncio.sleep(SIGNED_S)
+        await self._spread()
         await self._subscribed.aclose()  # what it has received can still be read
         if self._messages.queued_bytes or self._unsent:
             await self._has_ended.wait()
             await self._queue.join()
+        if self._is_leaving:
+            self._table.update(self.name, rank=0, is_leaving=False, taken=self._last)
+            await self._spread()
+
+    def _has_successor(self) -> bool:
+        return any(each.rank for each in self._table.others(self.name))
+
+    async def _spread(self) -> None:
+        if self._is_leaving and self._has_successor():
+            await asyncio.sleep(SPREAD_S)
 
     async def close(self) -> None:
         if self._unsent:  # else nothing has held up the subscription

@@ -20,11 +20,17 @@ CHECK_S = 1.0  # between two repairs of the table
 
 class Row(msgspec.Struct, frozen=True, omit_defaults=True):
     """One route of one node. Of the nodes with the same route, that with the lowest ``rank`` has run it longest.
-    It is 0 until the node has seen the rows of the others."""
+    It is 0 until the node has seen the rows of the others, and again when it has handed the route over.
+
+    ``is_leaving``: the others keep their messages, since one of them continues after ``taken``. That has the last
+    sequence number that this node took of each recent publisher.
+    """
 
     rank: int = 0
     problem: str = ""
     remedy: str = ""
+    is_leaving: bool = False
+    taken: dict[str, int] = {}
 
 
 class RouteTable:
@@ -44,7 +50,7 @@ class RouteTable:
                     yield from ((peer, route, row) for route, row in found.items())
         yield from ((context.peers[context.id], route, row) for route, row in self._own.items())
 
-    def update(self, route: str, **changes: int | str) -> None:
+    def update(self, route: str, **changes: int | str | dict[str, int]) -> None:
         self._own[route] = msgspec.structs.replace(self._own.get(route, Row()), **changes)
         self._write()
 
@@ -66,6 +72,10 @@ class RouteTable:
     def is_first(self, route: str) -> bool:
         """Whether this node is the one to run the route."""
         return min(self._ranks(route), default=(0, None))[1] == self._context.id
+
+    def others(self, route: str) -> list[Row]:
+        """The rows of the other nodes that have the route."""
+        return [row for peer, name, row in self.rows() if name == route and peer.id != self._context.id]
 
     def _ranks(self, route: str) -> list[tuple[int, NodeId]]:
         return [(row.rank, peer.id) for peer, name, row in self.rows() if name == route and row.rank]

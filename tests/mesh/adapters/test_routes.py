@@ -193,6 +193,23 @@ def test_what_a_slow_broker_loses_of_a_topic_is_counted(world: World) -> None:
     assert route.counts == RouteCounts(lost=350)
 
 
+@pytest.mark.parametrize(("stops", "outage"), [((10,), ()), ((10, 10), ()), ((10, 45), ()), ((10,), range(5, 60))])
+def test_a_route_from_a_topic_is_handed_over_without_a_gap_or_a_repeat(world: World, stops: Any, outage: Any) -> None:
+    nodes, queue = world.spawn(3), MemoryBroker()
+    for each in nodes:
+        bridge(world, each, "topic:a", queue)
+        world.run_for(3)
+    for n in range(100):
+        for each, at in zip(nodes, stops, strict=False):
+            if at == n:
+                each.begin_stop()
+        (queue.fail if n in outage else queue.recover)()
+        world.run_in(nodes[-1], nodes[-1].node.publish("a", n))
+        world.run_for(0.02)
+    world.run_for(6)
+    assert [each.body for each in queue.records] == [b"%d" % n for n in range(100)]
+
+
 def test_a_node_that_restarts_without_its_route_leaves_it_to_the_next(world: World) -> None:
     first, second = world.spawn(2)
     queue = MemoryBroker()
