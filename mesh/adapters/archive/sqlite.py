@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
@@ -31,6 +32,7 @@ class SqliteArchive:
     """See ``Archive``. Several processes on one machine may write to the same file."""
 
     _db: sqlite3.Connection | None = None
+    _inode = 0
 
     def __init__(self, url: Url) -> None:
         self._path, self._worker = path_of(url), Worker("archive")
@@ -65,10 +67,24 @@ class SqliteArchive:
         if self._db is None:
             try:
                 self._db = connect(self._path)
+                self._inode = self._path.stat().st_ino
             except (OSError, sqlite3.Error) as failed:
                 remedy = "Check that its folder exists, that you may write there, and that it is a SQLite file"
                 raise AdapterError(f"{self._path} cannot be opened: {failed}", remedy) from None
+        self._check_file(self._db)
         return self._db
+
+    def _check_file(self, db: sqlite3.Connection) -> None:
+        """SQLite continues to write to a file that has lost its name. The error makes the node connect again."""
+        with suppress(FileNotFoundError):
+            if self._path.stat().st_ino == self._inode:
+                return
+        with suppress(sqlite3.Error):  # a file that was moved lacks the rows in its log
+            db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        if not self._path.exists():  # a new file must not share these with processes that have the old one open
+            for suffix in ("-wal", "-shm"):
+                Path(f"{self._path}{suffix}").unlink(missing_ok=True)
+        raise AdapterError(f"{self._path} was removed or replaced", "Further rows go to a new file of that name")
 
     def _put(self, rows: Sequence[ArchiveRow]) -> None:
         db, kind, values = self._connected(), rows[0].kind, [*map(parameters, rows)]

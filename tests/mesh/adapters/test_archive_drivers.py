@@ -206,3 +206,17 @@ async def test_wrong_credentials_are_refused_and_not_shown(url: Url, tmp_path: P
 def test_a_wrong_url_names_its_fault(text: str, words: str) -> None:
     with pytest.raises(InvalidUrl, match=words):
         Node(archive=text)
+
+
+async def test_no_row_goes_to_a_sqlite_file_that_has_lost_its_name(tmp_path: Path) -> None:
+    url, moved = (Url.parse(f"sqlite:///{tmp_path}/{name}") for name in ("a.db", "old.db"))
+    async with DRIVERS.create(url) as one, DRIVERS.create(url) as two, DRIVERS.create(url) as again:
+        await one.put([row(1)])
+        await two.put([row(2)])
+        (tmp_path / "a.db").rename(tmp_path / "old.db")
+        for number, each in ((3, one), (4, two)):
+            with pytest.raises(AdapterError, match="removed or replaced"):
+                await each.put([row(number)])
+            await again.put([row(number)])
+    assert await read_archive(moved, ArchiveQuery()) == [row(2), row(1)]
+    assert await read_archive(url, ArchiveQuery()) == [row(4), row(3)]
