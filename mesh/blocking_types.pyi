@@ -412,7 +412,7 @@ class BlockingNode:
         self,
         id: str = "",
         *,
-        state: str | None = None,
+        state: str | Iterable[str] | None = None,
         name: str | None = None,
         since: float | timedelta | datetime | None = None,
         limit: int | None = 100,

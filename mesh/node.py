@@ -186,7 +186,7 @@ class Node(CoreNode, Work):
         return self._use(MetricsExtension, "node.metrics()").text()
 
     async def history(
-        self, id: str = "", *, state: str | None = None, name: str | None = None,
+        self, id: str = "", *, state: str | Iterable[str] | None = None, name: str | None = None,
         since: float | timedelta | datetime | None = None, limit: int | None = 100,
         kind: Literal["task", "event", "call", "key"] = "task",
     ) -> ArchiveList:  # fmt: skip
@@ -196,8 +196,9 @@ class Node(CoreNode, Work):
         selects the events of the task ``id``, calls of agents, or the keys of the mirrored space ``name`` instead.
         The result's ``silent`` names the members that did not answer. Raises ``ValueError`` for an invalid filter.
         """
+        states = [state] if isinstance(state, str) else [*state] if isinstance(state, Iterable) else state
         return await self._use(ArchiveExtension, "node.history()").history(
-            kind=kind, id=id, name=name, states=() if state is None else (state,), since=since,
+            kind=kind, id=id, name=name, states=() if states is None else states, since=since,
             limit=sys.maxsize if limit is None else limit,
         )  # fmt: skip
 

@@ -17,6 +17,7 @@ from mesh.cli.output import Output, complain
 
 TERMINAL_ROWS, TERMINAL_ID_CHARS = 50, 10  # as in ``task list``
 CELL_CHARS_MAX = 100
+SAMPLE_ROWS = 200  # the newest keys, whose spaces are suggested for a misspelt one
 COLUMNS = {
     "task": ("id", "name", "state", "node", "ended", "took", "about"),
     "event": ("seq", "time", "state", "node", "took", "about"),
@@ -51,7 +52,7 @@ def history(
 
     With an ID, or its beginning, show that task with its result and events. Exit 1 if it is not there.
     """
-    from mesh.adapters.archive.history import checked_query
+    from mesh.adapters.archive.history import STATES, checked_query
     from mesh.adapters.archive.interface import valid_time
     from mesh.cli.task_list import read_state
     from mesh.cli.times import read_since
@@ -63,7 +64,7 @@ def history(
         "kind": kind,
         "id": id,
         "name": name if mirror is None else mirror,
-        "states": (states or ("present",)) if kind == "key" else tuple(map(read_state, states)),
+        "states": (states or ("present",)) if kind == "key" else [read_state(each, STATES[kind]) for each in states],
         "since_ms": 0 if since is None else valid_time(read_since(since)),
     }
     try:
@@ -76,6 +77,7 @@ def history(
     out, silent = Output(json=as_json), dict[str, None]()
     with _source(archive, data, mesh) as ask:
         rows, last = _read(ask, filters, limit or None, silent)
+        absence = None if rows or silent else _absence(ask, kind, mirror, is_database=archive is not None)
         if kind == "task" and id and len({each["id"] for each in rows}) == 1:
             events, _ = _read(ask, {"kind": "event", "id": rows[0]["id"]}, None, silent)
             for row in rows:  # a key that is used again gives the same id
@@ -92,10 +94,30 @@ def history(
         complain(f"the list may be incomplete: no answer of {', '.join(silent)}", "they may have further rows")
     elif not archive and not last["archives"]:
         complain("no member keeps an archive", "start one with a data directory, or with --archive URL")
+    elif absence:
+        complain(*absence)
     if id and not rows:
         complain(f"the archive has no such {kind}: {id!r}", "`gossamer task show` has the tasks that have not ended")
         return 1
     return 0
+
+
+def _absence(ask: Ask, kind: str, space: str | None, *, is_database: bool) -> tuple[str, str] | None:
+    """Why a list is empty, and the remedy, unless the filters are the cause."""
+    from mesh.cli.spelling import choices
+
+    def has_rows(kind: str, name: str | None = None) -> bool:
+        return bool(ask(kind=kind, name=name, limit=1)["rows"])
+
+    if has_rows(kind, space):
+        return None
+    if is_database and not any(map(has_rows, ("task", "call", "key"))):
+        return "this archive is empty or does not exist", "compare the database and prefix= with the URL of the nodes"
+    if space is not None:
+        spaces = sorted({each["space"] for each in ask(kind="key", limit=SAMPLE_ROWS)["rows"]})
+        remedy = choices(space, spaces, "spaces with recent rows") if spaces else "start a node with --mirror SPACE"
+        return f"the archive has no mirror of the space {space!r}", remedy
+    return ("the archive has no calls", "start the nodes with --archive-calls") if kind == "call" else None
 
 
 @contextmanager

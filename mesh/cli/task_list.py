@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, get_args
@@ -24,12 +25,12 @@ OTHER_WORDS = {  # for states, in Celery, Temporal and everyday use
 }  # fmt: skip
 
 
-def read_state(typed: str) -> str:
-    """Return the state with this name, in any case. Raises ``BadParameter``."""
+def read_state(typed: str, offered: Sequence[str] = get_args(State)) -> str:
+    """Return the state with this name, in any case. Raises ``BadParameter``, which suggests one of ``offered``."""
     state = typed.lower().replace("-", "_").replace("cancelled", "canceled")
     if state in get_args(State):
         return state
-    remedy = choices(OTHER_WORDS.get(state, state), get_args(State), "states")
+    remedy = choices(OTHER_WORDS.get(state, state), offered, "states")
     raise click.BadParameter(f"{typed!r} is no state; {remedy}", param_hint="--state")
 
 

@@ -31,6 +31,13 @@ STATES = {
     "call": ("completed", "failed"),
     "key": ("present", "deleted"),
 }
+EXPECTED = {
+    "kind": 'kind is "task", "event", "call" or "key"',
+    "id": "id is text, such as task.id",
+    "name": "name is text or None",
+    "states": "state is a text or a list of texts",
+    "limit": "limit is a whole number from 1, or None for all rows",
+}
 
 
 class ArchiveList(list[ArchiveRow]):
@@ -67,17 +74,21 @@ def checked_query(now_ms: int, *, since: float | timedelta | datetime | None = N
         fields["since_ms"] = valid_time(round(since.timestamp() * 1000))
     elif since is not None:
         fields["since_ms"] = valid_time(now_ms - round(1000 * seconds("since", since)))
-    try:
-        query = msgspec.msgpack.decode(encode(ArchiveQuery(**fields)), type=ArchiveQuery)
-    except (msgspec.ValidationError, OverflowError, UnicodeError):
-        raise ValueError(
-            'kind is "task", "event", "call" or "key"; id, name and state are text; limit is a number from 1, or None'
-        ) from None
+    for name, given in fields.items():
+        try:
+            _validated({name: given})
+        except (OverflowError, TypeError, ValueError):
+            raise ValueError(f"{EXPECTED.get(name, f'{name} is a time or position')}, not {given!r:.80}") from None
+    query = _validated(fields)
     if query.kind in STATES and (wrong := [each for each in query.states if each not in STATES[query.kind]]):
         raise ValueError(f"no archived {query.kind} is {wrong[0]!r:.80}: use one of {', '.join(STATES[query.kind])}")
     if query.kind == "event" and not query.id:
         raise ValueError("events are read for one task: give its id")
     return query
+
+
+def _validated(fields: dict[str, Any]) -> ArchiveQuery:
+    return msgspec.msgpack.decode(encode(ArchiveQuery(**fields)), type=ArchiveQuery)
 
 
 def newest(rows: list[ArchiveRow]) -> list[ArchiveRow]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
@@ -33,6 +34,8 @@ CATCH_UP_S = 60.0  # the longest wait for the changes that other members have
 
 _ABSENT = object()
 
+log = logging.getLogger("gossamer.archive")
+
 
 def operations_of(context: Context, name: str) -> int:
     """How many operations this node has of a space."""
@@ -45,10 +48,11 @@ class Mirror:
     def __init__(self, context: Context, database: Database, name: str) -> None:
         self._context, self._database, self._name = context, database, name
         self._space: Space | None = None
-        self._has_had_changes = False
+        self._has_had_changes = self._was_dropped = self._has_left_rows = False
         self._members = frozenset[tuple[NodeId, int]]()
         self._compare_at = 0.0
         self._version, self._turn = 0, asyncio.Lock()
+        self._follow_space()
 
     async def run(self) -> None:
         """Continue for as long as the node runs."""
@@ -62,7 +66,8 @@ class Mirror:
         async with self._turn:
             context = self._context
             members = frozenset((each.id, each.incarnation) for each in context.peers.values() if each.is_present)
-            if self._follow_space() or members != self._members or context.clock() >= self._compare_at:
+            is_due = context.clock() >= self._compare_at or (self._has_left_rows and not self._may_be_behind())
+            if self._follow_space() or members != self._members or is_due:
                 await self._catch_up()
                 self._follow_space()
                 await self._compare()
@@ -75,6 +80,7 @@ class Mirror:
         space = self._context.node.space(self._name) if self._context.has_space(self._name) else None
         if space is self._space:
             return False
+        self._was_dropped |= self._space is not None
         self._space = space
         if space is not None:
             self._changes = space.watch()
@@ -94,9 +100,15 @@ class Mirror:
         while operations_of(context, self._name) < most and context.clock() < deadline:  # noqa: ASYNC110 - no event
             await asyncio.sleep(WRITE_EVERY_S)
 
+    def _may_be_behind(self) -> bool:
+        """Whether this node has restarted without the other members with a disk, which may have written meanwhile."""
+        context = self._context
+        has_met_one = any(each.has_disk and id != context.id for id, each in context.peers.items())
+        return not (has_met_one or self._was_dropped) and bool(context.unheard())
+
     async def _compare(self) -> None:
-        if self._space is not None:
-            self._changes.take_all()
+        changed = set() if self._space is None else {each.key for each in self._changes.take_all()}
+        may_be_behind, self._has_left_rows = self._may_be_behind(), False
         if not self._has_had_changes and not operations_of(self._context, self._name):
             return  # a new node that has found no member must not empty the mirror
         self._has_had_changes = True
@@ -107,9 +119,18 @@ class Mirror:
                 self._version = max(self._version, row.version)
                 if _is_same(row, self._row(row.id, row.version, row.at_ms)):
                     wrong.pop(row.id, None)
+                elif may_be_behind and row.id not in changed:
+                    wrong.pop(row.id, None)
+                    self._has_left_rows = True
                 else:
                     wrong[row.id] = None
             query = ArchiveQuery("key", name=self._name, before=rows[-1].position, limit=PUT_ROWS)
+        if self._has_left_rows:
+            log.warning(
+                "the mirror of %r has rows that may be newer than this node's values. They stay until another member "
+                "with a data directory is back; retire the members that will not return",
+                self._name,
+            )
         await self._write(wrong)
 
     async def _write(self, keys: Iterable[str]) -> None:

@@ -283,6 +283,43 @@ def test_a_mirror_follows_its_space_through_faults(world: World, server: MemoryA
     assert mirrored() == {}
 
 
+@pytest.mark.parametrize("returns", [True, False])
+def test_a_node_that_restarts_alone_does_not_set_a_mirror_back(
+    world: World, server: MemoryArchive, returns: bool
+) -> None:
+    one, two = start(world, 2, archive="test://", mirror="main")
+    id = one.node.id
+
+    def mirrored() -> dict[str, Any]:
+        world.run_for(15)
+        return {each.id: each.value for each in stored(world, server, "key") if each.state == "present"}
+
+    for value, keys, stopping in ((1, "ab", two), (2, "abc", one)):
+        for key in keys:
+            one.node.register(key).set(value)
+        world.run_for(3)
+        stopping.stop()
+    two.restart()
+    two.node.register("a").set(3)
+    assert mirrored() == {"a": 3, "b": 2, "c": 2}
+    if returns:
+        one.restart()
+    else:
+        world.run_in(two, _call(two.node.retire, id))
+    assert mirrored() == ({"a": 3, "b": 2, "c": 2} if returns else {"a": 3, "b": 1})
+
+
+def test_each_wrong_filter_is_named(world: World) -> None:
+    [node] = start(world, 1)
+    all = finish(world, node, [1])
+    assert ids(history(world, node, state=["failed", "completed"])) == all
+    assert not history(world, node, state={"failed", "canceled"})
+    wrong: dict[str, Any] = {"limit": 0, "kind": "events", "state": 5, "id": None, "name": len}
+    for name, given in wrong.items():
+        with pytest.raises(ValueError, match=f"^{name} is [^;]*, not {given!r}$"):
+            history(world, node, **{name: given})
+
+
 def test_a_new_node_that_is_alone_does_not_empty_a_mirror(world: World, server: MemoryArchive) -> None:
     world.run(server.put([row := ArchiveRow("key", "r", 1, 1, "k", "main", "present", 1)]))
     start(world, 1, archive="test://", mirror="main")
@@ -336,6 +373,21 @@ def test_a_script_without_a_disk_sends_its_last_task_before_it_ends(tmp_path: Pa
         node.submit("echo", 1).result()
     with Node(archive=url, **LOCAL) as node:
         assert [each.value["result"] for each in node.history()] == [1]
+
+
+def test_an_empty_list_names_its_cause(tmp_path: Path) -> None:
+    with Node(archive=(url := f"sqlite:///{tmp_path}/shared.db"), mirror="orders", **LOCAL) as node:
+        node.space("orders").counter("n").increment()
+    assert "empty or does not exist" in command("--archive", f"{url}?prefix=other").stderr
+    assert "orders" in command("--archive", url, "--mirror", "ordres").stderr
+    assert "--archive-calls" in command("--archive", url, "--calls").stderr
+    done = command("--archive", url, "--mirror", "orders", "--state", "deleted", "--json")
+    assert (json.loads(done.stdout), done.stderr) == ([], "")
+
+
+def test_only_states_that_are_archived_are_suggested() -> None:
+    assert "pending" not in (text := str(command("--state", "faild").exception)) and "canceled" in text
+    assert "canceled" not in str(command("--calls", "--state", "faild").exception)
 
 
 async def test_the_default_archive_is_bounded_in_size_and_age(tmp_path: Path) -> None:
