@@ -146,8 +146,10 @@ class Membership:
         from mesh.core.diagnosis import diagnose
 
         members = [{"id": each.id, "name": each.name, "state": each.state} for each in self.members()]
-        status = {"id": self.id, "loopback_only": self.is_loopback_only}
-        _, *causes = diagnose(status, members, self.explain())
+        explained = self.explain()
+        registries = [{**each, "kind": "registry"} for each in explained if each.get("adapter") == "registry"]
+        status = {"id": self.id, "loopback_only": self.is_loopback_only, "adapters": registries}
+        _, *causes = diagnose(status, members, explained)
         cause = next((each.text for each in causes if each.level == "bad"), "no other node was found")
         if self.is_loopback_only:
             cause += "; it talks to nodes of this machine only: give secret=… (or listen=…) to reach others"

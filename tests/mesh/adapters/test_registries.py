@@ -73,6 +73,8 @@ def test_an_outage_is_shown_and_ends_by_itself() -> None:
             "no other member is alive",
             "registry python:///MemoryRegistry is down: ConnectionError: the registry is down",
         ]
+        with pytest.raises(TimeoutError, match="MemoryRegistry is down"):
+            world.run_in(late, late.node.wait_for_members(2, timeout=0.1))
         assert 'gossamer_adapter_up{kind="registry",url="python:///MemoryRegistry"} 0' in one.node.metrics()
         registry.is_down = False
         world.run_for(6.0)
