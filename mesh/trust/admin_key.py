@@ -1,0 +1,64 @@
+"""``AdminKey``: an administrator's key, or the spare key that can replace it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TypeAlias
+
+from mesh.transport.identity import ED25519, KEY_BYTES, Identity, Suite
+from mesh.trust.invite import Invite
+from mesh.trust.key_text import from_text, to_text
+from mesh.trust.statements import Appointment, Charter, Dismissal, Invitation, Role, Statement, sign
+from mesh.trust.trust import Trust
+
+Entropy: TypeAlias = Callable[[int], bytes]
+
+PREFIX = "gossamer-admin-"
+WEEK_MS = 7 * 86_400_000  # as the life of a certificate, it lets the only issuer be down over a long weekend
+
+
+class AdminKey:
+    """A secret key, and the statements from the charter to its appointment. Raises ``ValueError``."""
+
+    def __init__(self, seed: bytes, chain: Sequence[bytes], suite: Suite = ED25519) -> None:
+        trust = Trust(chain[0], suite)
+        trust.add(chain)
+        self._identity, self._suite = Identity(seed, suite), suite
+        self.id, self.chain, self.charter, self.charter_id = self._identity.id, chain, chain[0], trust.id
+        self.mesh, self.is_spare = trust.charter.mesh, self.id == trust.root.signer
+        if not self.is_spare and self.id not in trust.admins:
+            raise ValueError("its mesh has not appointed it")
+        self.text = to_text(PREFIX, seed, chain)
+
+    @classmethod
+    def create(
+        cls, mesh: str, entropy: Entropy, suite: Suite = ED25519, lifetime_ms: int = WEEK_MS
+    ) -> tuple[AdminKey, AdminKey]:
+        """The administrator's key of a new mesh, and its spare key."""
+        seed, spare = entropy(KEY_BYTES), entropy(KEY_BYTES)
+        chain = [sign(Identity(spare, suite), b"", Charter(mesh, Identity(seed, suite).id, lifetime_ms))]
+        return cls(seed, chain, suite), cls(spare, chain, suite)
+
+    @classmethod
+    def parse(cls, text: str, suite: Suite = ED25519) -> AdminKey:
+        return cls(*from_text(PREFIX, text), suite)
+
+    def sign(self, statement: Statement) -> bytes:
+        return sign(self._identity, self.charter_id, statement)
+
+    def invite(self, name: str, role: Role, now_ms: int, entropy: Entropy, valid_ms: int = WEEK_MS) -> Invite:
+        """An invitation that has to be used within ``valid_ms``."""
+        seed = entropy(KEY_BYTES)
+        invitation = Invitation(name, role, Identity(seed, self._suite).id, now_ms, now_ms + valid_ms)
+        return Invite(seed, [*self.chain, self.sign(invitation)], self._suite)
+
+    def replace_admins(self, trust: Trust, entropy: Entropy) -> tuple[AdminKey, list[bytes]]:
+        """With the spare key: a new administrator's key, and the statements that put it in the place of all others.
+        What those have signed stays valid as far as ``trust`` holds it."""
+        seed = entropy(KEY_BYTES)
+        appointment = self.sign(Appointment(Identity(seed, self._suite).id))
+        dismissals = [
+            self.sign(Dismissal(key, tuple(sorted(id for id, each in trust.held.items() if each.signer == key))))
+            for key in trust.admins
+        ]
+        return AdminKey(seed, [self.charter, appointment], self._suite), [appointment, *dismissals]

@@ -1,0 +1,40 @@
+"""``Invite``: the line that ``gossamer invite`` prints."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from mesh.transport.identity import ED25519, Identity, Suite
+from mesh.trust.key_text import from_text, to_text
+from mesh.trust.statements import CONSENT, Acceptance, Invitation, parse, sign
+from mesh.trust.trust import Trust
+
+PREFIX = "gossamer-invite-"
+
+
+class Invite:
+    """The secret key of a ticket, and the statements from the charter to its invitation. Raises ``ValueError``."""
+
+    def __init__(self, seed: bytes, chain: Sequence[bytes], suite: Suite = ED25519) -> None:
+        trust, last = Trust(chain[0], suite), parse(chain[-1])
+        trust.add(chain)
+        self.ticket = Identity(seed, suite)
+        invitation = last.statement
+        if last.id not in trust.held or not isinstance(invitation, Invitation) or invitation.ticket != self.ticket.id:
+            raise ValueError("it was altered after the administrator signed it")
+        self.invitation, self.chain, self.charter, self.mesh = invitation, chain, chain[0], trust.charter.mesh
+        self.text = to_text(PREFIX, seed, chain)
+        self._charter_id = trust.id
+
+    @classmethod
+    def parse(cls, text: str, suite: Suite = ED25519) -> Invite:
+        try:
+            return cls(*from_text(PREFIX, text), suite)
+        except ValueError as wrong:
+            remedy = "copy the whole line that `gossamer invite` printed"
+            raise ValueError(f"the invitation is invalid: {wrong}; {remedy}") from None
+
+    def accept(self, identity: Identity, now_ms: int) -> list[bytes]:
+        """The statements that make ``identity`` a member."""
+        consent = identity.sign(CONSENT, self._charter_id, self.ticket.id)
+        return [*self.chain, sign(self.ticket, self._charter_id, Acceptance(identity.id, max(now_ms, 0), consent))]

@@ -1,0 +1,42 @@
+"""A secret key and its statements as one line of text: the form of invitations and of administrators' keys."""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Sequence
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta
+
+from mesh.transport.identity import KEY_BYTES, fingerprint
+
+TEXT_CHARS_MAX = 8192
+_CHECK_BYTES = 4
+
+_SEED = Annotated[bytes, Meta(min_length=KEY_BYTES, max_length=KEY_BYTES)]
+_CHAIN = Annotated[tuple[bytes, ...], Meta(min_length=1, max_length=3)]
+_decode = msgspec.msgpack.Decoder(tuple[_SEED, _CHAIN]).decode
+
+
+def to_text(prefix: str, seed: bytes, chain: Sequence[bytes]) -> str:
+    """Base32 behind ``prefix``, so that it needs no quotes in a shell, a URL or a file of settings."""
+    body = msgspec.msgpack.encode((seed, chain))
+    return prefix + base64.b32encode(body + fingerprint(body)[:_CHECK_BYTES]).decode().rstrip("=").lower()
+
+
+def from_text(prefix: str, text: str) -> tuple[bytes, tuple[bytes, ...]]:
+    """The seed and the statements. Capitals, quotes, line breaks, comment lines and text before the prefix do not
+    count. Raises ``ValueError``, which never quotes the text."""
+    _, found, rest = re.sub(r"#.*", "", text[:TEXT_CHARS_MAX]).lower().partition(prefix)
+    if not found:
+        raise ValueError(f"it does not begin with {prefix!r}")
+    letters = re.sub(r"[\W_]", "", rest)
+    try:
+        seed, chain = _decode(base64.b32decode(letters.upper() + "=" * (-len(letters) % 8))[:-_CHECK_BYTES])
+        if to_text("", seed, chain) == letters:
+            return seed, chain
+    except (msgspec.MsgspecError, ValueError):
+        pass
+    raise ValueError("it is incomplete or was altered")

@@ -1,0 +1,188 @@
+"""The signed statements of a mesh by invitation, and their bytes: signer (32), signature (64), a MessagePack array.
+
+    spare key ── Charter, Appointment, Dismissal
+      administrator's key ── Invitation, Revocation, Grant, Withdrawal, Privacy, Closure
+        ticket of an invitation ── Acceptance
+          issuer, a node with the role admin ── Certificate
+
+A statement depends only on statements with a lower tag. A *cut* names positions in logs, up to which writes count.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from typing import Annotated, Literal, TypeAlias, cast, get_args
+
+import msgspec
+from msgspec import Meta
+
+from mesh.transport.identity import KEY_BYTES, SIGNATURE_BYTES, Identity, NodeId, Suite, fingerprint, verify
+
+Role: TypeAlias = Literal["reader", "writer", "admin"]
+Kind: TypeAlias = Literal["namespace", "space", "topic", "capability", "task"]
+Access: TypeAlias = Literal["read", "write"]
+
+ROLES: tuple[Role, ...] = get_args(Role)  # each has the rights of those before it
+PURPOSE = b"statement"
+CONSENT = b"consent"  # the purpose under which a node signs the ticket that it accepts
+STATEMENT_BYTES_MAX = 200 << 10  # one fits into a message
+CREDENTIAL_BYTES_MAX = 512  # of a statement that a handshake may carry
+_BODY_AT = KEY_BYTES + SIGNATURE_BYTES
+
+_KEY = Annotated[bytes, Meta(min_length=KEY_BYTES, max_length=KEY_BYTES)]
+_ID = Annotated[bytes, Meta(min_length=16, max_length=16)]
+_NAME = Annotated[str, Meta(min_length=1, max_length=256)]
+_MS = Annotated[int, Meta(ge=0, lt=1 << 46)]  # until the year 4199
+
+
+class _Statement(msgspec.Struct, frozen=True, array_like=True):
+    pass
+
+
+class Charter(_Statement, frozen=True, tag=1):
+    """Founds a mesh. Its signer is the spare key. ``lifetime_ms``: of certificates."""
+
+    mesh: _NAME
+    admin: _KEY
+    lifetime_ms: _MS
+
+
+class Appointment(_Statement, frozen=True, tag=2):
+    """``key`` is an administrator's key."""
+
+    key: _KEY
+
+
+class Dismissal(_Statement, frozen=True, tag=3):
+    """Of all that the administrator's key ``key`` has signed or will sign, only ``keeps`` counts."""
+
+    key: _KEY
+    keeps: tuple[_ID, ...]
+
+
+class Invitation(_Statement, frozen=True, tag=4):
+    """The holder of the key ``ticket`` may bring in one key, until ``expires_ms``."""
+
+    name: _NAME
+    role: Role
+    ticket: _KEY
+    issued_ms: _MS
+    expires_ms: _MS
+
+
+class Revocation(_Statement, frozen=True, tag=5):
+    """Ends the invitations with ``tickets``, and those for ``name`` that were issued before ``before_ms``."""
+
+    name: _NAME
+    before_ms: _MS
+    tickets: tuple[_KEY, ...]
+    cut: bytes
+
+
+class Acceptance(_Statement, frozen=True, tag=6):
+    """``key`` uses the invitation whose ticket signs this. ``consent`` is its own signature of the ticket, without
+    which a member could attach its name, and its revocation, to the key of another."""
+
+    key: _KEY
+    at_ms: _MS
+    consent: bytes
+
+
+class Certificate(_Statement, frozen=True, tag=7):
+    """``key`` may have links until ``end_ms``, under the name and role of its invitation."""
+
+    key: _KEY
+    end_ms: _MS
+
+
+class Grant(_Statement, frozen=True, tag=8):
+    """A right of the member ``name`` beyond its role. ``at_ms`` distinguishes it from an equal, withdrawn one."""
+
+    name: _NAME
+    kind: Kind
+    pattern: _NAME
+    access: Access
+    at_ms: _MS
+
+    def covers(self, kind: Kind, name: str, access: Access = "write", namespace: str | None = None) -> bool:
+        """Whether it gives ``access`` to the thing ``name``, which lies in ``namespace``."""
+        if access == "write" and self.access != "write":
+            return False
+        if self.kind == kind:
+            return fnmatchcase(name, self.pattern)
+        return self.kind == "namespace" and namespace is not None and fnmatchcase(namespace, self.pattern)
+
+
+class Withdrawal(_Statement, frozen=True, tag=9):
+    """Ends the grant with that id."""
+
+    grant: _ID
+    cut: bytes
+
+
+class Privacy(_Statement, frozen=True, tag=10):
+    """Only administrators and members with a grant may use ``namespace``."""
+
+    namespace: _NAME
+
+
+class Closure(_Statement, frozen=True, tag=11):
+    """The secret that the mesh had before admits no node any more."""
+
+    cut: bytes
+
+
+Statement: TypeAlias = (
+    Charter
+    | Appointment
+    | Dismissal
+    | Invitation
+    | Revocation
+    | Acceptance
+    | Certificate
+    | Grant
+    | Withdrawal
+    | Privacy
+    | Closure
+)
+
+_encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
+_decode = msgspec.msgpack.Decoder[Statement](Statement).decode
+
+
+@dataclass(frozen=True, slots=True)
+class Signed:
+    """A statement as it is stored and sent. Its ``id`` does not depend on the signature."""
+
+    id: bytes
+    signer: NodeId
+    statement: Statement
+    raw: bytes
+
+    @property
+    def order(self) -> tuple[int, bytes]:
+        """Sorts a statement behind all that it depends on."""
+        return cast(int, self.statement.__struct_config__.tag), self.id
+
+    def is_authentic(self, suite: Suite, charter_id: bytes) -> bool:
+        """Whether ``signer`` signed it for the mesh with that charter. A charter itself is signed for ``b""``."""
+        return verify(suite, self.signer, PURPOSE, charter_id, self.raw[_BODY_AT:], self.raw[KEY_BYTES:_BODY_AT])
+
+
+def sign(signer: Identity, charter_id: bytes, statement: Statement) -> bytes:
+    """The bytes of ``statement``. Raises ``ValueError`` if a field exceeds its limit."""
+    body = _encode(statement)
+    return parse(signer.id + signer.sign(PURPOSE, charter_id, body) + body).raw
+
+
+def parse(raw: bytes) -> Signed:
+    """Read a statement without checking its signature. Raises ``ValueError``."""
+    try:
+        statement = _decode(raw[_BODY_AT:])
+    except (msgspec.MsgspecError, RecursionError, ValueError) as wrong:
+        raise ValueError(f"not a valid statement: {wrong}") from None
+    is_short = isinstance(statement, Charter | Appointment | Invitation | Acceptance | Certificate)
+    if len(raw) > (limit := CREDENTIAL_BYTES_MAX if is_short else STATEMENT_BYTES_MAX):
+        raise ValueError(f"this kind of statement may have {limit} bytes, and this one has {len(raw)}")
+    return Signed(fingerprint(raw[:KEY_BYTES], raw[_BODY_AT:]), NodeId(raw[:KEY_BYTES]), statement, raw)

@@ -1,0 +1,312 @@
+"""``Trust``: the statements that a node holds, and what follows from them.
+
+Law: names, roles, rights and revocations are a function of the set of statements. They depend on no clock, and not on
+the order of arrival, provided that a statement comes with or after those that it depends on.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import assert_never, cast
+
+from mesh.base.callbacks import Callbacks
+from mesh.transport.identity import ED25519, NodeId, Suite, fingerprint, verify
+from mesh.trust.statements import (
+    CONSENT,
+    ROLES,
+    Acceptance,
+    Access,
+    Appointment,
+    Certificate,
+    Charter,
+    Closure,
+    Dismissal,
+    Grant,
+    Invitation,
+    Kind,
+    Privacy,
+    Revocation,
+    Role,
+    Signed,
+    Withdrawal,
+    parse,
+)
+
+USES_MAX = 8  # keys that are recorded for one invitation; the second is reported, and those beyond are not members
+
+
+@dataclass(frozen=True, slots=True)
+class Standing:
+    """What an invited key is. ``cuts`` has the cut of each of its revocations."""
+
+    key: NodeId
+    name: str
+    role: Role
+    ticket: bytes
+    cuts: tuple[bytes, ...]
+
+    @property
+    def is_revoked(self) -> bool:
+        return bool(self.cuts)
+
+    @property
+    def is_client(self) -> bool:
+        """A client has no disk, so its key is the ticket of its invitation."""
+        return self.key == self.ticket
+
+
+@dataclass(frozen=True, slots=True)
+class Right:
+    """A grant. ``cuts`` has the cut of each of its withdrawals."""
+
+    id: bytes
+    grant: Grant
+    cuts: tuple[bytes, ...]
+
+
+class Trust:
+    """See the module. ``had_secret``: the mesh began with a secret. Raises ``ValueError`` if ``charter`` is none.
+
+    Only an administrator can make the set grow without a limit: an invitation has at most ``USES_MAX`` acceptances,
+    and a key one certificate of each issuer.
+    """
+
+    def __init__(self, charter: bytes, suite: Suite = ED25519, *, had_secret: bool = False) -> None:
+        self.root = root = parse(charter)
+        if not isinstance(root.statement, Charter) or not root.is_authentic(suite, b""):
+            raise ValueError("the charter of the mesh is not authentic")
+        self.id, self.charter, self.suite, self.had_secret = root.id, root.statement, suite, had_secret
+        self.version = 0
+        self.on_change = Callbacks[Callable[[list[Signed]], object]]()
+        self._clear()
+
+    def _clear(self) -> None:
+        self.held: dict[bytes, Signed] = {self.id: self.root}  # by id
+        self.standings: dict[NodeId, Standing] = {}
+        self.issuers: set[NodeId] = set()
+        self.private: set[str] = set()
+        self.closures: list[bytes] = []
+        self._admins: dict[bytes, Signed] = {self.charter.admin: self.root}
+        self._kept: dict[bytes, frozenset[bytes]] = {}  # by dismissed key
+        self._invitations: dict[bytes, Signed] = {}  # by ticket
+        self._uses: dict[bytes, dict[NodeId, Signed]] = {}  # acceptances, by ticket
+        self._tickets: dict[NodeId, set[bytes]] = {}
+        self._certificates: dict[bytes, dict[NodeId, Signed]] = {}  # by key and issuer
+        self._revocations: dict[str, list[Revocation]] = {}  # by name
+        self._grants: dict[str, dict[bytes, Grant]] = {}  # by name and id
+        self._withdrawals: dict[bytes, tuple[bytes, ...]] = {}
+
+    # -- members and rights ------------------------------------------------------------------------------------------
+
+    @property
+    def is_mixed(self) -> bool:
+        """Whether the former secret still makes a member. Any key is then a writer, unless it is revoked."""
+        return self.had_secret and not self.closures
+
+    def standing(self, key: NodeId) -> Standing | None:
+        """None if ``key`` is not invited, or its statements have not arrived yet."""
+        return self.standings.get(key)
+
+    def is_revoked(self, key: NodeId) -> bool:
+        return (found := self.standings.get(key)) is not None and found.is_revoked
+
+    def is_member(self, key: NodeId) -> bool:
+        found = self.standings.get(key)
+        return self.is_mixed if found is None else not found.cuts
+
+    def allows(
+        self, key: NodeId, kind: Kind, name: str, access: Access = "write", namespace: str | None = None
+    ) -> bool:
+        """Whether ``key`` now has ``access`` to the thing ``name``, which lies in ``namespace``."""
+        is_public = (name if kind == "namespace" else namespace) not in self.private
+        if (found := self.standings.get(key)) is None:
+            return is_public and self.is_mixed
+        if found.cuts:
+            return False
+        if found.role == "admin" or (is_public and (found.role == "writer" or access == "read" or self.is_mixed)):
+            return True
+        return any(
+            id not in self._withdrawals and grant.covers(kind, name, access, namespace)
+            for id, grant in self._grants.get(found.name, {}).items()
+        )
+
+    def grants(self, key: NodeId) -> tuple[Right, ...]:
+        """The ``rights`` of the name that ``key`` has."""
+        return () if (found := self.standings.get(key)) is None else self.rights(found.name)
+
+    def rights(self, name: str) -> tuple[Right, ...]:
+        """The grants for the member ``name``, also the withdrawn ones."""
+        given = self._grants.get(name, {})
+        return tuple(Right(id, given[id], self._withdrawals.get(id, ())) for id in sorted(given))
+
+    # -- invitations and certificates --------------------------------------------------------------------------------
+
+    @property
+    def admins(self) -> list[NodeId]:
+        """The administrator's keys that are not dismissed."""
+        return sorted(NodeId(each) for each in self._admins if each not in self._kept)
+
+    def invitation(self, ticket: bytes) -> Invitation:
+        """The invitation behind a ``Standing``."""
+        return cast(Invitation, self._invitations[ticket].statement)
+
+    def users(self, ticket: bytes) -> list[NodeId]:
+        """The keys that have accepted an invitation. There are several if it was used on both sides of a cut."""
+        return sorted(self._uses.get(ticket, ()))
+
+    def joined_ms(self, key: NodeId) -> int:
+        """When an invited key accepted its invitation, by its own word."""
+        ticket = self.standings[key].ticket
+        return max(cast(Acceptance, self._uses[ticket][key].statement).at_ms, self.invitation(ticket).issued_ms)
+
+    def cuts(self, invitation: Invitation) -> list[bytes]:
+        """The cut of each revocation that ends ``invitation``."""
+        found = self._revocations.get(invitation.name, ())
+        return [
+            each.cut for each in found if invitation.ticket in each.tickets or invitation.issued_ms < each.before_ms
+        ]
+
+    def is_void(self, signed: Signed) -> bool:
+        """Whether it has ended with the administrator's key that signed it."""
+        return signed.signer in self._kept and signed.id not in self._kept[signed.signer]
+
+    def certificate(self, key: NodeId) -> Signed | None:
+        """The certificate of ``key`` that lasts longest, among those of present issuers."""
+        valid = (each for issuer, each in self._certificates.get(key, {}).items() if issuer in self.issuers)
+        return max(valid, key=_by_end, default=None)
+
+    def end_ms(self, key: NodeId) -> int | None:
+        """When the links of ``key`` end, unless it is renewed. None for an issuer, and in a mesh without one."""
+        if not self.issuers or key in self.issuers or key not in self.standings:
+            return None
+        if (certificate := self.certificate(key)) is not None:
+            return _by_end(certificate)[0]
+        joined_ms = min(self.joined_ms(key), self.invitation(self.standings[key].ticket).expires_ms)
+        return max(joined_ms, min(map(self.joined_ms, self.issuers))) + self.charter.lifetime_ms
+
+    def chain(self, key: NodeId) -> list[bytes]:
+        """The statements that lead from the charter to the standing of ``key``."""
+        if (found := self.standings.get(key)) is None:
+            return []
+        invitation = self._invitations[found.ticket]
+        links = (self._admins[invitation.signer], invitation, self._uses[found.ticket][key])
+        return [each.raw for each in links if each is not self.root]
+
+    # -- the set -----------------------------------------------------------------------------------------------------
+
+    def statements(self) -> list[bytes]:
+        """All of them, each behind those that it depends on. The first is the charter."""
+        return [each.raw for each in sorted(self.held.values(), key=lambda each: each.order)]
+
+    def digest(self) -> bytes:
+        """Equal on nodes that hold the same statements."""
+        return fingerprint(*sorted(self.held))
+
+    def add(self, statements: Iterable[bytes]) -> list[Signed]:
+        """Take those that are new, authentic, and signed by a key that may do so. Returns them."""
+        parsed = []
+        for raw in statements:
+            with suppress(ValueError):  # it may be of a newer version
+                parsed.append(parse(raw))
+        added = [
+            each
+            for each in sorted(parsed, key=lambda each: each.order)
+            if each.id not in self.held and each.is_authentic(self.suite, self.id) and self._take(each)
+        ]
+        if any(isinstance(each.statement, Dismissal) for each in added):
+            before = sorted(self.held.values(), key=lambda each: each.order)
+            self._clear()
+            for each in before:
+                self._take(each)
+        if added := [each for each in added if each.id in self.held]:
+            self.version += 1
+            self.on_change(added)
+        return added
+
+    def _take(self, signed: Signed) -> bool:
+        if is_taken := self._is_authorized(signed) and self._apply(signed):
+            self.held[signed.id] = signed
+        return is_taken
+
+    def _is_authorized(self, signed: Signed) -> bool:
+        signer = signed.signer
+        match signed.statement:
+            case Appointment() | Dismissal():
+                return signer == self.root.signer
+            case Acceptance(key, _, consent):
+                return signer in self._invitations and verify(self.suite, key, CONSENT, self.id, signer, consent)
+            case Certificate(key):
+                return key in self.standings and signer in self.standings and self.standings[signer].role == "admin"
+            case _:
+                return signer in self._admins and not self.is_void(signed)
+
+    def _apply(self, signed: Signed) -> bool:
+        """False if it adds nothing to what is held."""
+        match statement := signed.statement:
+            case Charter():
+                return False
+            case Appointment(key):
+                self._admins.setdefault(key, signed)
+            case Dismissal(key, keeps):
+                self._kept[key] = self._kept.get(key, frozenset(keeps)).intersection(keeps)
+            case Invitation():
+                return self._invitations.setdefault(statement.ticket, signed) is signed
+            case Revocation():
+                self._revocations.setdefault(statement.name, []).append(statement)
+                for member, tickets in self._tickets.items():
+                    if any(self.invitation(each).name == statement.name for each in tickets):
+                        self._update(member)
+            case Acceptance(key):
+                return self._accept(NodeId(key), signed)
+            case Certificate(key):
+                return self._replace(self._certificates.setdefault(key, {}), signed.signer, signed, _by_end)
+            case Grant():
+                self._grants.setdefault(statement.name, {})[signed.id] = statement
+            case Withdrawal(grant, cut):
+                self._withdrawals[grant] = tuple(sorted((*self._withdrawals.get(grant, ()), cut)))
+            case Privacy(namespace):
+                self.private.add(namespace)
+            case Closure(cut):
+                self.closures = sorted((*self.closures, cut))
+            case _:
+                assert_never(statement)
+        return True
+
+    def _accept(self, key: NodeId, signed: Signed) -> bool:
+        uses = self._uses.setdefault(signed.signer, {})
+        if (key not in uses and len(uses) >= USES_MAX) or not self._replace(uses, key, signed, _by_age):
+            return False
+        self._tickets.setdefault(key, set()).add(bytes(signed.signer))
+        self._update(key)
+        return True
+
+    def _replace(
+        self, among: dict[NodeId, Signed], key: NodeId, signed: Signed, rank: Callable[[Signed], tuple[int, bytes]]
+    ) -> bool:
+        if (former := among.get(key)) is not None:
+            if rank(former) >= rank(signed):
+                return False
+            del self.held[former.id]
+        among[key] = signed
+        return True
+
+    def _update(self, key: NodeId) -> None:
+        """Of several invitations the highest role counts, since a lower one would undo writes without a cut."""
+        invitations = [self.invitation(each) for each in self._tickets[key]]
+        best = max(invitations, key=lambda each: (ROLES.index(each.role), each.issued_ms, each.ticket))
+        cuts = tuple(sorted({cut for each in invitations for cut in self.cuts(each)}))
+        self.standings[key] = found = Standing(key, best.name, best.role, best.ticket, cuts)
+        if found.role == "admin" and not found.is_revoked and not found.is_client:
+            self.issuers.add(key)
+        else:
+            self.issuers.discard(key)
+
+
+def _by_end(signed: Signed) -> tuple[int, bytes]:
+    return cast(Certificate, signed.statement).end_ms, signed.id
+
+
+def _by_age(signed: Signed) -> tuple[int, bytes]:
+    return -cast(Acceptance, signed.statement).at_ms, signed.id
