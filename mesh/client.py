@@ -26,7 +26,9 @@ from mesh.remote.connection import Connection
 from mesh.remote.failover import TIMEOUT_S, Locate, Memory, locate_by_address
 from mesh.remote.tasks import RemoteTasks
 from mesh.transport.base import Env
+from mesh.transport.identity import ED25519
 from mesh.transport.system import host_name
+from mesh.trust.invite import Invite
 from mesh.work import Work
 
 if TYPE_CHECKING:
@@ -49,6 +51,7 @@ class Client(Work):
       is a node that ``gossamer up`` or ``run`` has started on this machine, which needs no secret.
     - ``mesh``: the name of the mesh. With ``join`` the default is "default".
     - ``secret``, ``secret_file``: the secret of the mesh, or a file with it.
+    - ``invite``: the line that ``gossamer invite`` printed. It is this client's key, for any number of runs.
     - ``data``: the name or data directory of the node on this machine, if several meshes run here.
     - ``name``: recorded as who has submitted a task or answered a question. The default is this machine's host name.
     - ``timeout``: how long a call waits for a member, in seconds. Then it raises ``MeshUnreachable``.
@@ -62,12 +65,20 @@ class Client(Work):
         secret: str | bytes | None = None,
         secret_file: str | PathLike[str] | None = None, data: str | PathLike[str] | None = None,
         name: str | None = None, timeout: float | timedelta = TIMEOUT_S, env: Env | None = None,
+        invite: str | None = None,
     ) -> None:  # fmt: skip
         secret = given_secret(secret, secret_file)
+        invited = None if invite is None else Invite.parse(invite, env.suite if env else ED25519)
+        if invited is not None:
+            if join is None:
+                raise ValueError(
+                    'invite=… needs join="HOST:PORT"; without both, a client acts as the node on this machine'
+                )
+            name = name or invited.invitation.name
         if join is None:
             self._locate: Locate = partial(local_node.locate, None if data is None else Path(data).expanduser(), mesh)
         elif data is None:
-            self._locate = locate_by_address(join, mesh or "default", secret)
+            self._locate = locate_by_address(join, mesh, secret, invited)
         else:
             raise ValueError("join=… names a member anywhere, and data=… a node on this machine: give one of them")
         self._name, self._timeout_s, self._env = name or host_name(), positive_seconds("timeout", timeout), env

@@ -71,6 +71,8 @@ class Node(CoreNode, Work):
       existing mesh cannot change.
     - ``secret``: admit all nodes with the same secret. ``data`` continues to work if the secret changes.
     - ``secret_file``: a file with the secret, as ``gossamer secret`` prints it.
+    - ``invite``: the line that ``gossamer invite`` printed. It gives the name, the mesh and the role. It admits one
+      key, so a node without ``data`` can use it once. Add ``secret`` while a mesh changes to invitations.
     - ``open``: admit every node. With neither ``secret`` nor ``open``, only nodes on this machine are admitted.
     - ``listen``: "HOST:PORT". By default the node listens on all interfaces if it has a secret or is open, else on
       loopback, at a fixed port or the next free one.
@@ -93,7 +95,8 @@ class Node(CoreNode, Work):
 
     Raises ``ValueError`` for arguments that contradict each other. Starting it raises ``StorageFault``
     (``StorageInUse`` if another node uses ``data``, ``UnknownDataFormat`` if a newer version wrote it),
-    ``DataOfAnotherMesh``, and ``CannotListen`` (an ``OSError``). After an error, nothing is left running.
+    ``DataOfAnotherMesh``, ``NotAdmitted``, and ``CannotListen`` (an ``OSError``). After an error, nothing is left
+    running.
     """
 
     _EXTENSIONS = (
@@ -131,6 +134,7 @@ class Node(CoreNode, Work):
         archive: str | bool | Archive | None = None,
         archive_calls: bool | Literal["bodies"] = False,
         mirror: str | Iterable[str] = (),
+        invite: str | None = None,
     ) -> None:
         addresses, registries = read_join(bootstrap)
         super().__init__(
@@ -145,6 +149,7 @@ class Node(CoreNode, Work):
             config=config,
             env=env,
             secret_file=secret_file,
+            invite=invite,
         )
         ArchiveExtension.of(self).configure(archive, data=self._data, mirror=mirror, calls=archive_calls)
         self._advertised = read_advertised(advertise or ())

@@ -12,14 +12,18 @@ import gc
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import cached_property
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, overload
 
-from mesh.transport.base import Env
+from mesh.transport.base import MILLISECOND, Env
+from mesh.trust.admin_key import AdminKey
+from mesh.trust.statements import Role
 from sim.base.errors import SimError
 from sim.base.plan import Plan
 from sim.base.seed import Seed
 from sim.base.trace import Trace
+from sim.loop.clock import EPOCH
 from sim.loop.loop import SimLoop
 from sim.loop.signatures import Memory, StandIn
 from sim.machine.ambient import REPLACEMENTS, Ambient, Logged
@@ -49,7 +53,7 @@ def _mesh_node(name: str, *, env: Env, data: str | None, **options: Any) -> Any:
     """The real node, unchanged. Unless told otherwise all nodes of a world share a secret."""
     from mesh import Node  # late: ``sim`` is imported by programs that have no mesh in them
 
-    if "secret" not in options and "open" not in options:
+    if not options.keys() & {"secret", "open", "invite"}:
         options["secret"] = "the secret of a world"
     return Node(name, env=env, data=data, **options)
 
@@ -68,13 +72,14 @@ class World(Course, Trouble, Generic[P]):
     - ``signatures``: "ed25519" uses real signatures.
     - ``program``: runs on each machine instead of ``Node``.
     - ``latency``: the minimum and mean delay of the network, in seconds.
+    - ``invited``: each node gets an invitation instead of the secret, as a writer or with ``spawn(role="reader")``.
 
     The end of the block raises ``NodeFailed`` for an unhandled exception in a node, and ``NeverFired`` for a fault that
     had no effect.
 
     Internal: ``suite``, ``forgetful``, ``lost_lives``, ``rotted``, ``scarred_lives``, ``is_resealed``, ``dead``,
     ``bridged``, ``operations``, ``marks``, ``on_boot``, ``on_start``, ``on_operation``, ``on_end``, ``on_disk_lost``,
-    ``launch``, ``lost_disk``.
+    ``admin``, ``launch``, ``lost_disk``.
     """
 
     def __init__(
@@ -87,10 +92,12 @@ class World(Course, Trouble, Generic[P]):
         program: Callable[..., P] | None = None,
         keep_trace: bool = False,
         plan: Plan | None = None,
+        invited: bool = False,
     ) -> None:
         Course.__init__(self)
         Trouble.__init__(self)
         self.seed = Seed(seed)
+        self._is_invited = invited
         self.plan = plan or Plan()
         self.loop = SimLoop(self.seed.stream("sched") if order == "random" else None)
         self.trace = Trace(keep_trace)
@@ -153,7 +160,10 @@ class World(Course, Trouble, Generic[P]):
             machine = Machine(name, f"10.0.{number >> 8}.{number & 255}", self.loop, self.seed)
             machine.disk.on_commit = lambda directory, text, name=name: self.note(f"{directory} {text}", name)  # type: ignore[misc]
             self.network.machines[machine.address] = machine
-            node: SimNode[Any] = SimNode(self, machine, program or self._factory, data, dict(options))
+            own = dict(options)
+            if self._is_invited and "invite" not in own:
+                own["invite"] = self.invite(name, own.pop("role", "writer"))
+            node: SimNode[Any] = SimNode(self, machine, program or self._factory, data, own)
             self.nodes.append(node)
             made.append(node)
         self.loop.machines = len(self.nodes)
@@ -183,6 +193,32 @@ class World(Course, Trouble, Generic[P]):
             if not task.cancelled() and task.exception() is not None:
                 node.exit()
             task.result()
+
+    # -- invitations -----------------------------------------------------------------------------------------------
+
+    @cached_property
+    def admin(self) -> AdminKey:
+        """The administrator's key of the mesh "default"."""
+        return AdminKey.create("default", self._entropy, self.suite)[0]
+
+    @cached_property
+    def _entropy(self) -> Callable[[int], bytes]:
+        return self.seed.stream("admin").randbytes
+
+    @property
+    def _now_ms(self) -> int:
+        return (EPOCH + self.loop.now) // MILLISECOND
+
+    def invite(self, name: str, role: Role = "writer", *, expires: float = 604_800.0) -> str:
+        """Return a line for ``invite=`` of a node or a client, which has to be used within ``expires`` seconds."""
+        return self.admin.invite(name, role, self._now_ms, self._entropy, round(expires * 1000)).text
+
+    def revoke(self, name: str, *, at: SimNode[Any]) -> None:
+        """Do what ``gossamer revoke`` does on the machine of the running node ``at``."""
+        assert at.process is not None
+        trust = at.inside.trust
+        revocation = at.process.context.copy().run(self.admin.revoke, name, trust, self._now_ms, at.inside.spaces.cut)
+        at.process.context.copy().run(trust.add, [revocation])
 
     # -- what happened ---------------------------------------------------------------------------------------------
 

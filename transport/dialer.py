@@ -20,16 +20,16 @@ from .base import SECOND, Conduit, DialFault, Env, Hint
 from .candidates import Candidate, CandidateTable
 from .config import DialerConfig
 from .dial_attempts import Attempt, Round, Rounds
-from .errors import HandshakeCut, KeyCopied, Selfie, WrongMesh, WrongSecret, WrongVersion
+from .errors import HandshakeCut, KeyCopied, Revoked, Selfie, WrongMesh, WrongSecret, WrongVersion
 from .halfopen import HalfOpen
-from .handshake import BOOT_BYTES, CLIENT_VERSION, Proven
+from .handshake import BOOT_BYTES, CLIENT_VERSION, Gate, Proven
 from .identity import Identity, Mesh, NodeId
-from .link import EstablishedLink, Traffic
+from .link import EstablishedLink, Traffic, ignore
 from .opening import Opening, Refusal
 from .reconnect import Schedule
 from .repeated_refusals import Audit
 
-_HOPELESS = (WrongMesh, WrongSecret, WrongVersion, Selfie, KeyCopied)  # will not change by asking again
+_HOPELESS = (WrongMesh, WrongSecret, WrongVersion, Selfie, KeyCopied, Revoked)  # will not change by asking again
 
 
 # Outcomes of a host that took the connection and let go of it: the sockets of a process that dies close one by one,
@@ -56,17 +56,19 @@ class Dialer:
         self, env: Env, identity: Identity, mesh: Mesh, *, config: DialerConfig | None = None,
         on_link: Callable[[EstablishedLink], None], on_lost: Callable[[EstablishedLink, str], None],
         on_refused: Callable[[Refusal], None], on_unreached: Callable[[NodeId, bool], None],
-        is_served: Callable[[NodeId], bool] = lambda member: False,
+        is_served: Callable[[NodeId], bool] = lambda member: False, gate: Gate | None = None,
     ) -> None:  # fmt: skip
         self._is_served = is_served
         self.on_client: Callable[[EstablishedLink], None] | None = None
+        self.on_admitted: Callable[[EstablishedLink], None] = ignore  # each link, before its owner gets it
+        self.clients: dict[EstablishedLink, None] = {}
         self._env, self._id = env, identity.id
         self._config = config or DialerConfig()
         self._on_link, self._on_lost = on_link, on_lost
         self._on_refused, self._on_unreached = on_refused, on_unreached
         self._open = partial(  # a handshake, on either side
             Opening, env, identity=identity, mesh=mesh, boot=env.entropy(BOOT_BYTES), on_end=self._ended,
-            timeout_ns=_ns(self._config.handshake_timeout_s), lanes=self._config.lanes,
+            timeout_ns=_ns(self._config.handshake_timeout_s), lanes=self._config.lanes, gate=gate,
         )  # fmt: skip
         self._links: dict[NodeId, EstablishedLink] = {}
         self.links: Final[Mapping[NodeId, EstablishedLink]] = MappingProxyType(self._links)  # the present one of each
@@ -106,6 +108,8 @@ class Dialer:
                 leave()
                 if link.is_client and self.on_client is not None:
                     link.traffic = self.traffic
+                    self.clients[link] = None
+                    self.on_admitted(link)
                     self.on_client(link)
                 else:
                     self._up(link, None)
@@ -347,10 +351,12 @@ class Dialer:
             # It came from this host, so what is said of its doors there is true of it, whoever dialled.
             host = host_of(link.remote)
             candidate.linked([each for each in candidate.addresses if host_of(each) == host], now)
+        self.on_admitted(link)
         self._on_link(link)
 
     def _ended(self, link: EstablishedLink, cause: str) -> None:
         if link.is_client:
+            self.clients.pop(link, None)
             return
         peer, now = link.peer, self._env.mono()
         if self._links.get(peer) is link:

@@ -147,3 +147,44 @@ class HandshakeCut(HandshakeError):
     """The connection closed during the handshake. Retrying is safe."""
 
     reason = "closed"
+
+
+class AdmissionError(HandshakeError):
+    """A mesh by invitation does not admit this key."""
+
+
+class NotInvited(AdmissionError):
+    """One of the two has no invitation."""
+
+    reason = "not-invited"
+    remedy = "this mesh admits only by invitation: start with --invite, and a line from `gossamer invite`"
+
+
+class Expired(AdmissionError):
+    """An invitation was not used in time, or a certificate was not renewed. Retrying is safe."""
+
+    reason = "expired"
+    remedy = (
+        "check both clocks; a new node needs a new invitation, and a member needs a node with the role admin online"
+    )
+
+
+class Revoked(AdmissionError):
+    """An administrator has revoked the key or its invitation."""
+
+    reason = "revoked"
+    remedy = "to join again, it needs a new invitation and a new data directory"
+
+
+class BadCertificate(AdmissionError):
+    """The statements that were shown are altered, or are for another key."""
+
+    reason = "bad-certificate"
+    remedy = "use an invitation as `gossamer invite` printed it"
+
+
+class InvitationUsed(AdmissionError):
+    """Another key has used the invitation."""
+
+    reason = "invitation-used"
+    remedy = "one invitation admits one key: start with the data directory that used it, or ask for a new one"

@@ -12,6 +12,9 @@ and a downgrade all end in ``BadProof`` or ``Selfie``. In a mesh with a secret, 
 proves its knowledge. The signature is made over the public mesh tag and only the MAC over the secret: so somebody
 with the wrong secret is told apart from a man in the middle. After libp2p's TLS and Noise specs, and SIGMA.
 
+Where both are invited, Hello names the charter of their mesh, and Answer and Proof each carry a credential in place of
+the MAC. It lies under the signature, and a ``Gate`` judges it.
+
 The acceptor answers first, so an active prober may try weak secrets offline against its MAC; `gossamer secret` makes
 strong ones. A dialler proves itself only when it has decided for this conduit (``commit``): of several dials to one
 peer only one is ever finished.
@@ -22,20 +25,22 @@ from __future__ import annotations
 import enum
 import hashlib
 import hmac
-from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Annotated, TypeAlias
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from typing import Annotated, Protocol, TypeAlias
 
 import msgspec
 from msgspec import Meta
 
 from .errors import (
+    AdmissionError,
     BadProof,
     Declined,
     HandshakeError,
     HandshakeTimeout,
     KeyCopied,
     Malformed,
+    NotInvited,
     Selfie,
     UnexpectedPeer,
     WrongMesh,
@@ -48,6 +53,7 @@ VERSIONS: tuple[int, ...] = (1, 2)  # of the link protocol, that this code speak
 CLIENT_VERSION = 1001  # a client offers only this one: its link carries requests, and does not make it a member
 PACKED_SINCE = 2  # the version that knows compressed frames
 MESSAGE_BYTES_MAX = 1024  # of one handshake message; checked before anything is decoded
+CREDENTIAL_BYTES_MAX = 4096  # more, for a node with a gate
 NONCE_BYTES = 32
 BOOT_BYTES = 16
 PURPOSE = b"link"
@@ -75,6 +81,7 @@ class Hello(_Message, frozen=True, tag=1):
     nonce: _NONCE
     boot: _BOOT
     insist: bool
+    charter: Annotated[bytes, Meta(max_length=16)] = b""
 
 
 class Core(_Message, frozen=True, tag=5):
@@ -91,11 +98,13 @@ class Answer(_Message, frozen=True, tag=2):
     core: Annotated[bytes, Meta(max_length=512)]
     signature: _SIGNATURE
     mac: _MAC
+    credential: bytes = b""
 
 
 class Proof(_Message, frozen=True, tag=3):
     signature: _SIGNATURE
     mac: _MAC
+    credential: bytes = b""
 
 
 class Welcome(_Message, frozen=True, tag=4):
@@ -110,7 +119,7 @@ class Refused(_Message, frozen=True, tag=6):
 
 
 _Any: TypeAlias = Hello | Answer | Proof | Welcome | Refused
-_encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode  # a NodeId is no plain bytes to it
+_pack = msgspec.msgpack.Encoder(enc_hook=bytes).encode  # a NodeId is no plain bytes to it
 _decode = msgspec.msgpack.Decoder[_Any](_Any).decode
 _decode_core = msgspec.msgpack.Decoder(Core).decode
 
@@ -118,7 +127,7 @@ _TOLD: dict[str, type[HandshakeError]] = {
     each.reason: each
     for each in (
         WrongMesh, WrongSecret, WrongVersion, UnexpectedPeer, BadProof, Selfie, KeyCopied, Malformed,
-        HandshakeTimeout, Declined,
+        HandshakeTimeout, Declined, *AdmissionError.__subclasses__(),
     )
 }  # fmt: skip
 
@@ -131,6 +140,25 @@ class Proven:
     boot: bytes  # drawn once per start of that node: another one means it restarted
     insist: bool  # a dialler that was told "crossed" before, and still has no link: our old one must be dead
     version: int  # the highest that both speak
+    credential: bytes = b""  # empty unless both are invited
+
+
+class Gate(Protocol):
+    """Decides whom a mesh by invitation admits. ``on_refused`` is called when a proven member refuses this side."""
+
+    charter_id: bytes
+    on_refused: Callable[[HandshakeError], None]
+
+    @property
+    def admits_secret(self) -> bool:
+        """Whether the secret that the mesh had before is still enough."""
+
+    def credential(self) -> bytes:
+        """What this side shows."""
+
+    def check(self, peer: NodeId, credential: bytes, *, is_client: bool, is_for_client: bool) -> None:
+        """Raises a ``HandshakeError`` unless ``peer`` is admitted. Without a credential it has proven the secret.
+        ``is_client``: the peer is one. ``is_for_client``: either side is."""
 
 
 class _State(enum.Enum):
@@ -150,13 +178,32 @@ class Handshake:
     the key of whoever answers our dial. Bounded: five messages of at most 1 KiB, two signatures, two checks.
     """
 
-    __slots__ = ("_binding", "_boot", "_core", "_dialed", "_expected", "_hello", "_identity", "_mesh", "_nonce",
-                 "_pending", "_state", "_versions", "claimed", "insist", "proven")  # fmt: skip
+    __slots__ = (
+        "_binding",
+        "_boot",
+        "_core",
+        "_dialed",
+        "_expected",
+        "_gate",
+        "_hello",
+        "_identity",
+        "_is_invited",
+        "_mesh",
+        "_nonce",
+        "_pending",
+        "_state",
+        "_versions",
+        "claimed",
+        "insist",
+        "proven",
+    )  # fmt: skip
 
     def __init__(
         self, identity: Identity, mesh: Mesh, *, dialed: bool, binding: bytes, nonce: bytes, boot: bytes,
         expected: NodeId | None = None, insist: bool = False, versions: Sequence[int] = VERSIONS,
+        gate: Gate | None = None,
     ) -> None:  # fmt: skip
+        self._gate, self._is_invited = gate, False
         self._identity, self._mesh, self._dialed = identity, mesh, dialed
         self._binding, self._nonce, self._boot = binding, nonce, boot
         self._expected, self._versions, self.insist = expected, list(versions), insist
@@ -178,7 +225,7 @@ class Handshake:
         self._hello = _encode(
             Hello(
                 self._versions, self._mesh.tag, self._mesh.proof_key is not None, self._identity.id, self._nonce,
-                self._boot, self.insist,
+                self._boot, self.insist, self._gate.charter_id if self._gate else b"",
             )
         )  # fmt: skip
         return self._hello
@@ -187,7 +234,9 @@ class Handshake:
         """Take one message; what to send in return, if anything. Raises a ``HandshakeError``, and all is over."""
         try:
             return self._receive(raw)
-        except HandshakeError:
+        except HandshakeError as error:
+            if self._gate and self._is_invited and self._state is _State.WELCOME and isinstance(error, AdmissionError):
+                self._gate.on_refused(error)
             self._state = _State.ENDED
             raise
 
@@ -209,7 +258,7 @@ class Handshake:
     # -- inside ------------------------------------------------------------------------------------------------------
 
     def _receive(self, raw: bytes) -> bytes | None:
-        if len(raw) > MESSAGE_BYTES_MAX:
+        if len(raw) > MESSAGE_BYTES_MAX + (CREDENTIAL_BYTES_MAX if self._gate else 0):
             raise Malformed(self.claimed, f"a handshake message of {len(raw)} bytes")
         try:
             message = _decode(raw)
@@ -227,7 +276,7 @@ class Handshake:
             case _State.ANSWER, Answer():
                 self._on_answer(message)
             case _State.PROOF, Proof():
-                self._check(b"dialler", message.signature, message.mac)
+                self._check(b"dialler", message)
                 self._state = _State.COMMIT
             case _State.WELCOME, Welcome():
                 self._state = _State.UP
@@ -244,7 +293,10 @@ class Handshake:
             raise WrongVersion(self.claimed, f"it supports {_list(hello.versions)}, this node {_list(self._versions)}")
         if hello.mesh_tag != self._mesh.tag:
             raise WrongMesh(self.claimed)
-        if hello.has_secret != (self._mesh.proof_key is not None):
+        self._choose_mode(is_peer_invited=bool(hello.charter))
+        if self._gate and self._is_invited and hello.charter != self._gate.charter_id:
+            raise WrongMesh(self.claimed, "it was invited by the administrator of another mesh")
+        if not self._is_invited and hello.has_secret != (self._mesh.proof_key is not None):
             raise WrongSecret(
                 self.claimed, "it has a secret, this node is open" if hello.has_secret else "it has no secret"
             )
@@ -262,14 +314,21 @@ class Handshake:
             raise Malformed(self.claimed, "not an answer") from None
         self._core, self.claimed = answer.core, NodeId(core.key)
         self._check_key(core.key, core.boot)
+        self._choose_mode(is_peer_invited=bool(answer.credential))
         self._pending = Proven(self.claimed, core.boot, False, core.version)
-        self._check(b"acceptor", answer.signature, answer.mac)
+        self._check(b"acceptor", answer)
         if core.version != max(set(core.versions) & set(self._versions), default=0):
             raise BadProof(self.claimed, "it chose a version that is not the highest of both")
         if self._expected is not None and self.claimed != self._expected:
             self.proven = None
             raise UnexpectedPeer(self.claimed, f"{self._expected.short} was expected here")
         self._state = _State.COMMIT
+
+    def _choose_mode(self, *, is_peer_invited: bool) -> None:
+        if self._gate is not None:
+            self._is_invited = is_peer_invited
+            if not is_peer_invited and not (self._mesh.proof_key and self._gate.admits_secret):
+                raise NotInvited(self.claimed)
 
     def _check_key(self, key: bytes, boot: bytes) -> None:
         """Nobody links to its own key, be it this very process or one that has a copy of it."""
@@ -283,24 +342,40 @@ class Handshake:
             digest.update(part)
         return role + digest.digest()
 
-    def _prove(self, role: bytes) -> tuple[bytes, bytes]:
-        said = self._transcript(role)
-        return self._identity.sign(PURPOSE, self._mesh.tag, said), self._mac(said)
+    def _prove(self, role: bytes) -> tuple[bytes, bytes, bytes]:
+        credential = self._gate.credential() if self._gate and self._is_invited else b""
+        said = self._transcript(role) + credential
+        return self._identity.sign(PURPOSE, self._mesh.tag, said), self._mac(said), credential
 
-    def _check(self, role: bytes, signature: bytes, mac: bytes) -> None:
+    def _check(self, role: bytes, proof: Answer | Proof) -> None:
         """The other side's proof. The signature first: only who it is decides what a wrong MAC means."""
-        said, pending = self._transcript(role), self._pending
+        said, pending = self._transcript(role) + proof.credential, self._pending
         assert pending is not None  # the states before this one set it
-        if not verify(self._identity.suite, pending.peer, PURPOSE, self._mesh.tag, said, signature):
+        if not verify(self._identity.suite, pending.peer, PURPOSE, self._mesh.tag, said, proof.signature):
             raise BadProof(pending.peer)
-        if not hmac.compare_digest(mac, self._mac(said)):
+        if not hmac.compare_digest(proof.mac, self._mac(said)):
             raise WrongSecret(pending.peer)
+        if self._gate is not None:
+            if self._is_invited != bool(proof.credential):
+                raise NotInvited(pending.peer)
+            is_for_client = self._versions == [CLIENT_VERSION]
+            is_client = is_for_client and not self._dialed
+            self._gate.check(pending.peer, proof.credential, is_client=is_client, is_for_client=is_for_client)
+            pending = replace(pending, credential=proof.credential)
         self.proven = pending
 
     def _mac(self, said: bytes) -> bytes:
-        if self._mesh.proof_key is None:
+        if self._mesh.proof_key is None or self._is_invited:
             return b""
         return hashlib.blake2b(said, digest_size=32, key=self._mesh.proof_key, person=b"gossamer-proof").digest()
+
+
+def _encode(message: _Message) -> bytes:
+    """Without an invitation, the field for it is left out."""
+    fields = msgspec.structs.astuple(message)
+    if isinstance(message, Hello | Answer | Proof) and not fields[-1]:
+        return _pack((message.__struct_config__.tag, *fields[:-1]))
+    return _pack(message)
 
 
 def refusal(error: HandshakeError) -> bytes | None:

@@ -36,9 +36,29 @@ class Traffic:
 class EstablishedLink:
     """``transport.base.Link`` over a conduit. Made by an ``Opening`` only."""
 
-    __slots__ = ("_closing", "_conduit", "_env", "_flush_timer", "_is_blocked", "_is_open", "_lanes", "_on_end",
-                 "_quiet_at", "boot", "dialed", "fault", "is_client", "on_close", "on_frame", "on_writable", "peer",
-                 "remote", "rtt_ns", "traffic")  # fmt: skip
+    __slots__ = (
+        "_closing",
+        "_conduit",
+        "_env",
+        "_flush_timer",
+        "_is_blocked",
+        "_is_open",
+        "_lanes",
+        "_on_end",
+        "_quiet_at",
+        "boot",
+        "credential",
+        "dialed",
+        "fault",
+        "is_client",
+        "on_close",
+        "on_frame",
+        "on_writable",
+        "peer",
+        "remote",
+        "rtt_ns",
+        "traffic",
+    )  # fmt: skip
 
     def __init__(
         self, env: Env, conduit: Conduit, proven: Proven, *, dialed: bool, rtt_ns: int, lanes: LanesConfig,
@@ -48,6 +68,7 @@ class EstablishedLink:
         packs = conduit.is_far if lanes.compress is None else lanes.compress
         self._lanes = Lanes(proven.peer, lanes, packs=packs and proven.version >= PACKED_SINCE)
         self.peer, self.boot, self.dialed = proven.peer, proven.boot, dialed
+        self.credential = proven.credential
         self.is_client = proven.version == CLIENT_VERSION  # one of its ends is no member
         if self.is_client:
             conduit.is_client = True

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from .base import SECOND, Conduit, Env, Timer
 from .errors import HandshakeCut, HandshakeError, HandshakeTimeout
-from .handshake import BOOT_BYTES, CLIENT_VERSION, NONCE_BYTES, VERSIONS, Handshake, Proven, refusal
+from .handshake import BOOT_BYTES, CLIENT_VERSION, NONCE_BYTES, VERSIONS, Gate, Handshake, Proven, refusal
 from .identity import Identity, Mesh, NodeId
 from .lanes import DEFAULT, LanesConfig
 from .link import EstablishedLink, detach, ignore
@@ -43,12 +43,13 @@ class Opening:
         on_end: Callable[[EstablishedLink, str], None] = ignore, admit: Callable[[Proven], str | None] = ignore,
         expected: NodeId | None = None, boot: bytes = bytes(BOOT_BYTES), insist: bool = False,
         timeout_ns: int = HANDSHAKE_TIMEOUT_NS, lanes: LanesConfig = DEFAULT, as_client: bool = False,
+        gate: Gate | None = None,
     ) -> None:  # fmt: skip
         self._env, self._conduit, self.dialed, self._lanes = env, conduit, dialed, lanes
         self._on_link, self._on_refused, self._on_end, self._admit = on_link, on_refused, on_end, admit
         self._handshake = Handshake(
             identity, mesh, dialed=dialed, binding=conduit.binding, nonce=env.entropy(NONCE_BYTES), boot=boot,
-            expected=expected, insist=insist, versions=(CLIENT_VERSION,) if as_client else VERSIONS,
+            expected=expected, insist=insist, versions=(CLIENT_VERSION,) if as_client else VERSIONS, gate=gate,
         )  # fmt: skip
         self._asked_ns, self._rtt_ns = env.mono(), 0
         self.is_committed = False  # our last word is sent: to the other end this is a link, as soon as it arrives

@@ -150,6 +150,15 @@ class DataOfAnotherMesh(MeshError):
         self.data, self.owner, self.mesh = data, owner, mesh
 
 
+class NotAdmitted(MeshError):
+    """A mesh by invitation does not admit this node, so it did not start. ``reason`` is "not-invited", "expired",
+    "revoked", "invitation-used", "bad-certificate" or "wrong-mesh"."""
+
+    def __init__(self, reason: str, trouble: str, remedy: str) -> None:
+        super().__init__(f"{trouble}; {remedy}")
+        self.reason, self.trouble, self.remedy = reason, trouble, remedy
+
+
 class UnknownDataFormat(StorageFault):
     """The file ``path`` says that its data directory has the format ``found``, and this version reads formats up to
     ``supported``. ``found`` is None if the file is damaged. Nothing was changed."""

@@ -28,6 +28,7 @@ NUMBER = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 
 ENTRIES_MAX = 4096  # of one list in one message; longer ones are sent in several
 RECORDS_MAX = 128  # of members in one message: each costs a signature check, 50 us
+STATEMENTS_MAX = 128  # in one message, for the same reason
 BODY_BYTES_MAX = 256 << 10  # an application's value
 CHUNK_BYTES_MAX = 256 << 10  # of a snapshot
 PARTS_AHEAD = 8  # of a snapshot, sent before the receiver pulls: 2 MiB
@@ -427,6 +428,16 @@ class Note(ApplicationMessage, frozen=True, tag=52):
 
     name: TEXT
     body: Annotated[bytes, Meta(max_length=BODY_BYTES_MAX)]
+
+
+# -- meshes by invitation --------------------------------------------------------------------------------------------
+
+
+class Statements(LinkMessage, frozen=True, tag=70):
+    """Signed statements (``mesh.trust``), none before one that it depends on. ``now_ms``: the sender's clock."""
+
+    statements: Annotated[list[Annotated[bytes, Meta(max_length=BODY_BYTES_MAX)]], Meta(max_length=STATEMENTS_MAX)]
+    now_ms: NUMBER
 
 
 # -- what a newer version may say ------------------------------------------------------------------------------------

@@ -112,7 +112,9 @@ class Admission(ControlRequest, frozen=True, tag="admission"):
     async def answer(self, node: CoreNode) -> Any:
         mesh = Process.of(node).context.mesh
         keys = {"name": mesh.name, "tag": mesh.tag, "id": mesh.id, "proof_key": mesh.proof_key}
-        return {"mesh": keys, "addresses": list(node.addresses)}
+        own = Process.of(node).context.admission
+        invited = {} if own is None else {"charter": own.trust.root.raw, "seed": own.local_seed}
+        return {"mesh": keys, "addresses": list(node.addresses), **invited}
 
 
 class Leave(ControlRequest, frozen=True, tag="leave"):

@@ -34,7 +34,9 @@ from mesh.transport.identity import Mesh, NodeId
 from mesh.transport.offload import offloaded
 
 if TYPE_CHECKING:
+    from mesh.core.admission import Admission
     from mesh.core.node import CoreNode
+    from mesh.trust.trust import Trust
 
 T = TypeVar("T")
 
@@ -250,6 +252,21 @@ class Context:
     def mesh(self) -> Mesh:
         """The name and the keys of the mesh."""
         return self._runtime.mesh
+
+    @property
+    def trust(self) -> Trust | None:
+        """Who is invited, and with which rights. None in a mesh without invitations."""
+        return self._runtime.trust
+
+    @property
+    def admission(self) -> Admission | None:
+        """What acts on ``trust``."""
+        return self._runtime.admission
+
+    def principal(self, client: NodeId) -> NodeId:
+        """The key whose rights a client has: its own, or this node's if it got its key from the control socket."""
+        admission = self._runtime.admission
+        return self.id if admission is not None and client == admission.gate.local_client else client
 
     # -- members -----------------------------------------------------------------------------------------------------
 

@@ -20,8 +20,10 @@ from mesh.base.errors import AnotherLoop, Closed
 from mesh.base.loggers import enable_loggers
 from mesh.base.own_loop import check_home
 from mesh.base.secret_file import given_secret
+from mesh.core.admission import OtherMeshId
 from mesh.core.config import DEFAULT, NodeConfig
-from mesh.core.extension import Context, Extension
+from mesh.core.enrolment import enrol, is_enrolled
+from mesh.core.extension import DISCOVERY_S, Context, Extension
 from mesh.core.handles import SharedState
 from mesh.core.listening import listen
 from mesh.core.membership import Membership
@@ -41,9 +43,10 @@ from mesh.transport.address import (
 )
 from mesh.transport.base import SECOND, Announcement, Discovery, Env, Listener, Put, Storage, Thread
 from mesh.transport.discovery.bootstrap import Bootstrap
-from mesh.transport.identity import Identity, Mesh, NodeId, verify
+from mesh.transport.identity import ED25519, Identity, Mesh, NodeId, verify
 from mesh.transport.mesh_keys import admission
 from mesh.transport.offload import offloaded
+from mesh.trust.invite import Invite
 
 DEFAULT_MESH = type("str", (str,), {})("default")  # equal to the name, and distinct from one that was given
 SCOUT = b"scout"  # the purpose under which discovery's datagrams are signed
@@ -51,6 +54,7 @@ LOOPBACK = "127.0.0.1"
 KNOWN = "known"  # a table: where others were reached
 SLEPT_NS = 5 * SECOND  # wall time that passed beside monotonic time: the machine slept, or its clock was set
 KNOWN_MAX = 256  # peers remembered for the next start
+ADMISSION_S = 3.0  # a newly invited node waits this long for the answer of a member whose address it was given
 HAND_OVER_S = 60.0  # at most, after the grace period; it ends sooner when nothing moves
 OVERDUE_S = 12.0  # a hand-over is cancelled this long after its deadline; its last request may take 10 s
 
@@ -78,24 +82,33 @@ class CoreNode(SharedState, Messenger, Membership):
         config: NodeConfig | None = None,
         env: Env | None = None,
         secret_file: str | PathLike[str] | None = None,
+        invite: str | None = None,
     ) -> None:
         secret = given_secret(secret, secret_file)
         for what, given, kinds in (
             ("name", name, (str,)), ("mesh", mesh, (str,)), ("secret", secret, (str, bytes)),
             ("listen", listen, (str,)), ("data", data, (str, PathLike)), ("config", config, (NodeConfig,)),
+            ("invite", invite, (str,)),
         ):  # fmt: skip
             if not isinstance(given, kinds) and (given is not None or what == "mesh"):
                 wanted = " or ".join(each.__name__ for each in kinds)
                 raise TypeError(f"{what} must be {wanted}, not {type(given).__name__}")
         if secret is not None and open:
             raise ValueError("secret=… and open=True cannot be combined")
+        self._invite = None if invite is None else Invite.parse(invite, env.suite if env else ED25519)
+        self._is_invited = invite is not None  # or its data directory is, which the start shows
+        if self._invite is not None:
+            if open:
+                raise ValueError("invite=… and open=True cannot be combined")
+            self._invite.check_mesh(None if mesh is DEFAULT_MESH else mesh)
+            name, mesh = name or self._invite.invitation.name, self._invite.mesh
         if isinstance(secret, str):
             secret = secret.encode()
         if secret is not None and not (secret := secret.strip()):
             raise ValueError("the secret is empty: make one with 'gossamer secret > FILE'")
         if listen is not None:
             listen = read_address(listen)
-            if secret is None and not open and not is_loopback(listen):
+            if secret is None and invite is None and not open and not is_loopback(listen):
                 raise ValueError(
                     f"listening at {listen} without a secret would admit anyone: "
                     "give secret=…, or open=True to allow that"
@@ -158,7 +171,7 @@ class CoreNode(SharedState, Messenger, Membership):
                 if env is not self._given_env:
                     opened.push_async_callback(env.close)
                 with outside_spans():
-                    await self._start(env, opened)
+                    await self._start_in_mesh(env, opened)
                 self._opened = opened.pop_all()
         except TimeoutError:
             if called_off.expired():
@@ -175,7 +188,17 @@ class CoreNode(SharedState, Messenger, Membership):
             self._under_way.set()
         self._under_way = self._starting = None
 
-    async def _start(self, env: Env, opened: contextlib.AsyncExitStack) -> None:
+    async def _start_in_mesh(self, env: Env, opened: contextlib.AsyncExitStack) -> None:
+        """A node that is invited to a mesh which once had a secret learns its id from a member, and starts again."""
+        attempt = await opened.enter_async_context(contextlib.AsyncExitStack())
+        try:
+            await self._start(env, attempt)
+        except OtherMeshId as other:
+            await attempt.aclose()
+            self._early.clear()
+            await self._start(env, attempt, other.mesh_id)
+
+    async def _start(self, env: Env, opened: contextlib.AsyncExitStack, learned_id: bytes = b"") -> None:
         """Open one thing after another; what was opened closes in the reverse order, also when a later one fails."""
         self._storage = None
         opened.push_async_callback(offloaded, env, self._close_storage, Thread.DISK)  # behind what is being written
@@ -185,6 +208,13 @@ class CoreNode(SharedState, Messenger, Membership):
         mesh = await offloaded(env, partial(admission, self._mesh_name, secret=self._secret, open=self._secret is None))
         identity = Identity(env.load_seed(self._data), env.suite)
         self._id = identity.id
+        trust = None
+        if self._invite is not None or is_enrolled(storage):
+            read = partial(enrol, env, storage, identity, mesh, self._invite, self._data or "", learned_id)
+            mesh, trust = await offloaded(env, read, Thread.DISK)
+            if (name := trust.standings[identity.id].name) != (self._given_name or name):
+                log.warning("this node is called %r, as its invitation says, and not %r", name, self._given_name)
+            self._given_name, self._is_invited = name, True
         await offloaded(env, partial(belong, storage, identity, mesh, self._data or "", env.entropy), Thread.DISK)
         incarnation = int.from_bytes(storage.get(META, b"incarnation") or b"\0", "big") + 1
         storage.commit([(META, b"incarnation", incarnation.to_bytes(8, "big"))])
@@ -192,7 +222,7 @@ class CoreNode(SharedState, Messenger, Membership):
         runtime = Runtime(
             env, identity, mesh, storage, self._config, name=self.name, incarnation=incarnation,
             durable=self._data is not None, tell=self._tell, dropped=self._dropped,
-            registry=self._registry,
+            registry=self._registry, trust=trust,
         )  # fmt: skip
         opened.push_async_callback(runtime.close, leave=False)
         await runtime.open()
@@ -207,6 +237,9 @@ class CoreNode(SharedState, Messenger, Membership):
         known = [(NodeId(key), value.decode().split("\n")) for key, value in storage.scan(KNOWN, b"")]
         await self._find(opened, env, mesh, identity, runtime, known)
         opened.push_async_callback(runtime.close)  # says goodbye, before the slow farewells of discovery
+        if runtime.admission is not None:
+            wait_s = ADMISSION_S if self._bootstrap else DISCOVERY_S if known or len(self._sources) > 1 else 0.0
+            await runtime.admission.join(wait_s, may_restart=not learned_id)
         if runtime.spaces.has_own_log and (known or self._bootstrap):
             # A restored backup that wrote at once would sign a second history of its log, and lose both.
             with contextlib.suppress(TimeoutError):
@@ -335,12 +368,16 @@ class CoreNode(SharedState, Messenger, Membership):
         self._sources = [Bootstrap(self._bootstrap, known), *self._own_discoveries]
         if self._discover:
             self._sources += env.discoveries()
+        # A newly invited node knows the charter, and not yet the id of a mesh that began with a secret.
+        ids = [mesh.id] if runtime.trust is None else [*dict.fromkeys((mesh.id, runtime.trust.id))]
         announcement = Announcement(
             mesh_tag=mesh.tag,
             node=identity.id,
             port=int(self.addresses[0].rpartition(":")[2]),
-            sign=partial(identity.sign, SCOUT, mesh.id),
-            verify=lambda node, datagram, signature: verify(env.suite, node, SCOUT, mesh.id, datagram, signature),
+            sign=partial(identity.sign, SCOUT, mesh.id if mesh.proof_key else ids[-1]),
+            verify=lambda node, datagram, signature: any(
+                verify(env.suite, node, SCOUT, each, datagram, signature) for each in ids
+            ),
             loopback_only=self.is_loopback_only,
             size=lambda: runtime.stack.overlay.size,
         )
@@ -427,7 +464,7 @@ class CoreNode(SharedState, Messenger, Membership):
         loopback."""
         if self._listen_at is not None:
             return is_loopback(self._listen_at)
-        return self._secret is None and not self._open
+        return self._secret is None and not self._open and not self._is_invited
 
     @property
     def addresses(self) -> tuple[str, ...]:

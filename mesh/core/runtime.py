@@ -17,8 +17,9 @@ from typing import assert_never
 
 from mesh.base.callbacks import Callbacks, write
 from mesh.base.dispatch import Handled, check_complete, join
-from mesh.base.messages import Digest, Evidence, IHave, LinkMessage, Relayed, UnknownKind, Vector
+from mesh.base.messages import Digest, Evidence, IHave, LinkMessage, Relayed, Statements, UnknownKind, Vector
 from mesh.base.wire import KindUnknown, decode, encode
+from mesh.core.admission import Admission
 from mesh.core.config import NodeConfig
 from mesh.core.delivery import Delivery
 from mesh.core.serving import Serving
@@ -42,10 +43,11 @@ from mesh.transport.dialer import Dialer
 from mesh.transport.errors import KeyCopied, PeerFault
 from mesh.transport.frame import KIND_TOPIC, is_signed_frame, kind_of
 from mesh.transport.identity import Identity, Mesh, NodeId
-from mesh.transport.link import EstablishedLink
+from mesh.transport.link import EstablishedLink, ignore
 from mesh.transport.offload import offloaded
 from mesh.transport.opening import Refusal
 from mesh.transport.switch_interval import SHARING
+from mesh.trust.trust import Trust
 
 HELD_NS = SECOND  # a loop that stood still for longer is told of: others begin to doubt the node (a probe's time)
 COPIES_MAX = 8  # of those that have a copy of this node's key, the latest are named
@@ -61,10 +63,41 @@ class Runtime:
     """One node's cores, links and timers. ``Node`` is the face; this is what runs behind it."""
 
     __slots__ = (  # and a dict, where injected faults take the place of methods
-        "__dict__", "_busy", "_closed", "_drain_ns", "_drop", "_handlers", "_heard", "_heard_ns", "_members_version",
-        "_queue", "_quiet_ns", "_recount", "_tell_node", "_timers", "_tunes", "compared", "copies", "delivery",
-        "dialer", "dropped", "env", "event_counts", "groups", "identity", "mesh", "on_members", "refusing",
-        "reported_drops", "serving", "spaces", "stack", "storage", "topics",
+        "__dict__",
+        "_busy",
+        "_closed",
+        "_drain_ns",
+        "_drop",
+        "_handlers",
+        "_heard",
+        "_heard_ns",
+        "_members_version",
+        "_queue",
+        "_quiet_ns",
+        "_recount",
+        "_tell_node",
+        "_timers",
+        "_tunes",
+        "admission",
+        "compared",
+        "copies",
+        "delivery",
+        "dialer",
+        "dropped",
+        "env",
+        "event_counts",
+        "groups",
+        "identity",
+        "mesh",
+        "on_members",
+        "refusing",
+        "reported_drops",
+        "serving",
+        "spaces",
+        "stack",
+        "storage",
+        "topics",
+        "trust",
     )  # fmt: skip
 
     def __init__(
@@ -81,8 +114,10 @@ class Runtime:
         tell: Callable[[Fact], None],
         dropped: Counter[DropReason],
         registry: Registry,
+        trust: Trust | None = None,
     ) -> None:
         self.env, self.identity, self.mesh, self.storage = env, identity, mesh, storage
+        self.trust, self.admission = trust, None if trust is None else Admission(self, trust)
         self._tell_node = tell
         self.dropped = dropped
         self.event_counts = Counter[str]()  # by name
@@ -108,12 +143,12 @@ class Runtime:
         self.dialer = Dialer(
             env, identity, mesh, config=config.dialer,
             on_link=self._on_link, on_lost=self._on_lost, on_refused=self._on_refused, on_unreached=self._on_unreached,
-            is_served=self.stack.overlay.serves,
+            is_served=self.stack.overlay.serves, gate=self.admission.gate if self.admission else None,
         )  # fmt: skip
         self.spaces = Spaces(
             Services(
                 env=env, identity=identity, mesh=mesh, storage=storage, config=config.state, tell=self.tell,
-                feed=self.feed, send=self._send, reach=self._report, on_fault=self._on_fault,
+                feed=self.feed, send=self._send, reach=self._report, on_fault=self._on_fault, trust=trust,
             )
         )  # fmt: skip
         self.delivery = Delivery(
@@ -136,6 +171,7 @@ class Runtime:
         self._handlers: Handled = join(
             {**dict.fromkeys(self.stack.handles, self._receive), **seen_by_others}, self.spaces.handles,
             self.topics.handles, self.serving.handles, self.delivery.handles,
+            {Statements: self.admission.on_statements if self.admission else ignore},
             {Evidence: self._on_evidence, UnknownKind: lambda peer, message: drop(DropReason.UNKNOWN_TO_PEER)},
         )  # fmt: skip
         check_complete((Relayed, *self._handlers))
@@ -145,6 +181,8 @@ class Runtime:
         self.delivery.load()
         await offloaded(self.env, self.spaces.read, Thread.LONG, to_end=True)  # called off, the disk is closed next
         self.spaces.open()
+        if self.admission is not None:
+            self.admission.open()
         self.delivery.linked(self.identity.id)
         self.delivery.outbox.look()
 
@@ -168,6 +206,8 @@ class Runtime:
         self.topics.close()
         self._closed = True
         self._timers.close()
+        if self.admission is not None:
+            self.admission.close()
         if self._recount is not None:
             self._recount.cancel()
         self.delivery.close()

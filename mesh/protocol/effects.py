@@ -192,13 +192,19 @@ class Announce(Struct, frozen=True):
     status: Status
 
 
+class Expel(Struct, frozen=True):
+    """``member`` is no longer admitted. Each node learns that from a statement, so it is not passed on."""
+
+    member: NodeId
+
+
 class Leave(Struct, frozen=True):
     """The application ends this node: tell the others before the links close."""
 
 
 Event: TypeAlias = (
     Started | LinkUp | LinkClosed | Wanted | DialRefused | Received | Heard | Arriving | Held | PushRefused | Served
-    | Repeated | Gap | Implied | Spent | Forked | Ended | TimerFired | LoopLate | Announce | Leave
+    | Repeated | Gap | Implied | Spent | Forked | Ended | TimerFired | LoopLate | Announce | Expel | Leave
 )  # fmt: skip
 
 # -- effects: what is to be done -------------------------------------------------------------------------------------

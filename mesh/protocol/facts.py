@@ -55,12 +55,46 @@ class MemberSuspect(Fact):
 
 @dataclass(frozen=True, slots=True)
 class MemberDown(Fact):
-    """``member`` stopped. ``cause``: "closed" (its process ended), "timeout" (no answer) or "left" (it was stopped)."""
+    """``member`` stopped. ``cause``: "closed" (its process ended), "timeout" (no answer), "left" (it was stopped) or
+    "revoked" (an administrator removed it)."""
 
     name: ClassVar[str] = "member.down"
     member: NodeId
     member_name: str
     cause: str
+
+
+@dataclass(frozen=True, slots=True)
+class MemberRevoked(Fact):
+    """An administrator has revoked ``member``, which may be this node or a client."""
+
+    name: ClassVar[str] = "member.revoked"
+    level: ClassVar[str] = "warning"
+    member: NodeId
+    member_name: str
+
+
+@dataclass(frozen=True, slots=True)
+class InvitationReused(Fact):
+    """The invitation for ``member_name`` has admitted several ``keys``, through members that knew of no other use.
+    Revoke that name, and invite it again."""
+
+    name: ClassVar[str] = "invitation.reused"
+    level: ClassVar[str] = "error"
+    member_name: str
+    keys: tuple[NodeId, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class CertificateExpiring(Fact):
+    """No issuer has renewed this node's certificate, and its links end in ``left_s`` seconds. It repeats each hour."""
+
+    name: ClassVar[str] = "certificate.expiring"
+    level: ClassVar[str] = "warning"
+    left_s: int
+
+    def line(self) -> str:
+        return f"{Fact.line(self)} (start or invite a node with the role admin, which renews certificates)"
 
 
 @dataclass(frozen=True, slots=True)

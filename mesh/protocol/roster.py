@@ -10,7 +10,7 @@ gathered for a moment before they are handed on, and only to who has not brought
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from itertools import filterfalse
 from typing import TypeAlias
@@ -67,6 +67,7 @@ class Roster:
         self.me = identity.id
         self.table = MemberTable(self._record, members_max, 0)
         self.peers: Collection[NodeId] = ()
+        self.admits: Callable[[MemberRecord], bool] | None = None
         self._greeted: dict[NodeId, None] = {}  # new neighbours that have not said yet whether they know the same
         self._gathered: dict[bytes, None] = {}  # records about to be handed on
         self._brought: dict[NodeId, set[bytes]] = {}  # which of them a neighbour has
@@ -199,6 +200,12 @@ class Roster:
         out = [changed, *self._flood(self.rumour_of(member, accuser=self.me), besides=target)]
         return [*out, CloseLink(target, "timeout")] if target in self.peers else out
 
+    def expel(self, target: NodeId, now: int) -> list[RosterEffect]:
+        """``target`` counts as having left."""
+        member = None if target == self.me else self.table.get(target)
+        changed = member and self.table.accuse(target, member.incarnation, LEFT, "revoked", now)
+        return [changed] if changed else []
+
     def forget(self, target: NodeId) -> MemberForgotten:
         """Too long gone."""
         return self.table.drop(target)
@@ -243,6 +250,8 @@ class Roster:
 
     def _learn(self, record: MemberRecord, state: State, cause: str, now: int) -> list[RosterEffect]:
         """Take a checked record. Empty: no news."""
+        if self.admits is not None and not self.admits(record):
+            return []
         out: list[RosterEffect] = []
         if self.table.is_full() and record.node not in self.table:
             oldest = self.table.oldest_gone()

@@ -21,6 +21,7 @@ from mesh.protocol.effects import (
     Effect,
     Ended,
     Event,
+    Expel,
     Forked,
     Gap,
     Heard,
@@ -182,7 +183,7 @@ class Stack:
             case Announce():
                 self.members_version += 1
                 return self._swim(event, now)
-            case DialRefused():
+            case DialRefused() | Expel():
                 return self._swim(event, now)
             case Arriving():
                 return self.repair.handle(event, now)

@@ -11,7 +11,7 @@ core forwards only what rose in its own table, so floods end. Only a member rais
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from random import Random
 from typing import TypeAlias, assert_never, cast, get_args
@@ -24,6 +24,7 @@ from mesh.protocol.effects import (
     DialRefused,
     Effect,
     Emit,
+    Expel,
     Heard,
     Leave,
     LinkClosed,
@@ -40,13 +41,14 @@ from mesh.protocol.inquiries import Finding, Found, Inquiries, InquiryEffect
 from mesh.protocol.members import ALIVE, DOWN, LEFT, SUSPECT, Member, MemberChanged, MemberForgotten, MemberView
 from mesh.protocol.partition import HEALED, SUSPECTED, PartitionConfig, PartitionWatch
 from mesh.protocol.prober import Prober, ProberConfig, ProberEffect, Silent
+from mesh.protocol.record import MemberRecord
 from mesh.protocol.roster import GATHER, Doubted, Roster, RosterEffect
 from mesh.protocol.suspicion import SuspicionConfig, Suspicions
 from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.identity import Identity, Mesh, NodeId
 
 Event: TypeAlias = (
-    Started | LinkUp | LinkClosed | DialRefused | Received | Heard | TimerFired | LoopLate | Announce | Leave
+    Started | LinkUp | LinkClosed | DialRefused | Received | Heard | TimerFired | LoopLate | Announce | Expel | Leave
 )  # fmt: skip
 SwimEffect: TypeAlias = Effect | MemberChanged | MemberForgotten
 
@@ -120,6 +122,10 @@ class Swim:
         self._partition = PartitionWatch(config.partition)
         self._started = False
 
+    def admit_only(self, admits: Callable[[MemberRecord], bool]) -> None:
+        """From now on, ignore the records for which ``admits`` is false."""
+        self._roster.admits = admits
+
     # -- questions ---------------------------------------------------------------------------------------------------
 
     @property
@@ -172,6 +178,8 @@ class Swim:
                 return self._on_late(by_ns, now)
             case Announce(status):
                 return self._settle(self._roster.announce(status, now), now)
+            case Expel(member):
+                return self._settle(self._roster.expel(member, now), now)
             case Leave():
                 return self._on_leave(now)
             case _:

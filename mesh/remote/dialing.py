@@ -6,9 +6,11 @@ import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
+from mesh.remote.invited_mesh import InvitedMesh
 from mesh.transport.base import SECOND, Conduit, DialFailed, Env, Link
 from mesh.transport.identity import KEY_BYTES, Identity, Mesh
 from mesh.transport.opening import Opening, Refusal
+from mesh.trust.gate import Gate
 
 DIAL_S = 5.0  # for one address, and as long for its handshake
 NEXT_S = 0.25  # the next address is tried after this time, while the others go unanswered (RFC 8305)
@@ -17,6 +19,11 @@ REMEDIES = {  # of refusals that trying again does not change
     "wrong-mesh": "it belongs to another mesh; give the name of that one",
     "wrong-secret": "its secret is another one, or only one of the two has a secret",
     "wrong-version": "it runs a release without clients; upgrade it, or name another member",
+    "not-invited": "not invited: only one of the two has an invitation; give the line from `gossamer invite`",
+    "expired": "expired: the invitation was not used in time, or no node with the role admin renews certificates",
+    "revoked": "the invitation was revoked; ask for a new one",
+    "bad-certificate": "a certificate is not valid; use the invitation as `gossamer invite` printed it",
+    "invitation-used": "a node has used this invitation; a client needs its own",
 }
 FAULTS = {"refused": "no node listens there", "timeout": "no answer", "tls": "what listens there is no node"}
 
@@ -33,7 +40,8 @@ async def dial_any(
     env: Env, mesh: Mesh, addresses: Iterable[str], failures: dict[str, Failure], on_link: Callable[[Link], None]
 ) -> None:
     """Try ``addresses`` in their order until one admits this client, and call ``on_link`` with its link."""
-    identity, attempts = Identity(env.entropy(KEY_BYTES), env.suite), list[_Attempt]()
+    gate = mesh.gate(env) if isinstance(mesh, InvitedMesh) else None
+    identity, attempts = gate.identity if gate else Identity(env.entropy(KEY_BYTES), env.suite), list[_Attempt]()
     changed, is_linked = asyncio.Event(), False
 
     def on_done(address: str, outcome: Link | Failure) -> None:
@@ -51,7 +59,7 @@ async def dial_any(
     try:
         for address in addresses:
             failures.setdefault(address, Failure(FAULTS["timeout"]))
-            attempts.append(_Attempt(env, identity, mesh, address, on_done))
+            attempts.append(_Attempt(env, identity, mesh, gate, address, on_done))
             timer = asyncio.get_running_loop().call_later(NEXT_S, changed.set)
             await changed.wait()
             timer.cancel()
@@ -70,10 +78,16 @@ class _Attempt:
     """The dial of one address, and its handshake."""
 
     def __init__(
-        self, env: Env, identity: Identity, mesh: Mesh, address: str, on_done: Callable[[str, Link | Failure], None]
+        self,
+        env: Env,
+        identity: Identity,
+        mesh: Mesh,
+        gate: Gate | None,
+        address: str,
+        on_done: Callable[[str, Link | Failure], None],
     ) -> None:
         self._env, self._identity, self._mesh, self._address, self._on_done = env, identity, mesh, address, on_done
-        self.is_over = False
+        self._gate, self.is_over = gate, False
         self._stop: Callable[[], None] = env.transport.dial(address, self._on_dialed, round(DIAL_S * SECOND)).cancel
 
     def cancel(self) -> None:
@@ -87,7 +101,7 @@ class _Attempt:
             return
         self._stop = Opening(
             self._env, conduit, self._identity, self._mesh, dialed=True, on_link=self._end,
-            on_refused=self._on_refused, as_client=True,
+            on_refused=self._on_refused, as_client=True, gate=self._gate,
         ).abandon  # fmt: skip
 
     def _on_refused(self, refusal: Refusal) -> None:

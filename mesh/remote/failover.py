@@ -20,6 +20,7 @@ from mesh.core.membership import Member
 from mesh.core.node import system_env
 from mesh.remote.dialing import Failure, dial_any
 from mesh.remote.errors import MeshUnreachable
+from mesh.remote.invited_mesh import InvitedMesh
 from mesh.transport.address import read_join
 from mesh.transport.base import Env, Link
 from mesh.transport.identity import Mesh, NodeId
@@ -28,6 +29,7 @@ from mesh.transport.offload import offloaded
 from mesh.transport.process_forks import keep
 from mesh.transport.system import SystemEnv
 from mesh.transport.tasks import start_later
+from mesh.trust.invite import Invite
 
 if TYPE_CHECKING:
     from mesh.adapters.registries.source import Source
@@ -46,7 +48,9 @@ Locate: TypeAlias = "Callable[[], tuple[Mesh, tuple[str | Source, ...]]]"
 _LIVING: set[Failover] = set()  # asyncio holds their tasks only weakly
 
 
-def locate_by_address(join: object, mesh: str, secret: str | bytes | None) -> Locate:
+def locate_by_address(
+    join: object, mesh: str | None, secret: str | bytes | None, invite: Invite | None = None
+) -> Locate:
     """Raises ``ValueError`` and ``TypeError`` for an argument that cannot be used, and ``MissingExtra``."""
     addresses, registries = read_join(join)
     given: tuple[str | Source, ...] = addresses
@@ -56,10 +60,13 @@ def locate_by_address(join: object, mesh: str, secret: str | bytes | None) -> Lo
         given += tuple(Source.all_of(registries))
     if not given:
         raise ValueError('join names no member: give "HOST:PORT", or leave it out for the node on this machine')
-    admission(mesh, secret=None, open=True)  # checks the name
+    admission(name := mesh or "default", secret=None, open=True)  # checks the name
     if secret is not None and not spelled(secret):
         raise ValueError("the secret is empty: make one with 'gossamer secret > FILE'")
-    return lambda: (admission(mesh, secret=secret, open=secret is None), given)
+    if invite is not None:
+        invite.check_mesh(mesh)
+        return lambda: (InvitedMesh.of(invite, secret), given)
+    return lambda: (admission(name, secret=secret, open=secret is None), given)
 
 
 @dataclass(slots=True)

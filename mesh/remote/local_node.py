@@ -7,8 +7,9 @@ from pathlib import Path
 from mesh.control.connection import connect
 from mesh.control.errors import ControlError
 from mesh.remote.errors import MeshUnreachable
+from mesh.remote.invited_mesh import InvitedMesh
 from mesh.transport.address import is_loopback
-from mesh.transport.identity import Mesh
+from mesh.transport.identity import Identity, Mesh
 
 ANSWER_S = 2.0
 
@@ -21,4 +22,7 @@ def locate(node: Path | None, mesh: str | None) -> tuple[Mesh, tuple[str, ...]]:
     except ControlError as failed:
         remedy = failed.remedy.replace("--data ", "data=")
         raise MeshUnreachable(f'{failed.text} ({remedy}; or give join="HOST:PORT" of a member)') from None
-    return Mesh(**found["mesh"]), tuple(sorted(found["addresses"], key=lambda each: not is_loopback(each)))
+    keys = Mesh(**found["mesh"])
+    if "charter" in found:
+        keys = InvitedMesh(**found["mesh"], identity=Identity(found["seed"]), statements=[found["charter"]])
+    return keys, tuple(sorted(found["addresses"], key=lambda each: not is_loopback(each)))

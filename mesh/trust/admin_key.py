@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
-from mesh.transport.identity import ED25519, KEY_BYTES, Identity, Suite
+from mesh.transport.identity import ED25519, KEY_BYTES, Identity, NodeId, Suite
 from mesh.trust.invite import Invite
 from mesh.trust.key_text import from_text, to_text
-from mesh.trust.statements import Appointment, Charter, Dismissal, Invitation, Role, Statement, sign
+from mesh.trust.statements import Appointment, Charter, Dismissal, Invitation, Revocation, Role, Statement, sign
 from mesh.trust.trust import Trust
 
 Entropy: TypeAlias = Callable[[int], bytes]
@@ -51,6 +51,17 @@ class AdminKey:
         seed = entropy(KEY_BYTES)
         invitation = Invitation(name, role, Identity(seed, self._suite).id, now_ms, now_ms + valid_ms)
         return Invite(seed, [*self.chain, self.sign(invitation)], self._suite)
+
+    def revoke(self, member: str | NodeId, trust: Trust, now_ms: int, cut: Callable[[list[NodeId]], bytes]) -> bytes:
+        """The revocation of one invited key, or of a name with all its invitations so far, also the unused ones.
+        ``cut`` returns how far the writes of some keys count."""
+        if isinstance(member, str):
+            name, before_ms = member, now_ms
+            tickets = sorted(each for each in trust.invitations if trust.invitation(each).name == name)
+        else:
+            name, before_ms, tickets = trust.standings[member].name, 0, [trust.standings[member].ticket]
+        keys = sorted({key for each in tickets for key in trust.users(each)})
+        return self.sign(Revocation(name, before_ms, tuple(tickets), cut(keys)))
 
     def replace_admins(self, trust: Trust, entropy: Entropy) -> tuple[AdminKey, list[bytes]]:
         """With the spare key: a new administrator's key, and the statements that put it in the place of all others.

@@ -34,6 +34,11 @@ class Invite:
             remedy = "copy the whole line that `gossamer invite` printed"
             raise ValueError(f"the invitation is invalid: {wrong}; {remedy}") from None
 
+    def check_mesh(self, name: str | None) -> None:
+        """Raises ``ValueError`` if a mesh is named, and the invitation is for another."""
+        if name not in (None, self.mesh):
+            raise ValueError(f"the invitation is for another mesh: {self.mesh!r}, not {name!r}")
+
     def accept(self, identity: Identity, now_ms: int) -> list[bytes]:
         """The statements that make ``identity`` a member."""
         consent = identity.sign(CONSENT, self._charter_id, self.ticket.id)

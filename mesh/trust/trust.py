@@ -90,7 +90,7 @@ class Trust:
         self.closures: list[bytes] = []
         self._admins: dict[bytes, Signed] = {self.charter.admin: self.root}
         self._kept: dict[bytes, frozenset[bytes]] = {}  # by dismissed key
-        self._invitations: dict[bytes, Signed] = {}  # by ticket
+        self.invitations: dict[bytes, Signed] = {}  # by ticket
         self._uses: dict[bytes, dict[NodeId, Signed]] = {}  # acceptances, by ticket
         self._tickets: dict[NodeId, set[bytes]] = {}
         self._certificates: dict[bytes, dict[NodeId, Signed]] = {}  # by key and issuer
@@ -150,7 +150,7 @@ class Trust:
 
     def invitation(self, ticket: bytes) -> Invitation:
         """The invitation behind a ``Standing``."""
-        return cast(Invitation, self._invitations[ticket].statement)
+        return cast(Invitation, self.invitations[ticket].statement)
 
     def users(self, ticket: bytes) -> list[NodeId]:
         """The keys that have accepted an invitation. There are several if it was used on both sides of a cut."""
@@ -190,7 +190,7 @@ class Trust:
         """The statements that lead from the charter to the standing of ``key``."""
         if (found := self.standings.get(key)) is None:
             return []
-        invitation = self._invitations[found.ticket]
+        invitation = self.invitations[found.ticket]
         links = (self._admins[invitation.signer], invitation, self._uses[found.ticket][key])
         return [each.raw for each in links if each is not self.root]
 
@@ -236,7 +236,7 @@ class Trust:
             case Appointment() | Dismissal():
                 return signer == self.root.signer
             case Acceptance(key, _, consent):
-                return signer in self._invitations and verify(self.suite, key, CONSENT, self.id, signer, consent)
+                return signer in self.invitations and verify(self.suite, key, CONSENT, self.id, signer, consent)
             case Certificate(key):
                 return key in self.standings and signer in self.standings and self.standings[signer].role == "admin"
             case _:
@@ -252,7 +252,7 @@ class Trust:
             case Dismissal(key, keeps):
                 self._kept[key] = self._kept.get(key, frozenset(keeps)).intersection(keeps)
             case Invitation():
-                return self._invitations.setdefault(statement.ticket, signed) is signed
+                return self.invitations.setdefault(statement.ticket, signed) is signed
             case Revocation():
                 self._revocations.setdefault(statement.name, []).append(statement)
                 for member, tickets in self._tickets.items():

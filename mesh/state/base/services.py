@@ -15,6 +15,7 @@ from mesh.state.disk.journal import Journal
 from mesh.state.disk.sweeper import Sweeper
 from mesh.transport.base import SECOND, Env, Storage
 from mesh.transport.identity import Identity, Mesh, NodeId, Origin
+from mesh.trust.trust import Trust
 
 DROPPED_TOLD_EVERY_NS = 60 * SECOND
 
@@ -38,6 +39,7 @@ class Services:
     send: Callable[[NodeId, LinkMessage], bool]
     reach: Callable[[NodeId, LinkMessage], bool]
     on_fault: Callable[[NodeId, str], None]
+    trust: Trust | None = None  # in a mesh by invitation
     journal: Journal = field(init=False)
     sweeper: Sweeper = field(init=False)
     early: Allowance = field(init=False)  # of all spaces together

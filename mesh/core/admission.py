@@ -1,0 +1,253 @@
+"""Acts on the statements of a mesh by invitation: stores and spreads them, ends links, and renews certificates.
+
+A new neighbour with other statements is sent all of them, and news floods on links. Both use the control lane, ahead of
+the records of members. So a node knows the invitation of a member before it hears that the member is alive.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from mesh.base.errors import NotAdmitted
+from mesh.base.messages import STATEMENTS_MAX, Statements
+from mesh.base.wire import encode
+from mesh.core.enrolment import CHARTER, SETTLED, STATEMENTS
+from mesh.protocol.effects import Expel
+from mesh.protocol.facts import CertificateExpiring, InvitationReused, MemberRevoked
+from mesh.protocol.record import MemberRecord
+from mesh.state.replica.secret_change import META
+from mesh.transport.base import MILLISECOND, Timer
+from mesh.transport.errors import Expired, HandshakeError
+from mesh.transport.identity import KEY_BYTES, Identity, NodeId
+from mesh.transport.link import EstablishedLink
+from mesh.trust.gate import Gate, read_credential
+from mesh.trust.statements import STATEMENT_BYTES_MAX, Acceptance, Certificate, Signed, sign
+from mesh.trust.trust import Trust
+
+if TYPE_CHECKING:
+    from mesh.core.runtime import Runtime
+
+TICK_MS_MIN, TICK_MS_MAX = 100, 60_000  # between looks at the ends of certificates: a sixteenth of their life
+WARN_EVERY_MS = 3_600_000
+
+
+class OtherMeshId(Exception):
+    """A new node has learned the id of its mesh from a member, and has to start again with it."""
+
+    def __init__(self, mesh_id: bytes) -> None:
+        self.mesh_id = mesh_id
+
+
+class Admission:
+    """See the module. ``local_seed`` is the key of clients on this machine, which act as this node."""
+
+    def __init__(self, runtime: Runtime, trust: Trust) -> None:
+        self._runtime, self._env, self._me, self.trust = runtime, runtime.env, runtime.identity.id, trust
+        self.gate = Gate(runtime.identity, trust, runtime.mesh.id, lambda: self._env.now() // MILLISECOND)
+        self._settled_id = runtime.storage.get(META, SETTLED)
+        self.gate.is_settled, self.gate.is_joining = bool(self._settled_id), not self._settled_id
+        self.gate.on_refused, self.gate.on_other_id = self._on_refused, self._on_other_id
+        self.local_seed = self._env.entropy(KEY_BYTES)
+        self.gate.local_client = Identity(self.local_seed, self._env.suite).id
+        self._stored = {id for id, _ in runtime.storage.scan(STATEMENTS, b"")}
+        self._revoked = {key for key, each in trust.standings.items() if each.is_revoked}
+        self._expired: set[NodeId] = set()  # peers, at the last tick
+        self._source: NodeId | None = None  # of the statements that are being added
+        self._is_answered = asyncio.Event()
+        self._failure: Exception | None = None
+        self._timer: Timer | None = None
+        self._warn_at = 0
+        self._is_kept = False
+
+    # -- start and stop ----------------------------------------------------------------------------------------------
+
+    def open(self) -> None:
+        self._runtime.stack.swim.admit_only(self._admits)
+        self._runtime.dialer.on_admitted = self.linked
+        self.trust.on_change.add(self._on_change)
+        self._tick()
+
+    async def join(self, wait_s: float, *, may_restart: bool) -> None:
+        """Until its first link ever, a node waits for the answer of a member. Only then does it store its invitation,
+        so one that is refused can try another. Raises ``NotAdmitted`` and ``OtherMeshId``."""
+        if self.gate.is_joining:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    await self._is_answered.wait()
+        if self.gate.is_joining:
+            if self._failure is not None and (may_restart or isinstance(self._failure, NotAdmitted)):
+                raise self._failure
+            if self.trust.joined_ms(self._me) > self.trust.invitation(self.trust.standings[self._me].ticket).expires_ms:
+                remedy = "check the clock of this machine, or ask for a new one: gossamer invite"
+                raise NotAdmitted(Expired.reason, "the invitation has expired", remedy)
+        self.gate.is_joining, self._is_kept = False, True
+        self._store()
+        self._runtime.spaces.keep([(META, CHARTER, self.trust.root.raw)])
+
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _on_refused(self, error: HandshakeError) -> None:
+        self._failure = NotAdmitted(error.reason, f"a member refused this node: {error.reason}", error.remedy)
+        self._is_answered.set()
+
+    def _on_other_id(self, mesh_id: bytes) -> None:
+        if self._runtime.mesh.proof_key is None:
+            self._failure = OtherMeshId(mesh_id)
+            self._is_answered.set()
+
+    # -- statements --------------------------------------------------------------------------------------------------
+
+    def linked(self, link: EstablishedLink) -> None:
+        """A link to a member or a client is up, and nothing was sent on it yet."""
+        if not link.is_client:
+            self._is_answered.set()
+        if link.credential:
+            shown = read_credential(link.credential)
+            if not link.is_client:
+                self._settle()
+            self._add(link.peer, shown.chain)
+        if not self._is_welcome(link):  # the news came during the handshake
+            link.close("banned")
+        elif link.credential and not link.is_client:
+            self._send([link], [] if shown.digest == self.trust.digest() else self.trust.statements())
+
+    def _settle(self) -> None:
+        self.gate.is_settled, self.gate.is_joining = True, False
+        if self._settled_id != self._runtime.mesh.id:
+            self._settled_id = self._runtime.mesh.id
+            self._runtime.spaces.keep([(META, CHARTER, self.trust.root.raw), (META, SETTLED, self._settled_id)])
+
+    def on_statements(self, peer: NodeId, message: Statements) -> None:
+        if peer not in self.trust.standings or self.trust.is_revoked(peer):
+            return
+        self._add(peer, message.statements)
+        if peer in self.trust.issuers and self._me not in self.trust.issuers:
+            self.gate.ahead_ms = max(0, self._env.now() // MILLISECOND - message.now_ms)
+
+    def _add(self, source: NodeId, statements: Sequence[bytes]) -> None:
+        self._source = source
+        self.trust.add(statements)
+        self._source = None
+
+    def _on_change(self, added: list[Signed]) -> None:
+        runtime, trust, source, self._source = self._runtime, self.trust, self._source, None
+        self._store()
+        self._send([each for each in self._neighbours() if each.peer != source], [each.raw for each in added])
+        if all(isinstance(each.statement, Certificate) for each in added):
+            return
+        for ticket in dict.fromkeys(each.signer for each in added if isinstance(each.statement, Acceptance)):
+            if len(keys := trust.users(ticket)) > 1 and not trust.cuts(invitation := trust.invitation(ticket)):
+                runtime.tell(InvitationReused(invitation.name, tuple(keys)))
+        for key, standing in trust.standings.items():
+            if standing.is_revoked and key not in self._revoked:
+                self._revoked.add(key)
+                runtime.tell(MemberRevoked(key, standing.name))
+        for key in [each.record.node for each in runtime.stack.swim.table if not trust.is_member(each.record.node)]:
+            runtime.feed(Expel(key))
+        for link in self._links():
+            if not self._is_welcome(link):
+                link.close("banned")
+        self._renew()
+
+    def _store(self) -> None:
+        held = self.trust.held
+        if self._is_kept and held.keys() != self._stored:
+            puts = [(STATEMENTS, id, held[id].raw) for id in sorted(held.keys() - self._stored)]
+            self._runtime.spaces.keep(puts, [(STATEMENTS, id, id + b"\0") for id in sorted(self._stored - held.keys())])
+            self._stored = set(held)
+
+    def _send(self, links: Sequence[EstablishedLink], statements: Sequence[bytes]) -> None:
+        for batch in _batches(statements):
+            raw = encode(Statements(batch, max(0, self._env.now() // MILLISECOND)))
+            for link in links:
+                link.try_send(Statements.lane, raw)
+
+    # -- links and members -------------------------------------------------------------------------------------------
+
+    def _links(self) -> list[EstablishedLink]:
+        return [*self._runtime.dialer.links.values(), *self._runtime.dialer.clients]
+
+    def _neighbours(self) -> list[EstablishedLink]:
+        """The links to invited members. One that has only the secret would not know the message."""
+        return [each for each in self._runtime.dialer.links.values() if each.credential]
+
+    def _is_welcome(self, link: EstablishedLink) -> bool:
+        is_proven = bool(link.credential) or self.trust.is_mixed
+        return link.peer == self.gate.local_client or (is_proven and self.trust.is_member(link.peer))
+
+    def _admits(self, record: MemberRecord) -> bool:
+        if (standing := self.trust.standing(record.node)) is None:
+            return self.trust.is_mixed
+        return not standing.is_revoked and not standing.is_client and standing.name == record.name
+
+    # -- certificates ------------------------------------------------------------------------------------------------
+
+    def _tick(self) -> None:
+        mono, tick_ms = self._env.mono(), min(max(self.trust.charter.lifetime_ms // 16, TICK_MS_MIN), TICK_MS_MAX)
+        self._timer = self._env.call_at(mono + tick_ms * MILLISECOND, self._tick)
+        if self._me in self.trust.issuers:
+            self._renew()
+            self._send(self._neighbours(), [])  # its time
+        # Only what has ended at two ticks counts. A renewal, or the issuer's time after a jump, arrives in between.
+        expired = {each.peer for each in self._links() if self.gate.is_expired(each.peer)}
+        for link in self._links():
+            if link.peer in expired and link.peer in self._expired:
+                link.close("banned")
+        self._expired = expired
+        if (left_s := self._overdue_s()) is None or not self._is_kept:
+            self._warn_at = mono + 2 * tick_ms * MILLISECOND
+        elif mono >= self._warn_at:
+            self._warn_at = mono + WARN_EVERY_MS * MILLISECOND
+            self._runtime.tell(CertificateExpiring(left_s))
+
+    def _overdue_s(self) -> int | None:
+        """The seconds that this node's certificate has left, if that is less than half of its life."""
+        if (end_ms := self.trust.end_ms(self._me)) is None or self.trust.is_revoked(self._me):
+            return None
+        left_ms = end_ms - self.gate.now_ms()
+        return max(0, left_ms // 1000) if left_ms < self.trust.charter.lifetime_ms // 2 else None
+
+    def _renew(self) -> None:
+        """An issuer renews each certificate after a quarter of its life. It includes absent members, so that they can
+        return through any node."""
+        trust, now_ms = self.trust, max(0, self._env.now() // MILLISECOND)
+        if self._me in trust.issuers:
+            life_ms = trust.charter.lifetime_ms
+            ends = {key: trust.end_ms(key) for key in trust.standings if not trust.is_revoked(key)}
+            due_ms = now_ms + life_ms * 3 // 4
+            due = [key for key, end in ends.items() if end is not None and (end < due_ms or not trust.certificate(key))]
+            trust.add([sign(self._runtime.identity, trust.id, Certificate(key, now_ms + life_ms)) for key in due])
+
+    def explain(self) -> dict[str, Any]:
+        """A row of ``node.explain()``."""
+        trust, stack = self.trust, self._runtime.stack
+        valid = [each for each in trust.standings.values() if not each.is_revoked]
+        present = [each.record for each in stack.swim.table.by_name() if each.state.is_present]
+        return {
+            "kind": "trust",
+            "is_revoked": not trust.is_member(self._me),
+            "issuers": sorted(trust.standings[each].name for each in trust.issuers),
+            "has_issuer_online": any(map(stack.is_present, trust.issuers)),
+            "overdue_s": self._overdue_s(),
+            "ahead_s": self.gate.ahead_ms // 1000,
+            "is_mixed": trust.is_mixed,
+            "uninvited": [each.name for each in present if each.node not in trust.standings],
+            "reused": sorted({each.name for each in valid if len(trust.users(each.ticket)) > 1}),
+        }
+
+
+def _batches(statements: Sequence[bytes]) -> Iterator[list[bytes]]:
+    """At least one list, and each fits into a message."""
+    batch, size = list[bytes](), 0
+    for raw in statements:
+        if len(batch) == STATEMENTS_MAX or size + len(raw) > STATEMENT_BYTES_MAX:
+            yield batch
+            batch, size = [], 0
+        batch.append(raw)
+        size += len(raw)
+    yield batch

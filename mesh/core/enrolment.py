@@ -1,0 +1,52 @@
+"""Reads from a node's disk and its invitation which mesh it belongs to.
+
+The id of a mesh lies under every signature. A mesh that began with invitations has the id of its charter. One that
+began with a secret keeps the id that it had, so that its nodes can change one by one.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from mesh.base.errors import DataOfAnotherMesh, NotAdmitted
+from mesh.state.replica.secret_change import KEY, META, Record
+from mesh.transport.base import MILLISECOND, Env, Storage
+from mesh.transport.identity import Identity, Mesh
+from mesh.trust.invite import Invite
+from mesh.trust.trust import Trust
+
+STATEMENTS = "statements"  # a table, by id
+CHARTER = b"charter"  # in META
+SETTLED = b"settled"  # in META: the id of the mesh at the last link to an invited member
+
+
+def is_enrolled(storage: Storage) -> bool:
+    """Whether this disk belongs to a mesh by invitation. It then stays so, also if no invitation is given."""
+    return any(storage.get(META, each) for each in (CHARTER, SETTLED))
+
+
+def enrol(
+    env: Env, storage: Storage, identity: Identity, mesh: Mesh, invite: Invite | None, data: str, learned_id: bytes
+) -> tuple[Mesh, Trust]:
+    """``mesh`` is what the name and the secret give. This writes nothing, and checks the signature of each stored
+    statement, so run it off the loop. Raises ``DataOfAnotherMesh`` and ``NotAdmitted``."""
+    stored, settled = storage.get(META, CHARTER), storage.get(META, SETTLED)
+    if (charter := stored if invite is None else invite.charter) is None:
+        raise NotAdmitted("not-invited", f"the data directory {data} is damaged", "give its invitation again")
+    if settled and stored not in (None, charter):
+        why = f"the data directory {data} belongs to the mesh of another administrator"
+        raise NotAdmitted("wrong-mesh", why, "use another data directory for this invitation")
+    trust = Trust(charter, env.suite)
+    if trust.charter.mesh != mesh.name:
+        raise DataOfAnotherMesh(data, trust.charter.mesh, mesh.name)
+    if mesh.proof_key is None:
+        former = b"" if (kept := storage.get(META, KEY)) is None else Record.unpack(kept).ids[-1]
+        had_secret = former != mesh.id and (stored is None or former != Trust(stored, env.suite).id)
+        mesh = replace(mesh, id=settled or learned_id or (former if had_secret else b"") or trust.id)
+    trust.had_secret = mesh.id != trust.id
+    trust.add(raw for _, raw in storage.scan(STATEMENTS, b""))
+    if invite is not None:
+        trust.add(invite.accept(identity, env.now() // MILLISECOND))
+    if identity.id not in trust.standings:
+        raise NotAdmitted("not-invited", f"the key in {data} has no valid invitation", "ask for one: gossamer invite")
+    return mesh, trust

@@ -1,0 +1,130 @@
+"""``Gate``: decides in a handshake whether a peer gets a link. It is the only part of trust that reads a clock."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta
+
+from mesh.base.messages import HASH
+from mesh.transport.errors import (
+    BadCertificate,
+    Expired,
+    HandshakeError,
+    InvitationUsed,
+    NotInvited,
+    Revoked,
+    WrongSecret,
+)
+from mesh.transport.identity import Identity, NodeId
+from mesh.transport.link import ignore
+from mesh.trust.trust import Trust
+
+
+class Credential(msgspec.Struct, frozen=True, array_like=True):
+    """What each side shows: its ``chain``, then its certificate with the chain of the issuer.
+
+    ``digest``: of all statements that it holds. ``mesh_id``: under which it signs. ``is_settled``: it has had a link
+    to an invited member.
+    """
+
+    chain: Annotated[list[bytes], Meta(max_length=3)]
+    certificate: Annotated[list[bytes], Meta(max_length=4)]
+    digest: HASH
+    mesh_id: HASH
+    is_settled: bool
+
+
+read_credential = msgspec.msgpack.Decoder(Credential).decode
+
+
+class Gate:
+    """Implements ``transport.handshake.Gate`` for one node or client."""
+
+    def __init__(self, identity: Identity, trust: Trust, mesh_id: bytes, clock_ms: Callable[[], int]) -> None:
+        self.identity, self.trust, self.charter_id = identity, trust, trust.id
+        self._mesh_id, self._clock_ms = mesh_id, clock_ms
+        self.ahead_ms = 0  # how far this clock is ahead of an issuer's
+        self.is_settled = False
+        self.is_joining = False  # it is starting, and waits for its first link ever
+        self.local_client: NodeId | None = None  # the key that the control socket hands out
+        self.on_refused: Callable[[HandshakeError], None] = ignore
+        self.on_other_id: Callable[[bytes], None] = ignore  # a writer has shown which id this mesh has
+
+    @property
+    def admits_secret(self) -> bool:
+        return self.trust.is_mixed
+
+    def now_ms(self) -> int:
+        """The time by which certificates end."""
+        return self._clock_ms() - self.ahead_ms
+
+    def is_expired(self, peer: NodeId) -> bool:
+        """Whether the certificate of ``peer`` has ended. An issuer admits it all the same, and renews it."""
+        end_ms = self.trust.end_ms(peer)
+        return end_ms is not None and end_ms < self.now_ms() and self.identity.id not in self.trust.issuers
+
+    def credential(self) -> bytes:
+        trust, me = self.trust, self.identity.id
+        certificate = [*trust.chain(found.signer), found.raw] if (found := trust.certificate(me)) else []
+        return msgspec.msgpack.encode(
+            Credential(trust.chain(me), certificate, trust.digest(), self._mesh_id, self.is_settled)
+        )
+
+    def check(self, peer: NodeId, credential: bytes, *, is_client: bool, is_for_client: bool) -> None:
+        if self.trust.is_revoked(peer):
+            raise Revoked(peer)
+        if not credential or (is_client and peer == self.local_client):
+            return
+        try:
+            shown = read_credential(credential)
+        except (msgspec.MsgspecError, RecursionError, ValueError):
+            raise BadCertificate(peer) from None
+        claimed = Trust(self.trust.root.raw, self.trust.suite)  # a peer that is refused leaves nothing in ours
+        claimed.add(shown.chain)
+        if (standing := claimed.standing(peer)) is None or standing.is_client != is_client:
+            raise BadCertificate(peer) if shown.chain else NotInvited(peer)
+        claimed.add(shown.certificate)
+        if (refusal := self._objection(peer, claimed)) is not None:
+            raise refusal(peer)
+        if is_client or not is_for_client:  # a client keeps nothing by which it could judge them
+            self._check_ends(peer, claimed)
+        if not is_for_client and shown.mesh_id != self._mesh_id:
+            # A reader could claim that the mesh has a secret, under which it would count as a writer.
+            if standing.role != "reader" and (shown.is_settled or shown.mesh_id != self.charter_id):
+                self.on_other_id(shown.mesh_id)
+            raise WrongSecret(peer, "both are invited, but they did not begin with the same secret")
+
+    def _objection(self, key: NodeId, claimed: Trust) -> type[HandshakeError] | None:
+        """What this node knows against the invitation of ``key``."""
+        trust, ticket = self.trust, claimed.standings[key].ticket
+        if (
+            trust.is_revoked(key)
+            or trust.cuts(claimed.invitation(ticket))
+            or trust.is_void(claimed.invitations[ticket])
+        ):
+            return Revoked
+        users = trust.users(ticket)
+        if users and key not in users and not (self.is_joining and users == [self.identity.id]):
+            return InvitationUsed
+        return None
+
+    def _check_ends(self, peer: NodeId, claimed: Trust) -> None:
+        certificate = claimed.certificate(peer)
+        issuer = certificate.signer if certificate and not self._objection(certificate.signer, claimed) else None
+        if self._is_late(peer, claimed) and (issuer is None or self._is_late(issuer, claimed)):
+            raise Expired(peer, "the invitation was not used in time")
+        is_renewed = peer in claimed.issuers or (issuer is not None and (claimed.end_ms(peer) or 0) >= self.now_ms())
+        if self.is_expired(peer) and not is_renewed:
+            raise Expired(peer, "the certificate has ended")
+
+    def _is_late(self, key: NodeId, claimed: Trust) -> bool:
+        """Whether ``key`` first uses its invitation after the end. It can give any date, so it is believed only if no
+        known member was there to hear of it: a newcomer has to admit those that joined long before."""
+        trust, ticket = self.trust, claimed.standings[key].ticket
+        end_ms = claimed.invitation(ticket).expires_ms
+        if key in trust.users(ticket) or end_ms >= self.now_ms():
+            return False
+        return claimed.joined_ms(key) > end_ms or any(trust.joined_ms(each) <= end_ms for each in trust.standings)
