@@ -52,6 +52,8 @@ class Transaction:
 
     def write(self, op: Op) -> None:
         doc = self._doc
+        if doc.check_op is not None:
+            doc.check_op(op)
         if op.store is not None:
             doc.target(op.path, op.store)
         if op.path.__class__ is Route:

@@ -39,7 +39,7 @@ class Writer(Tree):
     """Typed objects under one clock, and the way of a local write into them. See ``Document``.
 
     Internal: ``bundle_causes``, ``write``, ``seen``, ``refer``, ``upcoming``, ``together``, ``spelled``,
-    ``require_open``, ``forgets``.
+    ``require_open``, ``forgets``, ``check_op``.
     """
 
     def __init__(
@@ -50,6 +50,7 @@ class Writer(Tree):
         self.hlc: Final = Hlc(clock_ms)
         self.on_change = on_change
         self.guard: Callable[[], None] | None = None
+        self.check_op: Callable[[Op], None] | None = None  # rejects a local operation by raising
         self.actor_of: Callable[[str], str] = check_actor
         self._clock: list[int] = []  # operations seen, by actor number
         self._history: History | None = History() if keep_history else None
@@ -115,6 +116,8 @@ class Writer(Tree):
         try:
             if self.guard is not None:
                 self.guard()
+            if self.check_op is not None:
+                self.check_op(op)
             if self._root.closed:
                 self.require_open()
             store = op.store

@@ -210,7 +210,7 @@ class LogRenewed(Fact):
 
 @dataclass(frozen=True, slots=True)
 class WritesRefused(Fact):
-    """``origin`` was retired, and its later writes to the space ``stream`` were rejected.
+    """``origin`` was retired or lacks the right, and writes of it to the space ``stream`` were rejected or undone.
 
     ``first`` to ``last`` are the most recent ones. The node that wrote them reports the same event.
     """

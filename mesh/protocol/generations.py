@@ -8,6 +8,8 @@ no number: its stream is the name.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 MARK = "\0"  # between a name and the number of its stream
 GENERATION_MAX = 999_999
 MARK_BYTES_MAX = 7  # with the number
@@ -23,7 +25,8 @@ def read_stream(stream: str) -> tuple[str, int]:
 
 
 class Generations:
-    """How often each space was dropped. Law: a number only rises, so the order of the news does not matter."""
+    """How often each space was dropped. Law: a number only rises, so the order of the news does not matter. It is set
+    back only if the author of a drop turns out to have had no right to it."""
 
     __slots__ = ("_now",)
 
@@ -32,6 +35,12 @@ class Generations:
 
     def __getitem__(self, name: str) -> int:
         return self._now.get(name, 0)
+
+    def __setitem__(self, name: str, generation: int) -> None:
+        self._now[name] = generation
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._now)
 
     def raise_to(self, name: str, generation: int) -> bool:
         """Every stream of ``name`` before ``generation`` is over. Whether that is news."""

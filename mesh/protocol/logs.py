@@ -88,7 +88,7 @@ class Logs:
 
     def end(self, name: str, generation: int) -> list[Slot]:
         """The space ``name`` was dropped: forget the logs of its streams before ``generation``. Which ones."""
-        self._generations.raise_to(name, generation)
+        self._generations[name] = generation
         over = [slot for slot in {**self.heads, **self.lacking} if self._generations.is_over(slot.stream)]
         for slot in over:
             self.forget(slot)

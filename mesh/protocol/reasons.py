@@ -86,6 +86,10 @@ class DropReason(StrEnum):
         "a space is larger than this node takes from a peer: raise StateConfig.snapshot_bytes_max",
     )
     SNAPSHOT_TOO_SLOW = "snapshot_too_slow", "a snapshot arrived too slowly", "a snapshot that came too slowly"
+    SNAPSHOT_OF_READER = (
+        "snapshot_of_reader",
+        "only a reader offered a compacted space: this node waits for a link to a member that may write it",
+    )
     DISK_UNREADABLE = (
         "disk_unreadable", "reading from disk failed, so that what peers sent or asked for had to wait",
         "request: the disk cannot be read", "snapshot: the disk cannot be read", "frame: the disk cannot be read",

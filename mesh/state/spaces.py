@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 from mesh.base.dispatch import Handled
 from mesh.base.errors import SpaceDropped, TooManySpaces
@@ -16,6 +16,7 @@ from mesh.state.base import records
 from mesh.state.base.services import Services
 from mesh.state.disk.journal import nothing
 from mesh.state.disk.other_records import Batch, Commit
+from mesh.state.intake.authorization import Authorization
 from mesh.state.intake.reception import Reception
 from mesh.state.intake.snapshot_transfers import Transfers
 from mesh.state.members.confirm import Confirmations
@@ -24,7 +25,7 @@ from mesh.state.members.decisions import Decisions
 from mesh.state.members.quorum import LEVELS, PRESENT, Quorum
 from mesh.state.members.reports import Reports
 from mesh.state.members.upkeep import Upkeep
-from mesh.state.replica import forks
+from mesh.state.replica import forks, revocation
 from mesh.state.replica.held_logs import HeldLogs
 from mesh.state.replica.joining import join
 from mesh.state.replica.replica import Replica
@@ -35,6 +36,8 @@ from mesh.state.store import Store
 from mesh.transport.base import SECOND, Cut, Put, StorageFault
 from mesh.transport.frame import STREAM_BYTES_MAX
 from mesh.transport.identity import NodeId, Origin
+from mesh.trust import cut
+from mesh.trust.statements import Certificate, Closure, Dismissal, Privacy, Revocation, Signed, Withdrawal
 
 FOREVER_S = 10 * 365 * 24 * 3600  # what no timeout means: a bound, like any
 
@@ -54,7 +57,7 @@ class Spaces:
             services.identity.id, self._decided, on_retired=self._on_retired, on_dropped=self._on_dropped
         )
         self._is_over = self._decisions.generations.is_over
-        self._quorum = Quorum(services, is_retired=self._decisions.is_retired, recount=self._recount)
+        self._quorum = Quorum(services, is_retired=self._is_removed, recount=self._recount)
         self.why_gone, self.knows = self._quorum.why_gone, self._quorum.__contains__
         self.leads, self.shown_as, self.counted = self._quorum.leads, self._quorum.shown_as, self._quorum.counted
         self.unheard = self._quorum.unheard
@@ -64,10 +67,13 @@ class Spaces:
         self._upkeep = Upkeep(services, self._replicas, self._quorum, self._reports, self._decisions)
         self.on_recount: Callable[[], None] = nothing  # whoever else waits for members that may not come back
         self._spaces: dict[str, Space] = {}
-        self.reception = Reception(services, self._replicas, self._replica, self._is_over)
-        self._verifier, self.receive = self.reception.verifier, self.reception.receive
         self._linked: dict[NodeId, None] = {}
-        self._transfers = Transfers(services, self._on_snapshot)
+        self._authorization = services.rights and Authorization(
+            services, services.rights, self._decisions.generations, self._quorum.present, self._linked
+        )
+        self.reception = Reception(services, self._replicas, self._replica, self._is_over, self._authorization)
+        self._verifier, self.receive = self.reception.verifier, self.reception.receive
+        self._transfers = Transfers(services, self._on_snapshot, self._authorization)
         self._batch = Batch(services.env, self.journal, self._seal_all)
         services.before_seal = self._batch.commit
         self.commit: Commit = self._batch.add  # another room's records, in one commit with all that spaces wrote so far
@@ -110,6 +116,8 @@ class Spaces:
                 self._replica(name)
         self._ahead.clear()
         self._upkeep.open()
+        if self._services.trust is not None:
+            self._services.trust.on_change.add(self._on_statements)
         if damaged := len(storage.damaged()):
             self._services.tell(StateDamaged(damaged))
         for replica in self._replicas.values():
@@ -121,8 +129,11 @@ class Spaces:
     def retire(self, node: NodeId) -> None:
         """``node`` does not come back: it counts no more, and all its logs in all spaces are closed, but for what it
         decided for all. Raises what a write raises."""
+        rights, me = self._services.rights, self._services.identity.id
+        if rights is not None and not rights.writes(me, DECISIONS):
+            raise rights.denial(me, DECISIONS)
         for stream, replica in self._replicas.items():
-            if stream != DECISIONS:
+            if stream != DECISIONS and (rights is None or rights.writes(me, replica.title)):
                 retire(replica.state, node)
         self._decisions.retire(node)
 
@@ -231,6 +242,9 @@ class Spaces:
             raise ValueError(f"space {name!r} cannot be dropped: the mesh records there which spaces were dropped")
         if self._decisions.generations.stream_of(name) not in self._replicas:
             return False
+        rights, me = self._services.rights, self._services.identity.id
+        if rights is not None and not rights.writes(me, name):
+            raise rights.denial(me, name)
         await self._decisions.drop(name)
         return True
 
@@ -244,11 +258,15 @@ class Spaces:
         self._services.feed(Ended(name, generation))
         self._spaces.pop(name, None)
         for stream in [stream for stream in self._replicas if self._is_over(stream)]:
-            replica, over = self._replicas.pop(stream), SpaceDropped(name)
-            self._reports.end(replica)
-            self._confirmations.end(stream, over)
-            replica.end(over)
-            self._services.tell(SpaceRemoved(name))
+            self._remove(stream)
+
+    def _remove(self, stream: str) -> None:
+        replica = self._replicas.pop(stream)
+        over = SpaceDropped(replica.title)
+        self._reports.end(replica)
+        self._confirmations.end(stream, over)
+        replica.end(over)
+        self._services.tell(SpaceRemoved(replica.title))
 
     async def _confirm(self, replica: Replica, level: str, timeout_s: float | None) -> None:
         await replica.writer.flush()
@@ -273,6 +291,46 @@ class Spaces:
     def store(self, name: str, check: Callable[[], object]) -> Store:
         """Records of this node alone. ``check`` raises unless it may be used now."""
         return Store(name, self._services, check)
+
+    # -- rights ------------------------------------------------------------------------------------------------------
+
+    def authors(self) -> set[NodeId]:
+        """The keys that have written to a space that is held here."""
+        return {origin.node for each in self._replicas.values() for origin, log in each.logs.items() if log.head.seq}
+
+    def cut(self, keys: Collection[NodeId]) -> bytes:
+        """How far this node holds the logs of ``keys``, for a statement that ends a right of theirs."""
+        assert self._authorization is not None
+        self._seal_all()
+        self._authorization.hold_back(keys)
+        logs = (log for each in self._replicas.values() for log in each.logs.values())
+        return cut.pack(keys, ((*log.slot, log.head.seq) for log in logs))
+
+    def _on_statements(self, added: list[Signed]) -> None:
+        assert self._authorization is not None
+        if self.journal.is_closed or all(isinstance(each.statement, Certificate) for each in added):
+            return
+        for replica in list(self._replicas.values()):
+            replica.perform(revocation.review(replica.state))
+        if any(isinstance(each.statement, Revocation | Withdrawal | Closure | Privacy | Dismissal) for each in added):
+            self._authorization.hold_back(())
+            self._decisions.look()
+            self._undo_drops()
+            self._recount()
+
+    def _undo_drops(self) -> None:
+        """Fetch the spaces again whose drop does not count any more, unless they were written to since."""
+        for name, generation in self._decisions.undecided():
+            stream = self._decisions.generations.stream_of(name)
+            if (replica := self._replicas.get(stream)) is None or not replica.doc.clock:
+                self._decisions.generations[name] = generation
+                self._on_dropped(name, generation)
+                if replica is not None:
+                    self._remove(stream)
+
+    def _is_removed(self, node: NodeId) -> bool:
+        trust = self._services.trust
+        return self._decisions.is_retired(node) or (trust is not None and trust.is_revoked(node))
 
     # -- frames in ---------------------------------------------------------------------------------------------------
 

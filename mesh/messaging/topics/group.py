@@ -88,7 +88,7 @@ class Groups:
 
     def look(self) -> None:
         """Members came or went: take out those that do not come back."""
-        if SPACE not in self._spaces.names or not self._spaces.leads():
+        if SPACE not in self._spaces.names or not self._spaces.leads(SPACE):
             return
         knows_all = self._env.mono() - self._began > UNKNOWN_NS
         with suppress(MeshError):  # the disk refuses: next time

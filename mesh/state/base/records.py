@@ -6,6 +6,7 @@
     base    stream                     signed snapshot of everything below the floors (``snapshot.py``), large ones in
                                        pieces (``pieces.py``)
     forks   stream, origin             two stubs of frames that prove equivocation
+    ends    stream, origin             the first sequence that its author had no right to write (``revocation.py``)
     apart   stream, origin             nothing: a former log of our own that no peer agreed with yet (``backup.py``)
     lost    stream, origin, last seq   a signed frame of our own that can be nobody's history any more
                                        (``rejected_writes.py``)
@@ -23,7 +24,7 @@ from mesh.transport.base import Cut
 from mesh.transport.identity import KEY_BYTES, LOG_BYTES, Origin
 
 OWN, FRAMES, BASE, FORKS, APART, LOST, COUNTED = "own", "frames", "base", "forks", "apart", "lost", "counted"
-STORE = "store"
+STORE, ENDS = "store", "ends"
 SEQ_BYTES = 8
 ORIGIN_BYTES = KEY_BYTES + LOG_BYTES
 
@@ -66,7 +67,7 @@ def after_prefix(prefix: bytes) -> bytes:
 def cut_all(stream: str) -> list[Cut]:
     """Remove all that is kept of a stream."""
     key = stream_key(stream)
-    return [(table, key, after_prefix(key)) for table in (OWN, FRAMES, BASE, FORKS, APART, LOST)]
+    return [(table, key, after_prefix(key)) for table in (OWN, FRAMES, BASE, FORKS, APART, LOST, ENDS)]
 
 
 def cut_up_to(slot: Slot, seq: int) -> Cut:

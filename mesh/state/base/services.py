@@ -11,6 +11,7 @@ from mesh.protocol.effects import Event, Slot
 from mesh.protocol.facts import Dropped, Fact
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.early_frames import Allowance
+from mesh.state.base.rights import WriteRights
 from mesh.state.disk.journal import Journal
 from mesh.state.disk.sweeper import Sweeper
 from mesh.transport.base import SECOND, Env, Storage
@@ -40,6 +41,7 @@ class Services:
     reach: Callable[[NodeId, LinkMessage], bool]
     on_fault: Callable[[NodeId, str], None]
     trust: Trust | None = None  # in a mesh by invitation
+    rights: WriteRights | None = field(init=False)
     journal: Journal = field(init=False)
     sweeper: Sweeper = field(init=False)
     early: Allowance = field(init=False)  # of all spaces together
@@ -51,6 +53,7 @@ class Services:
     _dropped_told: int = field(default=0, init=False)  # monotonic ns before which it is not said again
 
     def __post_init__(self) -> None:
+        self.rights = None if self.trust is None else WriteRights(self.trust)
         self.journal = Journal(self.env, self.storage, self.config)
         self.sweeper = Sweeper(self.env, self.storage, self.journal)
         self.early = Allowance(self.config.pending_frames_bytes_max)

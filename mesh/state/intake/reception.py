@@ -13,6 +13,7 @@ from mesh.protocol.members import MEMBERS_FEW
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.services import Services
 from mesh.state.disk.journal import COMPANY_MANY_NS, COMPANY_NS
+from mesh.state.intake.authorization import Authorization
 from mesh.state.intake.verifier import Done, Pending, Verifier
 from mesh.state.replica import forks, own_log
 from mesh.state.replica.backup import doubt
@@ -31,13 +32,14 @@ AHEAD_TOLD_MAX = 1024  # origins remembered for that
 class Reception:
     """``claim`` finds or makes a replica; of a stream that ``is_over`` there is none."""
 
-    __slots__ = ("_ahead_told", "_claim", "_in_time_ms", "_is_over", "_replicas", "_services", "verifier")
+    __slots__ = ("_ahead_told", "_authorization", "_claim", "_in_time_ms", "_is_over", "_replicas", "_services", "verifier")
 
     def __init__(
         self, services: Services, replicas: Mapping[str, Replica], claim: Callable[[str], Replica | None],
-        is_over: Callable[[str], bool],
+        is_over: Callable[[str], bool], authorization: Authorization | None,
     ) -> None:  # fmt: skip
         self._services, self._replicas, self._claim, self._is_over = services, replicas, claim, is_over
+        self._authorization = authorization
         self.verifier = Verifier(
             services.env, services.mesh, services.config, accept=self._accept, is_ready=self._is_ready,
             give_way_ns=services.journal.give_way_ns,
@@ -91,6 +93,8 @@ class Reception:
         try:
             if not pending.is_genuine:
                 self._services.on_fault(peer, "a frame is signed by its origin")
+            elif self._authorization is not None and not self._authorization.admits(frame, peer):
+                pass
             elif (replica := self._replicas.get(frame.stream) or self._claim(frame.stream)) is None:
                 if not self._is_over(frame.stream):  # who sent it hears of that as well
                     self._services.tell_dropped(DropReason.SPACES_MAX)
@@ -121,13 +125,14 @@ class Reception:
     def peer_holds(self, peer: NodeId, entries: Iterable[Have]) -> None:
         """``peer`` says what it holds. More of our own log than we have: our disk is an old one. More of a forked log:
         perhaps it folded that before anyone knew."""
-        own = self._services.identity.id
+        own, rights = self._services.identity.id, self._services.rights
         for entry in entries:
             replica = self._replicas.get(entry.stream)
             if replica is None:
                 continue
             if entry.origin[:32] == own:
-                replica.perform(own_log.seen(replica.state, Origin(entry.origin), entry.seq))
+                if rights is None or rights.vouches(peer, replica.title):  # a reader has to show the frames
+                    replica.perform(own_log.seen(replica.state, Origin(entry.origin), entry.seq))
                 if (log := replica.logs.get(Origin(entry.origin))) is not None:
                     with contextlib.suppress(StorageFault):  # asked again with the peer's next word
                         replica.perform(doubt(replica.state, log, entry.seq, entry.head, peer))
@@ -151,6 +156,9 @@ class Reception:
             self._services.tell_dropped(DropReason.DISK_UNREADABLE)
 
     def _prove(self, peer: NodeId, proof: Proof) -> None:
+        is_held = (held := self._replicas.get(proof.slot.stream)) is not None and proof.slot.origin in held.logs
+        if self._authorization is not None and not is_held and not self._authorization.may_open(proof.slot):
+            return
         replica = self._claim(proof.slot.stream)
         if replica is None:
             return

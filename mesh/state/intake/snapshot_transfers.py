@@ -9,6 +9,7 @@ from mesh.base.messages import CHUNK_BYTES_MAX, PARTS_AHEAD, SnapshotPart, Snaps
 from mesh.protocol.facts import Dropped
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.services import Services
+from mesh.state.intake.authorization import Authorization
 from mesh.state.replica.snapshot import SNAPSHOT_BYTES_MAX, Snapshot
 from mesh.transport.base import SECOND, Thread, Timer
 from mesh.transport.errors import PeerFault
@@ -32,8 +33,8 @@ class Transfers:
     is asked for again by repair.
     """
 
-    def __init__(self, services: Services, on_snapshot: Callable[[NodeId, Snapshot], None]) -> None:
-        self._services, self._on_snapshot = services, on_snapshot
+    def __init__(self, services: Services, on_snapshot: Callable[[NodeId, Snapshot], None], authorization: Authorization | None = None) -> None:
+        self._services, self._on_snapshot, self._authorization = services, on_snapshot, authorization
         self._transfers: dict[NodeId, _Transfer] = {}
         self._checking: dict[NodeId, None] = {}  # whose snapshot is being checked, off the loop
         self._timer: Timer | None = None
@@ -128,6 +129,8 @@ class Transfers:
         """Whether a transfer of so many parts may begin now."""
         self._transfers.pop(peer, None)
         now = self._services.env.mono()
+        if self._authorization is not None and not self._authorization.believes(peer, part.stream):
+            return False
         if part.parts > _PARTS_MAX:
             self._services.on_fault(peer, f"a snapshot has at most {SNAPSHOT_BYTES_MAX} bytes")
             return False
@@ -156,7 +159,7 @@ class Transfers:
                 self._services.on_fault(peer, outcome.rule)
             elif isinstance(outcome, BaseException):
                 raise outcome
-            else:
+            elif self._authorization is None or self._authorization.admits_snapshot(peer, outcome):
                 self._on_snapshot(peer, outcome)
 
         def work() -> Snapshot:

@@ -65,13 +65,18 @@ class Decisions:
                 with contextlib.suppress(ValueError):
                     node = NodeId.parse(key.removeprefix(MEMBER))
                     (self._retired.add if value is True else self._retired.discard)(node)
-            elif key.startswith(DROPPED) and isinstance(value, list):
-                name = key.removeprefix(DROPPED)
-                generation = max((each for each in value if type(each) is int and each <= GENERATION_MAX), default=0)
+            elif key.startswith(DROPPED):
+                name, generation = key.removeprefix(DROPPED), _generation(value)
                 if name != SPACE and self.generations.raise_to(name, generation):
                     self._on_dropped(name, generation)
         if self._retired != were_retired:
             self._on_retired()
+
+    def undecided(self) -> list[tuple[str, int]]:
+        """The spaces that were dropped here more often than the decisions say, and what these say."""
+        values = {} if self._changes is None else self._doc.value
+        decided = ((name, _generation(values.get(DROPPED + name))) for name in self.generations)
+        return [(name, generation) for name, generation in decided if generation < self.generations[name]]
 
     def retire(self, node: NodeId) -> None:
         """``node`` does not come back. Raises what a write raises."""
@@ -97,3 +102,8 @@ class Decisions:
     @property
     def _doc(self) -> Document:
         return self._open().doc
+
+
+def _generation(value: object) -> int:
+    numbers = value if isinstance(value, list) else ()
+    return max((each for each in numbers if type(each) is int and 0 < each <= GENERATION_MAX), default=0)

@@ -207,9 +207,15 @@ class Quorum:
         disk alone."""
         return [node for node in self._members if node.short == short]
 
-    def leads(self) -> bool:
-        """Whether this node is the first of those that are present: it does what one has to do for all."""
-        return all(self._services.identity.id < node for node in self.counted() if self.is_present(node))
+    def leads(self, space: str | None = None) -> bool:
+        """Whether this node is the first of those that are present: it does what one has to do for all. For work in
+        ``space``, members without the right to write it are passed over."""
+        rights, earlier = self._services.rights, [node for node in self.present() if node < self._services.identity.id]
+        return not any(rights is None or space is None or rights.writes(node, space) for node in earlier)
+
+    def present(self) -> list[NodeId]:
+        """The other members that count and are online."""
+        return [node for node in self.counted() if self.is_present(node)]
 
     def needed(self, level: str) -> int:
         """How many others must have something on disk for this one of ``LEVELS``."""

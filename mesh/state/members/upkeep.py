@@ -45,12 +45,19 @@ class Upkeep:
         self._later()  # first: a bug in one of them shall not be the end of it
         self._decisions.look()
         self._decisions.return_()
-        counted = self._quorum.counted()
+        counted, rights = self._quorum.counted(), self._services.rights
         lead = self._quorum.leads()
         for replica in self._replicas.values():
             state = replica.state
-            if replica.writer.open_transaction is None and not state.is_stale and not state.is_tended:
+            if replica.writer.open_transaction is not None or state.is_stale or state.is_tended:
+                continue
+            if rights is None:
                 replica.perform(retirement.tend(state, lead=lead, counted=counted))
+            elif rights.writes(state.node, state.title):
+                writers = [node for node in counted if rights.writes(node, state.title)]
+                replica.perform(retirement.tend(state, lead=self._quorum.leads(state.title), counted=writers))
+            else:
+                replica.perform(retirement.tend_as_reader(state))
 
     def _later(self) -> None:
         when = self._services.env.mono() + int(self._services.config.gc_interval_s * SECOND)

@@ -97,7 +97,13 @@ class Durable(NamedTuple):
 
 
 class Rebuild(NamedTuple):
-    """Let the document follow, if it shows more than the logs hold."""
+    """Let the document follow, if it shows more than the logs hold, or ``is_forced``."""
+
+    is_forced: bool = False
+
+
+class Review(NamedTuple):
+    """Let the logs follow the rights of their authors."""
 
 
 class Bridge(NamedTuple):
@@ -159,7 +165,7 @@ class Keep(NamedTuple):
 
 Action: TypeAlias = (
     Write | Sweep | Feed | Tell | TellDropped | Notify | Send | Spread | Seal | Discard | Refuse | EndFlushes | Durable
-    | Rebuild | Bridge | Offer | Retry | Start | Pause | GiveWay | TransactionEnd | Work | Save | Keep
+    | Rebuild | Review | Bridge | Offer | Retry | Start | Pause | GiveWay | TransactionEnd | Work | Save | Keep
 )  # fmt: skip
 T = TypeVar("T")
 Deciding: TypeAlias = Generator[Action, Any, T]  # actions on the way to an answer

@@ -87,7 +87,7 @@ def fold(state: SpaceState, spans: Mapping[Origin, Span]) -> Actions:
         return
     # A causal order goes on with at least one log whatever the shares, and the next attempt takes the rest.
     share = max(FOLD_READ_BYTES, 2 * state.base.size) // len(spans)
-    forks = dict(state.forks)
+    forks = dict(state.dropped)
     with contextlib.suppress(StorageFault):  # folding can wait; nothing is lost by it
         new = yield from base.make(state, partial(_fold, state, spans, share, forks))
         if new is None:

@@ -68,10 +68,11 @@ class HeldLogs:
         return span_of(raw)[1]
 
     def snapshot(self, stream: str) -> Whole:
-        """The stream up to its floors, signed by this node, for ``SnapshotPart``s; to be closed."""
-        replica = self._replicas.get(stream)
+        """The stream up to its floors, signed by this node, for ``SnapshotPart``s; to be closed. It is empty if no
+        member would believe this node; the peer then turns to a writer."""
+        replica, rights = self._replicas.get(stream), self._services.rights
         try:
-            if replica is not None:
+            if replica is not None and (rights is None or rights.vouches(replica.state.node, replica.title)):
                 return replica.snapshot()
         except StorageFault:
             self._services.tell_dropped(DropReason.DISK_UNREADABLE)

@@ -29,6 +29,7 @@ from mesh.state.replica.actions import (
     Notify,
     Pause,
     Retry,
+    Review,
     Start,
     TellDropped,
     TransactionEnd,
@@ -145,6 +146,8 @@ def _joined(state: SpaceState, grown: Grown, peer: NodeId, events: list[Event], 
     for origin, head in heads.items():
         yield Retry([origin, *state.early.freed(str(origin), head.seq)])
     yield from retirement.look(state)
+    if state.rights is not None:
+        yield Review()
 
 
 def _save(state: SpaceState, heads: Mapping[Origin, Head], rebase: Actions) -> Actions:

@@ -36,7 +36,7 @@ class NewDocument:
 
     def __init__(self, state: SpaceState) -> None:
         self._state = state
-        self._forks, self._number = dict(state.forks), state.rebuilds
+        self._forks, self._number = dict(state.dropped), state.rebuilds
         self._unsaved, self._has_floors = state.base.unsaved, state.has_floors
         self._logs = [(log.slot, log.saved.seq, tuple(log.unsaved.values())) for log in state.logs.values()]
         self.is_base_lost = False
@@ -78,7 +78,7 @@ class NewDocument:
     def is_outdated(self) -> bool:
         """Whether some of what it shows does not count any more: a log forked, or was taken back."""
         state = self._state
-        return state.base.is_outdated or self._number != state.rebuilds or self._forks != state.forks
+        return state.base.is_outdated or self._number != state.rebuilds or self._forks != state.dropped
 
     @property
     def tips(self) -> dict[Origin, SignedFrame]:
@@ -113,7 +113,7 @@ def replace(state: SpaceState, replay: Replay) -> Document:
     doc, old = state.doc, Document.__new__(Document)
     vars(old).update(vars(doc))
     vars(doc).update(vars(replay.document))
-    doc.guard = old.guard
+    doc.guard, doc.check_op = old.guard, old.check_op
     state.seqs = replay.seqs
     if doc.actor != state.own.actor:
         doc.renew(state.own.actor)  # the log was left while the document was made

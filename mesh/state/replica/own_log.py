@@ -69,7 +69,7 @@ def _begin(state: SpaceState) -> Actions:
     if log.brought and log.slot.origin not in state.apart:
         state.apart.add(log.slot.origin)
         yield Write([(records.APART, log.key, b"")])
-    state.own = state.log(Origin.new(state.node, state.entropy))
+    state.own = state.log(state.new_origin())
 
 
 def settle(state: SpaceState, log: Log) -> Actions:

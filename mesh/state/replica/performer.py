@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, assert_never
 from mesh.base.errors import SpaceReadOnly
 from mesh.state.disk.journal import nothing
 from mesh.state.replica import actions as do
-from mesh.state.replica import bridge, rebuilding
+from mesh.state.replica import bridge, rebuilding, revocation
 from mesh.state.replica.actions import Action, Actions
 from mesh.transport.base import Put, Thread
 
@@ -73,8 +73,10 @@ class Performer:
                 writer.end_flushes()
             case do.Durable(slot):
                 services.on_durable(slot.stream, [slot.origin])
-            case do.Rebuild():
-                self.perform(rebuilding.follow(replica.state))
+            case do.Rebuild(is_forced):
+                self.perform(rebuilding.follow(replica.state, is_forced=is_forced))
+            case do.Review():
+                self.perform(revocation.review(replica.state))
             case do.Bridge():
                 self.perform(bridge.needed(replica.state))
             case do.Offer(frame, sender):

@@ -37,7 +37,7 @@ from mesh.transport.base import SECOND, StorageFault
 AGAIN_NS = SECOND // 4  # a fold or a join is under way
 
 
-def follow(state: SpaceState) -> Actions:
+def follow(state: SpaceState, *, is_forced: bool = False) -> Actions:
     """Logs may have fallen: let the document follow. What waits for its signature gets it before: left out, its
     sequences would be given away twice."""
     yield Seal()
@@ -45,7 +45,7 @@ def follow(state: SpaceState) -> Actions:
     ahead = {origin: log.head for origin, log in state.logs.items() if clock.get(log.actor, 0) > log.head.seq}
     is_new = ahead != state.ahead or (state.doc.actor != state.own.actor and not state.is_stale)
     state.ahead = ahead
-    yield from rebuild(state) if is_new else go_on(state)
+    yield from rebuild(state) if is_new or is_forced else go_on(state)
 
 
 def rebuild(state: SpaceState) -> Actions:

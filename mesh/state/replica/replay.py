@@ -19,8 +19,8 @@ SMALL_BYTES_MAX = 512  # of frames that keep what was read from them, as long as
 class Replay:
     """Puts the frames of several logs on top of a document, in an order their causes allow.
 
-    ``forks``: actor -> sequence from which on it equivocated. What others built on dropped operations is kept, with
-    that dependency taken as met: every node drops the same ones, so all read the rest alike.
+    ``forks``: actor -> sequence from which on it equivocated, or had no right to write. What others built on dropped
+    operations is kept, with that dependency taken as met: every node drops the same ones, so all read the rest alike.
     """
 
     def __init__(self, document: Document, forks: Mapping[str, int]) -> None:
@@ -82,7 +82,7 @@ def _changes_of(frame: SignedFrame, actor: str, forks: Mapping[str, int]) -> lis
         raise CrdtError(f"a frame of {frame.count} operations holds others")
     if forks:
         for change in changes:
-            if any(change.needs.get(other, 0) >= fork for other, fork in forks.items()):
+            if any(other in forks and count >= forks[other] for other, count in change.needs.items()):
                 change.needs = {
                     other: min(count, forks[other] - 1) if other in forks else count
                     for other, count in change.needs.items()

@@ -25,7 +25,7 @@ from mesh.state.base import records
 from mesh.state.base.services import Services
 from mesh.state.disk.journal import nothing
 from mesh.state.disk.pieces import Whole, named
-from mesh.state.replica import backup, base, bridge, folding, forks, own_log, rejected_writes, retirement
+from mesh.state.replica import backup, base, bridge, folding, forks, own_log, rejected_writes, retirement, revocation
 from mesh.state.replica.fork_proof import Proof
 from mesh.state.replica.log import Log
 from mesh.state.replica.performer import Performer
@@ -83,11 +83,11 @@ class Replica:
         chained, loose, self._passed = state.read_frames()
         found = self.services.storage.get(records.OWN, self.state.key)
         self._is_new = found is None
-        origin = Origin.new(state.node, state.entropy) if found is None else Origin.of(state.node, found)
+        origin = state.new_origin() if found is None else Origin.of(state.node, found)
         state.own = self.log(origin)
         self.doc = state.doc = self.load_document(folded)
         self.doc.guard = self.writer.check_writable
-        replay = Replay(self.doc, state.forks)
+        replay = Replay(self.doc, state.dropped)
         self._loose = [*loose, *replay.run(chained, self._on_read)]
         state.seqs = replay.seqs
         for origin, log in self.logs.items():
@@ -109,6 +109,7 @@ class Replica:
         for frame in loose:
             self.offer(frame, None)
         self.perform(rejected_writes.stuck(self.state, loose))
+        self.perform(revocation.review(self.state))
 
     def _is_own_broken(self, loose: list[SignedFrame]) -> bool:
         mine = self.state.own.key
@@ -209,6 +210,8 @@ class Replica:
             log = self.log(origin)
         if log.fork and frame.last >= log.fork:
             return
+        if state.ends and frame.last >= state.ends.get(log.actor, frame.last + 1):
+            return
         seq, digest = log.head
         if frame.last > seq and retirement.is_beyond(state, log, frame):
             self.perform(retirement.refused(state, origin, frame.first, frame.last))
@@ -243,7 +246,7 @@ class Replica:
     def _apply(self, log: Log, frame: SignedFrame, peer: NodeId | None) -> None:
         services, state = self.services, self.state
         try:
-            changes = changes_of(frame, log.actor, state.forks)
+            changes = changes_of(frame, log.actor, state.dropped if state.ends else state.forks)
         except UnknownOperation as newer:
             if log.slot.origin not in self._stalled:
                 self._stalled.add(log.slot.origin)
@@ -287,6 +290,8 @@ class Replica:
             origin = Origin.parse(actor)
         except ValueError:  # the name of no log
             return
+        if self.state.rights is not None:
+            self.perform(revocation.awaited(self.state, origin, seq))
         if peer is not None and origin not in self.early.frames:
             self.services.feed(Implied(peer, slot_of(self.name, origin), seq))
 

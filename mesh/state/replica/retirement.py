@@ -13,14 +13,16 @@ import contextlib
 from collections.abc import Collection
 
 from crdt import LogClosed
-from mesh.base.errors import BacklogFull, Closed, SpaceReadOnly
+from crdt.engine.retirement import Mark
+from mesh.base.errors import AccessDenied, BacklogFull, Closed, SpaceReadOnly
 from mesh.protocol.effects import Held
 from mesh.protocol.facts import WritesRefused
 from mesh.state.base import records
 from mesh.state.replica import own_log, rejected_writes
-from mesh.state.replica.actions import Actions, Feed, GiveWay, Seal, Tell, TransactionEnd, Write
+from mesh.state.replica.actions import Actions, Feed, GiveWay, Rebuild, Seal, Tell, TransactionEnd, Write
 from mesh.state.replica.log import Log
 from mesh.state.replica.state import SpaceState
+from mesh.transport.base import StorageFault
 from mesh.transport.frame import SignedFrame, parse
 from mesh.transport.identity import NodeId, Origin
 
@@ -82,15 +84,34 @@ def tend(state: SpaceState, *, lead: bool, counted: Collection[NodeId]) -> Actio
     state.is_tended = True
     try:
         retire(state, state.node)
+        if ended := [actor for actor, first in state.ends.items() if state.seqs.get(actor, 0) == first - 1 > 0]:
+            state.doc.retire(*ended)  # else garbage collection would wait for their answers
         for _ in state.doc.collect_garbage_in_steps(lead=lead, is_enough=is_enough):
             yield GiveWay()
             yield TransactionEnd("tend")
             if state.is_stale:
                 break
-    except (BacklogFull, Closed, LogClosed, SpaceReadOnly):
+    except (AccessDenied, BacklogFull, Closed, LogClosed, SpaceReadOnly):
         pass  # it takes no writes at present: next time
     finally:
         state.is_tended = False
+
+
+def tend_as_reader(state: SpaceState) -> Actions:
+    """A node without the right to write cannot raise the end of a log of which it has accepted more. It takes that
+    back, unless its own entries may rest on it: then a change that does makes the writers raise the end."""
+    logs = [state.log(Origin.parse(actor)) for actor in state.doc.overtaken]
+    if logs and state.own.head.seq:
+        with contextlib.suppress(AccessDenied, BacklogFull, Closed, SpaceReadOnly):
+            state.doc.write(Mark("", False))
+    elif logs:
+        with contextlib.suppress(StorageFault):  # the next round tries again
+            for log in logs:
+                end = state.doc.retired[log.actor]
+                yield from refused(state, log.slot.origin, end + 1, log.head.seq)
+                yield from cut(state, log, end, f"this log was retired at {end}")
+                yield Feed(Held(log.slot, 0, log.head, None, 0))
+        yield Rebuild()
 
 
 def look(state: SpaceState) -> Actions:
@@ -105,23 +126,22 @@ def look(state: SpaceState) -> Actions:
         last = state.doc.end_of(log.actor)
         if last is not None and log.head.seq > last:
             taken.append(log)
-            yield from _cut(state, log, last)
+            yield from cut(state, log, last, f"this log was retired at {last}")
     yield from own_log.closed(state, f"it was retired at {end}")
     for log in taken:
         yield Feed(Held(log.slot, 0, log.head, None, 0))  # if others have it all the same, they bring it
     if beyond := state.doc.overtaken:  # folded here before the closing came, so it cannot be taken back
-        with contextlib.suppress(BacklogFull, Closed, SpaceReadOnly):  # then ``tend`` does
+        with contextlib.suppress(AccessDenied, BacklogFull, Closed, SpaceReadOnly):  # then ``tend`` does
             state.doc.retire(*beyond)
 
 
-def _cut(state: SpaceState, log: Log, end: int) -> Actions:
-    """Take back what lies beyond the end of a closed log: nobody else takes it in, since this one is closed too. What
-    this node wrote is handed back (``lost``)."""
-    cut = log.head_before(state.disk, end + 1)
+def cut(state: SpaceState, log: Log, end: int, reason: str) -> Actions:
+    """Take back what lies beyond the end of a log. What this node wrote is handed back, with ``reason``."""
+    head = log.head_before(state.disk, end + 1)
     if log.slot.origin.node == state.node:
-        frames = [parse(raw) for raw in log.frames_after(state.disk, cut.seq, log.head.seq)]
-        yield from rejected_writes.keep(state, log.slot, frames, f"this log was retired at {end}")
+        frames = [parse(raw) for raw in log.frames_after(state.disk, head.seq, log.head.seq)]
+        yield from rejected_writes.keep(state, log.slot, frames, reason)
     else:
-        yield Write([], [records.cut_from(log.slot, cut.seq + 1)])
-    log.fall(cut)
-    state.early.drop(log.slot.origin, since=cut.seq + 1)
+        yield Write([], [records.cut_from(log.slot, head.seq + 1)])
+    log.fall(head)
+    state.early.drop(log.slot.origin, since=head.seq + 1)

@@ -22,7 +22,7 @@ from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.transport.base import Cut
 from mesh.transport.frame import NO_LONGER_KNOWN, SignedFrame, parse, parse_stub
-from mesh.transport.identity import NodeId, Origin
+from mesh.transport.identity import LOG_BYTES, NodeId, Origin
 from mesh.transport.spool import Bytes
 
 if TYPE_CHECKING:
@@ -66,7 +66,7 @@ class SpaceState:
     ``forks``: from which sequence on an actor signed two histories; ``proofs`` of it, as stubs, but for those that no
     other node can check any more. ``doubted``: own logs of which a peer holds another history, and which peers were
     asked for it; as long as there is one, nothing this node wrote leaves it. ``apart``: own logs that were left before
-    any peer agreed with them.
+    any peer agreed with them. ``ends``: from which sequence on an actor had no right to write (``revocation.py``).
     """
 
     __slots__ = (
@@ -74,6 +74,7 @@ class SpaceState:
         "entropy", "fault", "forks", "frames", "handed_back", "identity", "is_bridging", "is_readable", "is_rebuilding",
         "is_stale", "is_tended", "is_unheard", "joining", "journal", "key", "load", "logs", "lost", "mesh", "name",
         "next_snapshot", "node", "own", "proofs", "rebuilds", "refused", "seqs", "spool", "title", "watches",
+        "awaited", "ends", "rights",
     )  # fmt: skip
 
     doc: Document
@@ -119,11 +120,28 @@ class SpaceState:
             self.forks[str(origin)] = one.first
             if one.former != NO_LONGER_KNOWN:
                 self.proofs[origin] = proof
+        self.rights = services.rights
+        self.awaited: set[Origin] = set()  # logs that a frame waits for, though they do not count so far
+        ends = () if self.rights is None else disk.scan(records.ENDS, key, end)
+        self.ends = {self.log(records.read_origin(found)).actor: int.from_bytes(raw) for found, raw in ends}
         self.apart = {records.read_origin(found) for found, _ in disk.scan(records.APART, key, end)}
         self.all_apart = any(table in (records.OWN, records.APART) for table, _ in disk.damaged())
         self.lost = {records.read_origin(found) for found, _ in disk.scan(records.LOST, key, end)}
         self.handed_back: set[bytes] = set()  # digests of the frames of these that were rejected since the start
         self.is_unheard = next(iter(disk.scan(records.COUNTED, b"")), None) is not None  # it had met members
+
+    @property
+    def dropped(self) -> dict[str, int]:
+        """From which sequence on the operations of an actor do not count, for either reason."""
+        if not self.ends or not self.forks:
+            return self.ends or self.forks
+        return self.ends | {actor: min(seq, self.ends.get(actor, seq)) for actor, seq in self.forks.items()}
+
+    def new_origin(self) -> Origin:
+        """The name of a new log of this node, under the right that it has."""
+        if self.rights is None or not (prefixes := self.rights.log_prefixes(self.node, self.title)):
+            return Origin.new(self.node, self.entropy)
+        return Origin.of(self.node, prefixes[0] + self.entropy(LOG_BYTES - len(prefixes[0])))
 
     @property
     def has_floors(self) -> bool:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from crdt import Change, LogClosed
 from crdt.engine.writer import CAUSES_FEW
-from mesh.base.errors import BacklogFull, Closed, MeshError, SpaceDropped, SpaceReadOnly
+from mesh.base.errors import AccessDenied, BacklogFull, Closed, MeshError, SpaceDropped, SpaceReadOnly
 from mesh.base.own_loop import check_home
 from mesh.protocol.effects import Head, Held
 from mesh.state.base import records
@@ -138,7 +138,7 @@ class Writer:
     def _bundle(self) -> None:
         self._bundling = None
         if self.open_transaction is None:
-            with contextlib.suppress(BacklogFull, Closed, LogClosed, SpaceDropped, SpaceReadOnly):
+            with contextlib.suppress(AccessDenied, BacklogFull, Closed, LogClosed, SpaceDropped, SpaceReadOnly):
                 self._state.doc.bundle_causes()  # without it the next changes are larger, no more
 
     def _on_own_saved(self, log: Log, frame: SignedFrame) -> None:

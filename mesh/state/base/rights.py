@@ -1,0 +1,128 @@
+"""Which writes count in a mesh by invitation: a function of the statements, without a clock.
+
+A log is written under one right, which the first bytes of its id name: a grant, the right of every member to its own
+entries, or else the role. When a right ends, its logs end at the cut. A right that is given again is another grant with
+other logs, so it revives no write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from crdt.core.causal import Op
+from crdt.core.value import pack
+from crdt.engine.retirement import Mark
+from crdt.types.add_wins_set import Put
+from crdt.types.flag import Turn
+from mesh.base.errors import AccessDenied
+from mesh.protocol.generations import read_stream
+from mesh.transport.identity import LOG_BEGINS, NodeId, Origin
+from mesh.trust.cut import position
+from mesh.trust.trust import Right, Trust
+
+UNLIMITED = 1 << 62
+OWN_ENTRIES = b"self"  # how the id of a log begins that only changes the entries of its author
+GRANT_BYTES = 4  # of a grant's id, with which the ids of its logs begin
+REMEMBERED_MAX = 8192  # limits of logs; beyond that they are computed again
+
+# The spaces in which a member without the right to write has entries, and the operations that change only these.
+_IS_OWN: dict[str, Callable[[Op, NodeId], bool]] = {
+    "groups": lambda op, key: type(op) is Put and type(op.path) is str and op.element == pack(bytes(key)),
+    "gossamer.decisions": lambda op, key: type(op) is Turn and op.path == f"member {key}" and not op.on,
+    "mesh.agents": lambda op, key: op.path == str(key),
+    "mesh.bridges": lambda op, key: op.path == str(key),
+}
+
+
+def is_own_entry(title: str, op: Op, key: NodeId) -> bool:
+    """Whether ``op`` may be in a log of own entries."""
+    return title in _IS_OWN and (_IS_OWN[title](op, key) or (type(op) is Mark and not op.asks))
+
+
+class WriteRights:
+    """Answers for streams and logs, from the statements in ``trust``."""
+
+    def __init__(self, trust: Trust) -> None:
+        self.trust = trust
+        self._limits: dict[tuple[str, Origin], int] = {}
+        self._version = trust.version
+
+    def limit(self, stream: str, origin: Origin) -> int:
+        """The sequence up to which a log counts, or ``UNLIMITED``."""
+        if self._version != self.trust.version or len(self._limits) > REMEMBERED_MAX:
+            self._limits, self._version = {}, self.trust.version
+        if (limit := self._limits.get((stream, origin))) is None:
+            limit = self._limit_of_right(stream, origin)
+            if (standing := self.trust.standing(origin.node)) is not None and standing.is_revoked:
+                limit = min(limit, position(standing.cuts, stream, origin))
+            self._limits[stream, origin] = limit
+        return limit
+
+    def _limit_of_right(self, stream: str, origin: Origin) -> int:
+        trust, key, (title, _) = self.trust, origin.node, read_stream(stream)
+        if origin.log.startswith(OWN_ENTRIES):
+            return UNLIMITED if title in _IS_OWN and key in trust.standings else 0
+        if (right := self.grant_of(origin)) is not None:
+            if not _covers(right, title):
+                return 0
+            return position(right.cuts, stream, origin) if right.cuts else UNLIMITED
+        if self._has_role(key, title):
+            return UNLIMITED
+        is_writer = trust.is_mixed or self._role(key) == "writer"
+        limit = UNLIMITED if is_writer else position(trust.closures, stream, origin)
+        cuts = trust.privacy_cuts.get(_namespace(title) or "")
+        return min(limit, position(cuts, stream, origin)) if cuts else limit
+
+    def grant_of(self, origin: Origin) -> Right | None:
+        """The grant under which a log is written."""
+        begin = origin.log[:GRANT_BYTES]
+        return next((each for each in self.trust.grants(origin.node) if each.id.startswith(begin)), None)
+
+    def log_prefixes(self, key: NodeId, title: str) -> list[bytes]:
+        """How the id of a log may begin that ``key`` writes to now. It is empty if the key may write nothing.
+
+        While the former secret is still valid, this goes by the role already: such a log outlasts the secret.
+        """
+        if key not in self.trust.standings or self.trust.is_revoked(key):
+            return []
+        if self._has_role(key, title):
+            return [LOG_BEGINS]
+        granted = [each.id[:GRANT_BYTES] for each in self.trust.grants(key) if not each.cuts and _covers(each, title)]
+        return granted or ([OWN_ENTRIES] if title in _IS_OWN else [])
+
+    def writes(self, key: NodeId, title: str) -> bool:
+        """Whether the node ``key`` writes to all of a space, and so takes part in its garbage collection."""
+        if key not in self.trust.standings:
+            return self.vouches(key, title)
+        return self.log_prefixes(key, title) not in ([], [OWN_ENTRIES])
+
+    def denial(self, key: NodeId, title: str) -> AccessDenied:
+        """The error for a write of ``key`` that it has no right to."""
+        name = key.short if (standing := self.trust.standing(key)) is None else standing.name
+        return AccessDenied(name, "space", title, is_revoked=self.trust.is_revoked(key))
+
+    def vouches(self, key: NodeId, title: str) -> bool:
+        """Whether the word of ``key`` counts for the state of a space, as in a snapshot: it could write that anyway."""
+        return self.trust.allows(key, "space", title, "write", _namespace(title))
+
+    def is_judged(self, key: NodeId) -> bool:
+        """False for a key that can only be unknown because its statements are missing here. Nothing more of it is
+        accepted, but nothing is undone."""
+        trust = self.trust
+        return key in trust.standings or bool(trust.closures) or trust.has_dismissals
+
+    def _has_role(self, key: NodeId, title: str) -> bool:
+        role = self._role(key)
+        return role == "admin" or (role == "writer" and _namespace(title) not in self.trust.private)
+
+    def _role(self, key: NodeId) -> str | None:
+        return None if (standing := self.trust.standing(key)) is None else standing.role
+
+
+def _namespace(title: str) -> str | None:
+    namespace, slash, _ = title.partition("/")
+    return namespace if slash else None
+
+
+def _covers(right: Right, title: str) -> bool:
+    return right.grant.covers("space", title, "write", _namespace(title))

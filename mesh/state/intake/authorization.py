@@ -1,0 +1,96 @@
+"""Checks the rights behind frames, proofs and snapshots, before they can create, drop or change a space."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable
+
+from crdt import CrdtError
+from mesh.protocol.effects import Gap, Slot, Wanted, slot_of
+from mesh.protocol.facts import WritesRefused
+from mesh.protocol.generations import Generations, read_stream
+from mesh.protocol.reasons import DropReason
+from mesh.state.base.rights import OWN_ENTRIES, WriteRights, is_own_entry
+from mesh.state.base.services import Services
+from mesh.state.replica.replay import changes_of
+from mesh.state.replica.snapshot import Snapshot
+from mesh.transport.base import SECOND
+from mesh.transport.frame import SignedFrame
+from mesh.transport.identity import NodeId
+
+HELD_BACK_NS = 5 * SECOND  # guess: a command has signed its cut by then
+REPORTED_EVERY_NS = 60 * SECOND  # for each author
+
+
+class Authorization:
+    """``present`` returns the other members that are online. A refusal is no fault of the peer, which may know of
+    other statements than this node; what was refused is asked for again while the peer holds it."""
+
+    def __init__(
+        self, services: Services, rights: WriteRights, generations: Generations, present: Callable[[], list[NodeId]], linked: Container[NodeId]
+    ) -> None:
+        self._services, self._rights, self._generations, self._present = services, rights, generations, present
+        self._linked = linked
+        self._rng = services.env.rng("authorization")
+        self._held_back: dict[NodeId, int] = {}  # until when, monotonic
+        self._reported: dict[NodeId, int] = {}  # until when, for invited keys
+
+    def hold_back(self, keys: Iterable[NodeId]) -> None:
+        """A cut of ``keys`` is being signed. Take no more of them meanwhile, so that nothing beyond it is confirmed by
+        all members, or folded."""
+        self._held_back = dict.fromkeys(keys, self._services.env.mono() + HELD_BACK_NS)
+
+    def admits(self, frame: SignedFrame, peer: NodeId) -> bool:
+        """Whether the author of a genuine frame had the right to write it."""
+        stream, origin = frame.stream, frame.origin
+        is_own = origin.log.startswith(OWN_ENTRIES)
+        if frame.last > self._rights.limit(stream, origin) or (is_own and not _has_own_entries(frame)):
+            self._report(frame)
+        elif not (is_own and self._would_drop(stream)) and not (self._held_back and self._is_held_back(origin.node)):
+            return True
+        self._services.feed(Gap(peer, slot_of(stream, origin), frame.last))
+        return False
+
+    def may_open(self, slot: Slot) -> bool:
+        """Whether a proof about a log that is not held here may create it, and its space."""
+        is_own = slot.origin.log.startswith(OWN_ENTRIES)
+        return self._rights.limit(*slot) > 0 and not (is_own and self._would_drop(slot.stream))
+
+    def believes(self, peer: NodeId, stream: str) -> bool:
+        """Whether a snapshot of ``peer`` counts. If not, a member is dialled whose snapshot does."""
+        title, _ = read_stream(stream)
+        if self._rights.vouches(peer, title):
+            return True
+        writers = sorted(each for each in self._present() if self._rights.vouches(each, title))
+        if not any(each in self._linked for each in writers):
+            self._services.tell_dropped(DropReason.SNAPSHOT_OF_READER)
+            if writers:
+                self._services.feed(Wanted(self._rng.choice(writers)))
+        return False
+
+    def admits_snapshot(self, peer: NodeId, snapshot: Snapshot) -> bool:
+        """Only logs of version 0.1.0 can lack the proof of their length, and those name no right."""
+        unproven = (origin for origin, stub in snapshot.stubs.items() if stub.is_vouched)
+        is_forged = any(each.log.startswith(OWN_ENTRIES) or self._rights.grant_of(each) for each in unproven)
+        return not is_forged and not self._is_held_back(peer) and self.believes(peer, snapshot.stream)
+
+    def _is_held_back(self, key: NodeId) -> bool:
+        return key in self._held_back and self._services.env.mono() < self._held_back[key]
+
+    def _would_drop(self, stream: str) -> bool:
+        title, generation = read_stream(stream)
+        return generation > self._generations[title]
+
+    def _report(self, frame: SignedFrame) -> None:
+        key, now = frame.origin.node, self._services.env.mono()
+        if key in self._rights.trust.standings and now >= self._reported.get(key, now):
+            self._reported[key] = now + REPORTED_EVERY_NS
+            self._services.tell(WritesRefused(read_stream(frame.stream)[0], frame.origin, frame.first, frame.last))
+
+
+def _has_own_entries(frame: SignedFrame) -> bool:
+    title, _ = read_stream(frame.stream)
+    try:
+        changes = changes_of(frame, str(frame.origin), {})
+    except CrdtError:
+        return False
+    return all(is_own_entry(title, op, frame.origin.node) for change in changes for op in change.ops)

@@ -1,0 +1,46 @@
+"""Cuts: positions in the logs of some keys, up to which their writes count after a right has ended.
+
+cut   a MessagePack map from a key to a map from the hash of a log's name to a sequence number
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import lru_cache
+from typing import Annotated, TypeAlias
+
+import msgspec
+
+from mesh.transport.identity import NodeId, Origin, fingerprint
+
+_Cut: TypeAlias = dict[bytes, dict[bytes, Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]]]
+
+_decode = msgspec.msgpack.Decoder(_Cut).decode
+
+
+def pack(keys: Iterable[NodeId], heads: Iterable[tuple[str, Origin, int]]) -> bytes:
+    """The cut of ``keys`` at ``heads``: stream, origin and sequence of each log. A log takes about 20 bytes."""
+    cut: _Cut = {bytes(key): {} for key in sorted(keys)}
+    for stream, origin, seq in sorted(heads):
+        if seq and origin.node in cut:
+            cut[origin.node][_name(stream, origin)] = seq
+    return msgspec.msgpack.encode(cut)
+
+
+def position(cuts: Iterable[bytes], stream: str, origin: Origin) -> int:
+    """The lowest position of a log among the cuts that name its key. It is 0 where one of them lacks the log, and if
+    none names the key."""
+    name = _name(stream, origin)
+    return min((cut[origin.node].get(name, 0) for cut in map(_read, cuts) if origin.node in cut), default=0)
+
+
+def _name(stream: str, origin: Origin) -> bytes:
+    return fingerprint(stream.encode(), origin.log)
+
+
+@lru_cache(64)
+def _read(raw: bytes) -> _Cut:
+    try:
+        return _decode(raw)
+    except msgspec.MsgspecError:
+        return {}
