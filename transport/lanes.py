@@ -93,13 +93,24 @@ class Lanes:
     ``passed_over_bytes_max`` gets one frame in. Cost: O(1) a frame.
     """
 
-    __slots__ = ("_alone_from", "_config", "_due", "_flows", "_left_min", "_peer", "_refused", "_waiting")
+    __slots__ = (
+        "_alone_from",
+        "_config",
+        "_due",
+        "_flows",
+        "_left_min",
+        "_peer",
+        "_refused",
+        "_waiting",
+        "control_extra",
+    )
 
     def __init__(self, peer: NodeId, config: LanesConfig, *, packs: bool = False) -> None:
         """``packs``: frames are compressed where that pays; the peer must know how to read them."""
         self._peer, self._config = peer, config
         self._alone_from = PACKED_FROM if packs else _NEVER_PACKED  # bytes of a frame that shares no message
         self._flows = tuple(map(_Flow, Lane))
+        self.control_extra = 0  # bytes that the control lane may hold beyond its limit
         self._waiting = 0  # frames in all queues
         self._refused: dict[Lane, None] = {}  # lanes that said no and have not said yes since
         self._due: tuple[_Flow, ...] = ()  # whose credit is to be told with the next message
@@ -140,7 +151,7 @@ class Lanes:
 
     def has_room(self, lane: Lane, size: int, urgent: bool = False) -> bool:
         """Whether ``offer`` would take a frame of ``size`` bytes now. False counts as refused: ``writable`` follows."""
-        bound = self._config.outbound_bytes_max if lane else self._config.control_bytes_max
+        bound = self._config.outbound_bytes_max if lane else self._config.control_bytes_max + self.control_extra
         if urgent:
             bound += FRAME_BYTES_MAX
         # An empty lane takes any frame, so that the extra can never shut out a largest one.

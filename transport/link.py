@@ -112,6 +112,10 @@ class EstablishedLink:
             self._flush_soon()
         return True
 
+    def widen_control(self, size: int) -> None:
+        """Let the control lane hold ``size`` bytes beyond its configured limit, for what has to be sent at once."""
+        self._lanes.control_extra = max(self._lanes.control_extra, size)
+
     def gather(self) -> None:
         """See ``base.Link``."""
         if self._flush_timer is None and self._is_open and not self._is_blocked:

@@ -43,6 +43,8 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
             if options[only] is not None:
                 typed = "NAME" if only == "name" else f"--{only}"
                 raise click.UsageError(f"{typed} is for a single node, and a crew has several: leave it out")
+        if options["invite"] and not os.path.isdir(os.path.expanduser(options["invite"])):  # noqa: PTH111, PTH112
+            raise click.UsageError("each node of a crew needs an invitation: give --invite a folder with NAME.invite")
     if is_reloaded:
         from mesh.cli.reload import run as run_again
 

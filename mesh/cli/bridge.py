@@ -20,7 +20,7 @@ from mesh.adapters.bridges.errors import RouteStopped
 from mesh.adapters.bridges.via import digest
 from mesh.base.escaping import escape
 from mesh.cli.event_lines import EventPrinter
-from mesh.cli.gateway import listen_address
+from mesh.cli.gateway import check_invited, listen_address
 from mesh.cli.options import client_of
 from mesh.cli.output import EventLines, complain
 from mesh.cli.stopping import handle_signals
@@ -60,7 +60,8 @@ def main(
     if not join:
         options = _beside_node(options, data, mesh)
     host = next(names_after(options.beside or socket.gethostname()))[:NAME_CHARS_MAX]
-    options = replace(options, name=name or f"{host}-bridge-{digest(str(ends).encode())[:4]}")
+    if options.invite is None:
+        options = replace(options, name=name or f"{host}-bridge-{digest(str(ends).encode())[:4]}")
     run_until_left(options, partial(_run, ends=(source, target, rejected)))
 
 
@@ -70,9 +71,10 @@ def _beside_node(options: UpOptions, data: Path | None, mesh: str | None) -> UpO
         with client_of(data, mesh, is_any=True) as client:
             found = client.ask("invite")
     except NoNode:
-        if options.discovery and (options.secret_file or options.open):
+        if options.discovery and (options.secret_file or options.open or options.invite):
             return options
         raise
+    check_invited(found, options.invite, "bridge")
     known = found["secret_file"] and Path(found["secret_file"])
     return replace(
         options, beside=found["name"], mesh=found["mesh"], secret_file=options.secret_file or known, open=found["open"],
@@ -82,7 +84,7 @@ def _beside_node(options: UpOptions, data: Path | None, mesh: str | None) -> UpO
 
 
 async def _start(options: UpOptions) -> Node:
-    if options.data is not None:
+    if options.data is not None or options.invite is not None:  # an invitation admits one key, which has to be kept
         return (await start_node(options))[0]
     try:
         node = Node(

@@ -14,7 +14,7 @@ from mesh.cli.web_commands import web_options
 
 AS_IN_UP = (
     "secret_file", "is_open", "listen", "advertise", "join", "no_discovery", "grace", "log_level", "log_format",
-    "as_json",
+    "as_json", "invite",
 )  # fmt: skip
 
 

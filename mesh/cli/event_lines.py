@@ -19,15 +19,18 @@ from mesh.adapters.bridges.events import (
 from mesh.base.escaping import escape
 from mesh.cli.output import EventLines
 from mesh.control.node_requests import Process, diagnosis
-from mesh.core.diagnosis import OUTCOMES, host_of, whom
+from mesh.core.diagnosis import NEW_ISSUER, OUTCOMES, host_of, whom
 from mesh.protocol.facts import (
+    CertificateExpiring,
     ClockAhead,
     EventLoopBlocked,
     Fact,
+    InvitationReused,
     LinkLost,
     LinkOpened,
     LogRenewed,
     MemberDown,
+    MemberRevoked,
     MemberSuspect,
     MemberUp,
     PartitionHealed,
@@ -100,7 +103,9 @@ class EventPrinter:
             case MemberSuspect():
                 return _member(fact.member, self._names.get(fact.member, ""), "suspect", None)
             case MemberDown():
-                return _member(fact.member, fact.member_name, "left" if fact.cause == "left" else "down", fact.cause)
+                return _member(
+                    fact.member, fact.member_name, "left" if fact.cause in ("left", "revoked") else "down", fact.cause
+                )
             case PeerRefused():
                 peer = None if fact.peer is None else str(fact.peer)
                 fields = {"event": "refused", "address": fact.address, "reason": fact.reason, "peer": peer}
@@ -146,6 +151,14 @@ class EventPrinter:
                 return f"possible network partition: lost {self._brief(fact.gone)}; reachable {self._brief(fact.here)}"
             case PartitionHealed():
                 return f"partition healed: {self._brief(fact.back)} reachable again"
+            case MemberRevoked() if fact.member == self._node.id:
+                return f"this node was revoked — {OUTCOMES['revoked'][1]}"
+            case MemberRevoked():
+                return f"revoked: {escape(fact.member_name)} ({fact.member.short})"
+            case InvitationReused():
+                return escape(f"the invitation of {fact.member_name} was used twice — revoke it, and invite it again")
+            case CertificateExpiring():
+                return f"this node's certificate is not renewed, and has {fact.left_s / 3600:.1f} h left — {NEW_ISSUER}"
             case StateLost():
                 count = fact.last - fact.first + 1
                 return f"writing to disk failed, and {count} of this node's writes were undone: {escape(fact.reason)}"

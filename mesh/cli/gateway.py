@@ -27,19 +27,30 @@ JOIN_S = 30.0
 INVITATION = "invitation.json"  # in the gateway's data directory. It names the secret file, and has no secret
 
 
-def main(invitation: dict[str, Any], secret_file: Path | None, *, as_json: bool, **gateways: Any) -> None:
+def main(
+    invitation: dict[str, Any], secret_file: Path | None, *, as_json: bool, invite: str | None = None, **gateways: Any
+) -> None:
     """Run a gateway node that joins with the settings of the node that gave the invitation."""
     wanted = Gateways(**gateways)
     if wanted.a2a is wanted.mcp is None:
         raise Misused("no gateway was named", "add --a2a HOST:PORT or --mcp HOST:PORT")
+    check_invited(invitation, invite, "gateway")
     known = invitation["secret_file"]
     options = UpOptions(
         name=None, beside=f"{invitation['name'].replace('.', '-')}-gateway", mesh=invitation["mesh"],
         secret_file=secret_file or (known and Path(known)), open=invitation["open"], listen=listen_address(invitation),
         join=tuple(invitation["addresses"]), discovery=invitation["discovery"], data=None, json=as_json, chaos=False,
-        gateways=wanted,
+        gateways=wanted, invite=invite,
     )  # fmt: skip
     run_until_left(options, partial(_run, invitation=invitation))
+
+
+def check_invited(invitation: dict[str, Any], invite: str | None, what: str) -> None:
+    """Raises ``Misused`` if the settings of the other node are not enough to join."""
+    if invitation.get("needs_invite") and invite is None:
+        raise Misused(
+            f"a {what} is a member, and this mesh admits only by invitation", "give it its own, with --invite"
+        )
 
 
 def last_invitation(node: Path | None, mesh: str | None) -> dict[str, Any] | None:

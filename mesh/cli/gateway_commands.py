@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import click
 
-from mesh.cli.options import PathName, client_of, command, log_format_option, node_options
+from mesh.cli.options import PathName, client_of, command, invite_option, log_format_option, node_options
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -65,6 +65,7 @@ def gateway_options(function: F) -> F:
     "--secret-file", type=PathName(dir_okay=False), default=None, envvar="GOSSAMER_SECRET_FILE",
     help="File with the secret of the mesh, if it is not where the running node found it.",
 )  # fmt: skip
+@invite_option
 @log_format_option
 @node_options
 def gateway(

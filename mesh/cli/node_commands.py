@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import gc
-import os
-import stat
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from mesh.cli.admin_commands import role_cells
 from mesh.cli.gateway_commands import gateway_options
 from mesh.cli.options import (
     GRACE_S,
@@ -19,10 +17,11 @@ from mesh.cli.options import (
     Seconds,
     client_of,
     command,
+    invite_option,
     log_format_option,
     node_options,
 )
-from mesh.cli.output import Output, complain
+from mesh.cli.output import Output, complain, protect_stdout
 from mesh.cli.voter_commands import consensus_of
 from mesh.cli.web_commands import web_options
 
@@ -39,6 +38,7 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
     "--secret-file", type=PathName(dir_okay=False), default=None, envvar="GOSSAMER_SECRET_FILE",
     help="File with the secret of the mesh (gossamer secret creates one).",
 )  # fmt: skip
+@invite_option
 @click.option("--open", "is_open", is_flag=True, help="No secret: anyone who can reach the node can join.")
 @click.option("--listen", metavar="HOST:PORT", default=None, help="Address to listen on. Port 0: any free port.")
 @click.option(
@@ -79,18 +79,21 @@ def up(
     name: str | None, mesh: str, secret_file: Path | None, is_open: bool, listen: str | None, join: tuple[str, ...],
     no_discovery: bool, data: Path | None, grace: float, log_level: str | None, as_json: bool, chaos: bool,
     advertise: str | None = None, archive: str | None = None, archive_calls: bool = False, archive_bodies: bool = False,
-    mirror: tuple[str, ...] = (),
+    mirror: tuple[str, ...] = (), invite: str | None = None,
     agents: tuple[Agent, ...] = (), log_format: str = "text", consensus: str | None = None, **gateways: Any,
 ) -> None:  # fmt: skip
     """Run a node here until Ctrl-C, SIGTERM or `gossamer leave`.
 
-    With neither --secret-file nor --open it listens on this machine only. NAME defaults to the host's name.
+    Without --secret-file, --invite or --open it listens on this machine only. NAME defaults to the name in the
+    invitation, else to the host's name.
 
     When it stops, running steps of tasks may finish, and other members take over its tasks. A second Ctrl-C or SIGTERM
     stops it at once.
     """
     if secret_file is not None and is_open:
         raise click.UsageError("--secret-file and --open cannot be combined")
+    if invite is not None and is_open:
+        raise click.UsageError("--invite and --open cannot be combined")
     gc.disable()  # imports create no garbage, so this saves 50 ms; it is enabled again when the node is ready
     from mesh.transport.system import fetch_ahead
 
@@ -107,7 +110,7 @@ def up(
         discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, agents=agents,
         grace_s=grace, web=WebOptions.take(gateways), gateways=Gateways(**gateways), crew=NodeSettings.take(),
         consensus=consensus, archive=archive, archive_calls="bodies" if archive_bodies else archive_calls,
-        mirror=mirror,
+        mirror=mirror, invite=invite,
     )  # fmt: skip
     if options.crew is not None and name in options.crew.leaving:
         from mesh.cli.crew_hand_over import run as hand_over
@@ -168,9 +171,7 @@ def secret(as_json: bool) -> None:
     """Print a new secret of 128 bits: gossamer secret > mesh.secret"""
     from mesh.cli.identity import new_secret
 
-    with suppress(OSError, AttributeError):  # no standard output, or no such thing on this system
-        if stat.S_ISREG(os.fstat(1).st_mode):
-            os.fchmod(1, 0o600)  # > mesh.secret: for its owner alone
+    protect_stdout()
     Output(json=as_json).value(new_secret())
 
 
@@ -184,7 +185,9 @@ def members(data: Path | None, mesh: str | None, as_json: bool) -> None:
         {**row, "id": row["id"][:8], "address": next(iter(row["addresses"]), None), "rtt_ms": _brief(row["rtt_ms"])}
         for row in rows
     ]
-    Output(json=as_json).table(shown, ("name", "state", "id", "address", "rtt_ms"), full=rows)
+    roles = ("role", "ends") if "role" in rows[0] else ()
+    shown = [row | role_cells(row) for row in shown] if roles else shown
+    Output(json=as_json).table(shown, ("name", "state", "id", "address", "rtt_ms", *roles), full=rows)
 
 
 def _brief(rtt_ms: float | None) -> str | None:

@@ -7,12 +7,15 @@ import os
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 from click.core import ParameterSource
 
 from mesh.cli.group import Command
+
+if TYPE_CHECKING:
+    from mesh.trust.invite import Invite
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -70,6 +73,17 @@ def node_options(function: F) -> F:
     )(function)
 
 
+def invite_option(function: F) -> F:
+    """Add the option that gives a node its invitation."""
+    return click.option(
+        "--invite",
+        metavar="TEXT|FILE",
+        default=None,
+        envvar="GOSSAMER_INVITE",
+        help="The line that `gossamer invite` printed, or a file with it.",
+    )(function)
+
+
 def log_format_option(function: F) -> F:
     """Add the option that selects the format of a node's output."""
     return click.option(
@@ -114,6 +128,10 @@ def join_options() -> list[click.Option]:
             ["--secret-file"], type=PathName(dir_okay=False), envvar="GOSSAMER_SECRET_FILE", expose_value=False,
             callback=keep, help="With --join: the file with the secret of the mesh.",
         ),
+        click.Option(
+            ["--invite"], metavar="TEXT|FILE", envvar="GOSSAMER_INVITE", expose_value=False, callback=keep,
+            help="With --join: the invitation of this client, or a file with it.",
+        ),
     ]  # fmt: skip
 
 
@@ -123,7 +141,18 @@ def join_arguments() -> list[str]:
 
     meta = click.get_current_context().meta
     words = [word for each in meta.get("gossamer.join", ()) for word in ("--join", without_passwords(each, {}))]
+    if words and (invite := meta["gossamer.invite"]):
+        words += ["--invite", invite if os.path.exists(invite) else "INVITATION"]  # noqa: PTH110 - any length
     return [*words, "--secret-file", str(file)] if words and (file := meta["gossamer.secret_file"]) else words
+
+
+def client_invite() -> Invite | None:
+    """The invitation among these options. Raises ``ControlError``."""
+    if (given := click.get_current_context().meta["gossamer.invite"]) is None:
+        return None
+    from mesh.cli.key_files import read_invite
+
+    return read_invite(given)
 
 
 def client_of(data: Path | None, mesh: str | None, *, is_any: bool = False) -> Any:
@@ -137,7 +166,7 @@ def client_of(data: Path | None, mesh: str | None, *, is_any: bool = False) -> A
 
         if ctx.get_parameter_source("data") is ParameterSource.COMMANDLINE:
             raise click.UsageError("--join and --data cannot be combined")
-        return RemoteControl(join, mesh or "default", ctx.meta["gossamer.secret_file"])
+        return RemoteControl(join, mesh, ctx.meta["gossamer.secret_file"], client_invite())
     from mesh.control.connection import connect
 
     is_any = is_any or (ctx is not None and ctx.find_root().invoked_subcommand in ANY_NODE)

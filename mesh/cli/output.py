@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import stat
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -89,6 +90,13 @@ def wrap(text: str, screen: TextIO, hang: int = 2) -> str:
 def say(text: str, *, err: bool = False) -> None:
     """Print lines from any source, with terminal control characters escaped."""
     print(escape_lines(text), file=sys.stderr if err else sys.stdout, flush=True)
+
+
+def protect_stdout() -> None:
+    """A secret is about to be printed. If it goes to a file, only the owner may read that."""
+    with suppress(OSError, AttributeError):  # no standard output, or no such thing on this system
+        if stat.S_ISREG(os.fstat(1).st_mode):
+            os.fchmod(1, 0o600)
 
 
 def complain(text: str, remedy: str = "") -> None:

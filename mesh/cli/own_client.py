@@ -10,6 +10,7 @@ import click
 from click.core import ParameterSource
 
 from mesh.base.errors import MeshError
+from mesh.cli.options import client_invite
 from mesh.client import Client
 from mesh.control.connection import connect
 from mesh.control.errors import Misused, NoNode, Refused, Unanswered
@@ -27,7 +28,8 @@ def own_client(data: Path | None, mesh: str | None) -> Iterator[Client]:
         elif ctx.get_parameter_source("data") is ParameterSource.COMMANDLINE:
             raise click.UsageError("--join and --data cannot be combined")
         else:
-            client = Client(join, mesh=mesh, secret_file=ctx.meta["gossamer.secret_file"])
+            invite = found.text if (found := client_invite()) else None
+            client = Client(join, mesh=mesh, secret_file=ctx.meta["gossamer.secret_file"], invite=invite)
     except (ValueError, OSError, ImportError) as wrong:
         raise Misused(getattr(wrong, "strerror", None) or str(wrong)) from None
     try:

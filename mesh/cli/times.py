@@ -35,6 +35,14 @@ def read_start(typed: str) -> dict[str, Any]:
     return {"at_ms": _date_ms(typed, ["--at", "--delay"])} if delay_s is None else {"delay": delay_s}
 
 
+def read_duration_ms(typed: str, option: str) -> int:
+    """Return a duration of a second to a hundred years. A number is seconds. Raises ``BadParameter``."""
+    seconds = _duration_s(f"{typed}s" if typed.isdigit() else typed.strip())
+    if seconds is None or not 1 <= seconds <= 36_500 * UNITS_S["d"]:
+        raise click.BadParameter(f"{typed!r} is no duration from 1s to 36500d; write 15m, 12h or 7d", param_hint=option)
+    return round(1000 * seconds)
+
+
 def _duration_s(text: str) -> float | None:
     text = text if text.endswith("M") else text.lower()  # which may be meant as months
     parts = _PART.findall(text)

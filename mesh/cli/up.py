@@ -20,7 +20,7 @@ from typing import Any, Literal
 from crdt.core.errors import CrdtError
 from mesh import Agent, Message, Node
 from mesh.adapters.base.errors import AdapterError
-from mesh.base.errors import DataOfAnotherMesh, MeshError, UnknownDataFormat
+from mesh.base.errors import DataOfAnotherMesh, MeshError, NotAdmitted, UnknownDataFormat
 from mesh.base.escaping import escape
 from mesh.cli.crew_data import is_running
 from mesh.cli.crew_joining import turn_to_start
@@ -90,6 +90,7 @@ class UpOptions:
     archive: str | None = None
     archive_calls: bool | Literal["bodies"] = False
     mirror: tuple[str, ...] = ()
+    invite: str | None = field(default=None, repr=False)
 
 
 def read_secret(path: Path | None) -> str | None:
@@ -142,6 +143,12 @@ def candidates(options: UpOptions) -> Iterator[tuple[str, Path]]:
 async def start_node(options: UpOptions) -> tuple[Node, Path]:
     """A started node, and its data directory. Raises ``ControlError`` when all its possible directories are taken."""
     secret = read_secret(options.secret_file)
+    if options.invite is not None:
+        from mesh.cli.key_files import read_invite
+
+        invite = read_invite(options.invite, options.name)
+        mesh = invite.mesh if options.mesh == "default" else options.mesh
+        options = replace(options, invite=invite.text, mesh=mesh, name=options.name or invite.invitation.name)
     taken = None
     for name, data in candidates(options):
         taken = data
@@ -154,7 +161,7 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
                 name, mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
                 advertise=options.advertise, bootstrap=options.join, discovery=options.discovery, data=str(data),
                 config=NodeConfig(tune_interpreter=True), consensus=options.consensus, archive=options.archive,
-                archive_calls=options.archive_calls, mirror=options.mirror,
+                archive_calls=options.archive_calls, mirror=options.mirror, invite=options.invite,
             )  # fmt: skip
             for agent in options.agents:
                 node.add(agent)
@@ -164,6 +171,8 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
         except DataOfAnotherMesh as failed:
             remedy = f"start it with --mesh {failed.owner or 'and its former name'}, or use another --data"
             raise ControlError(f"data directory {data} belongs to another mesh than {options.mesh}", remedy) from failed
+        except NotAdmitted as failed:
+            raise ControlError(failed.trouble, failed.remedy) from failed
         except KeyFileUnsafe as failed:
             raise ControlError(f"{failed.path}: {failed.trouble}", failed.remedy) from failed
         except UnknownDataFormat as failed:
@@ -285,7 +294,7 @@ async def _run(
             lines.say(f"page: {page}")
         if lines.stdout.isatty():
             lines.say(HINT)
-        if options.secret_file is None and not options.open and options.listen is None:
+        if node.is_loopback_only and options.listen is None:
             complain(REACH_OTHERS)
         elif not options.json:
             beside.append(asyncio.create_task(printer.explain_if_alone()))

@@ -82,7 +82,8 @@ class Members(ControlRequest, frozen=True, tag="members"):
     for_clients = True
 
     async def answer(self, node: CoreNode) -> Any:
-        return [each.as_dict() for each in node.members()]
+        trust = Process.of(node).context.trust
+        return [each.as_dict() | (trust.describe(each.id) if trust else {}) for each in node.members()]
 
 
 class Explain(ControlRequest, frozen=True, tag="explain"):
@@ -98,7 +99,9 @@ class Invite(ControlRequest, frozen=True, tag="invite"):
     """What another node of this user needs to join through this one; the secret only as the name of its file."""
 
     async def answer(self, node: CoreNode) -> Any:
+        trust = Process.of(node).context.trust
         return {
+            **({"needs_invite": True} if trust and not trust.is_mixed else {}),
             "mesh": node.mesh_name,
             "name": node.name,
             "addresses": list(node.addresses),

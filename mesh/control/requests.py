@@ -13,7 +13,12 @@ import msgspec
 
 from mesh.core.control_request import ControlRequest
 
-CORE = ("mesh.control.node_requests", "mesh.control.state_requests", "mesh.control.message_requests")
+CORE = (
+    "mesh.control.node_requests",
+    "mesh.control.state_requests",
+    "mesh.control.message_requests",
+    "mesh.control.trust_requests",
+)
 
 _WRONG_CHOICE = re.compile(r"Invalid enum value (.*) - at `\$\.(\w+)`")
 

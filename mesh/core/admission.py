@@ -161,7 +161,22 @@ class Admission:
             self._runtime.spaces.keep(puts, [(STATEMENTS, id, id + b"\0") for id in sorted(self._stored - held.keys())])
             self._stored = set(held)
 
+    async def flush(self) -> None:
+        """Wait until all statements are on disk. Raises ``StorageFault``."""
+        await self._runtime.spaces.journal.write([(META, CHARTER, self.trust.root.raw)])
+
+    def cut(self, keys: Sequence[NodeId] | None) -> bytes:
+        """How far this node has the logs of ``keys``, or those of all authors that are not invited to write."""
+        spaces = self._runtime.spaces
+        if keys is None:
+            writers = {key for key, each in self.trust.standings.items() if each.role != "reader"}
+            keys = sorted(spaces.authors() - writers)
+        return spaces.cut(keys)
+
     def _send(self, links: Sequence[EstablishedLink], statements: Sequence[bytes]) -> None:
+        size = sum(len(each.raw) for each in self.trust.held.values()) if statements else 0
+        for link in links:
+            link.widen_control(size)
         for batch in _batches(statements):
             raw = encode(Statements(batch, max(0, self._env.now() // MILLISECOND)))
             for link in links:

@@ -2,7 +2,7 @@
 
 ``diagnose`` takes what the control socket answers to ``status``, ``members``, ``explain``, ``agents`` and
 ``voters.status``. The rows of ``explain`` are those of ``node.explain()`` (kind "source", "candidate", "disk", "older",
-"full" or "adapter"), and what the process noticed since it started (kind "refused", "clock", "misbehaved").
+"full", "trust" or "adapter"), and what the process has noticed (kind "refused", "clock", "misbehaved").
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import Any
 Row = Mapping[str, Any]
 
 JOIN = "give the address of a running node: --join HOST:PORT (gossamer status there shows it)"
+NEW_ISSUER = "start a node with the role admin, or invite one: gossamer invite NAME --key FILE --role admin"
 LAG_ENTRIES = 1000  # a voter with more entries to apply is reported; a guess, above what is under way in a busy group
 
 # What a dial or a handshake ended in -> what that means, what to do. The words are the transport's.
@@ -26,11 +27,19 @@ OUTCOMES = {
     "timeout": ("no answer", "open the node's TCP port in the firewall, and check the address"),
     "tls": ("the program there does not use TLS 1.3 as a node does", "check that the port is a node's"),
     "invalid": ("this is not an address", "write HOST:PORT, and IPv6 in brackets"),
-    "wrong-mesh": ("it belongs to a mesh with another name", "use the same --mesh on both sides"),
+    "wrong-mesh": ("it belongs to a mesh with another name or administrator", "use the same --mesh on both sides"),
     "wrong-secret": ("it has another secret", "copy the secret file again, or check whether one of the two is --open"),
     "wrong-version": ("it uses another version of the protocol", "upgrade the older gossamer"),
     "unexpected-peer": ("another node than the expected one answers there", "addresses have changed; nothing to do"),
     "bad-proof": ("its identity proof is invalid: possibly a man in the middle", "do not trust this network"),
+    "not-invited": ("one of the two is not invited", "start it with --invite, and a line from `gossamer invite`"),
+    "expired": (
+        "an invitation or a certificate has expired",
+        "check both clocks; a new node needs a new invitation, and a member needs a node with the role admin online",
+    ),
+    "revoked": ("one of the two was revoked", "to join again, it needs a new invitation and a new data directory"),
+    "bad-certificate": ("a certificate was altered, or is for another key", "find out who runs that node"),
+    "invitation-used": ("another key has used the invitation", "give each node an invitation of its own"),
     "selfie": ("it is this node itself", ""),
     "copied-key": (
         "it has a copy of this node's key, and only one can be a member: each needs its own data directory",
@@ -42,7 +51,20 @@ OUTCOMES = {
     "closed": ("it closed the connection during the handshake", "check its output; this node tries again"),
 }
 
-REFUSALS = frozenset(("wrong-mesh", "wrong-secret", "wrong-version", "bad-proof", "copied-key"))
+REFUSALS = frozenset(
+    (
+        "wrong-mesh",
+        "wrong-secret",
+        "wrong-version",
+        "bad-proof",
+        "copied-key",
+        "not-invited",
+        "expired",
+        "revoked",
+        "bad-certificate",
+        "invitation-used",
+    )
+)
 _NOBODY = frozenset(("refused", "unreachable", "timeout"))
 _WITH_DETAIL = frozenset(("tls", "invalid", "malformed", "declined", "wrong-version", "closed"))
 
@@ -85,6 +107,7 @@ def diagnose(
     findings += _sources(explained, found_somebody=bool(others), refused=any(key[1] in REFUSALS for key in met))
     findings += _adapters(status.get("adapters", ()))
     findings += _noticed(explained)
+    findings += [each for row in explained if row["kind"] == "trust" for each in _trust(row)]
     findings += _keepers(explained, agents)
     findings += _etcd(etcd, groups) if etcd else _voters(groups)
     return findings
@@ -263,6 +286,35 @@ def _noticed(explained: Sequence[Row]) -> Iterator[Finding]:
             )
         elif row["kind"] == "misbehaved":
             yield Finding("bad", f"{row['member']} broke a rule: {row['rule']}", "check whether it has another version")
+
+
+def _trust(row: Row) -> Iterator[Finding]:
+    """What endangers the membership of this node, or weakens a mesh by invitation."""
+    if row["is_revoked"]:
+        yield Finding("bad", "this node was revoked", OUTCOMES["revoked"][1])
+        return
+    issuers = ", ".join(row["issuers"])
+    if not issuers:
+        text = (
+            "no node has the role admin, so certificates do not end: a node admits a revoked one until it hears of it"
+        )
+        yield Finding("note", text, NEW_ISSUER)
+    elif row["overdue_s"] is not None:
+        text = f"this node's certificate is not renewed by {issuers}, and has {row['overdue_s'] / 3600:.1f} h left"
+        yield Finding("bad", text, f"check this machine's clock; {NEW_ISSUER}")
+    elif not row["has_issuer_online"]:
+        yield Finding("note", f"no node that renews certificates is online: {issuers}", NEW_ISSUER)
+    else:
+        yield Finding("ok", f"certificates are renewed by {issuers}")
+    if row["ahead_s"] > 60:
+        yield Finding("note", f"this clock is {row['ahead_s']} s ahead of an issuer's", "synchronise the clocks (NTP)")
+    if row["is_mixed"]:
+        first = f"restart {', '.join(row['uninvited'])} with --invite, then: " if row["uninvited"] else ""
+        text = "the secret of this mesh still counts, so roles are not enforced"
+        yield Finding("note", text, f"{first}gossamer admin close --key FILE")
+    for name in row["reused"]:
+        remedy = f"gossamer revoke {name} --key FILE, and invite it again"
+        yield Finding("bad", f"the invitation of {name} was used by several keys", remedy)
 
 
 def _keepers(explained: Sequence[Row], agents: Sequence[Row]) -> Iterator[Finding]:

@@ -18,6 +18,7 @@ from mesh.remote.blobs import RemoteBlobs
 from mesh.remote.connection import Attempt, Connection
 from mesh.remote.errors import MeshUnreachable
 from mesh.remote.failover import TIMEOUT_S, Memory, locate_by_address
+from mesh.trust.invite import Invite
 
 _END = object()
 
@@ -25,9 +26,11 @@ _END = object()
 class RemoteControl(Client):
     """Takes the place of the control socket. Raises ``Misused`` for a wrong address or secret file."""
 
-    def __init__(self, join: Sequence[str], mesh: str, secret_file: Path | None) -> None:
+    def __init__(
+        self, join: Sequence[str], mesh: str | None, secret_file: Path | None, invite: Invite | None = None
+    ) -> None:
         try:
-            self._locate = locate_by_address(join, mesh, given_secret(None, secret_file))
+            self._locate = locate_by_address(join, mesh, given_secret(None, secret_file), invite)
         except (ValueError, OSError, ImportError) as wrong:
             raise Misused(getattr(wrong, "strerror", None) or str(wrong)) from None
         self._thread = Background(self._start)

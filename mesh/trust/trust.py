@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import assert_never, cast
+from typing import Any, assert_never, cast
 
 from mesh.base.callbacks import Callbacks
 from mesh.transport.identity import ED25519, NodeId, Suite, fingerprint, verify
@@ -185,6 +185,11 @@ class Trust:
             return _by_end(certificate)[0]
         joined_ms = min(self.joined_ms(key), self.invitation(self.standings[key].ticket).expires_ms)
         return max(joined_ms, min(map(self.joined_ms, self.issuers))) + self.charter.lifetime_ms
+
+    def describe(self, key: NodeId) -> dict[str, Any]:
+        """The role of ``key`` and the end of its certificate, as plain values."""
+        role, is_revoked = found.role if (found := self.standings.get(key)) else None, self.is_revoked(key)
+        return {"role": role, "revoked": is_revoked, "ends_ms": None if is_revoked else self.end_ms(key)}
 
     def chain(self, key: NodeId) -> list[bytes]:
         """The statements that lead from the charter to the standing of ``key``."""

@@ -1,0 +1,230 @@
+"""``gossamer admin``, ``invite`` and ``revoke``. Slow imports are deferred, so that help answers at once."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from mesh.cli.group import Command
+from mesh.cli.options import PathName, client_of, command, join_options, node_options
+from mesh.cli.output import Output, complain, protect_stdout
+from mesh.cli.times import read_duration_ms
+from mesh.control.errors import ControlError, Misused
+
+if TYPE_CHECKING:
+    from mesh.transport.identity import NodeId
+    from mesh.trust.admin_key import AdminKey
+    from mesh.trust.statements import Role
+    from mesh.trust.trust import Trust
+
+admin = click.Group("admin", help="Create and replace the administrator's key of a mesh by invitation.")
+admin.command_class = Command
+
+key_option = click.option(
+    "--key", "key_file", type=PathName(dir_okay=False), required=True, envvar="GOSSAMER_ADMIN_KEY",
+    help="File of the administrator's key.",
+)  # fmt: skip
+_json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+@contextmanager
+def administer(key: AdminKey, data: Path | None) -> Iterator[tuple[Any, Trust]]:
+    """The connection to a running member of the mesh of ``key``, and the statements that it holds."""
+    from mesh.trust.trust import Trust
+
+    with client_of(data, key.mesh, is_any=True) as client:
+        held = client.ask("trust.statements")
+        if held["statements"][0] != key.charter:
+            raise ControlError("this key belongs to another mesh than the node", "check --key and --data")
+        trust = Trust(key.charter, had_secret=held["had_secret"])
+        trust.add([*held["statements"], *key.chain])
+        if not key.is_spare and key.id not in trust.admins:
+            raise ControlError("this key was replaced", "use the one that `gossamer admin replace` wrote")
+        try:
+            yield client, trust
+        except ValueError as wrong:
+            raise ControlError(f"nothing was changed: {wrong}") from None
+
+
+def _absent(client: Any) -> list[str]:
+    return [each["name"] for each in client.ask("members") if each["state"] in ("suspect", "down")]
+
+
+@admin.command()
+@key_option
+@click.option("--spare", type=PathName(dir_okay=False), help="File of the spare key.  [default: FILE.spare]")
+@click.option("--mesh", default="default", show_default=True, help="Name of the mesh.")
+@click.option("--lifetime", metavar="TIME", default="7d", show_default=True, help="How long a certificate lasts.")
+@_json_option
+def create(key_file: Path, spare: Path | None, mesh: str, lifetime: str, as_json: bool) -> None:
+    """Create the administrator's key of a mesh, and a spare key that can replace it.
+
+    No node needs either of them. Keep the spare key in another place.
+    """
+    from mesh.cli.key_files import write_key
+    from mesh.transport.mesh_keys import admission
+    from mesh.trust.admin_key import AdminKey
+
+    try:
+        admission(mesh, secret=None, open=True)  # checks the name
+    except ValueError as wrong:
+        raise click.BadParameter(str(wrong), param_hint="--mesh") from None
+    key, spare_key = AdminKey.create(mesh, os.urandom, lifetime_ms=read_duration_ms(lifetime, "--lifetime"))
+    spare = spare or Path(f"{key_file}.spare")
+    write_key(key_file, key)
+    try:
+        write_key(spare, spare_key)
+    except (ControlError, OSError):
+        key_file.unlink()
+        raise
+    Output(json=as_json).value(
+        {"mesh": mesh, "id": str(key.id), "key": str(key_file), "spare": str(spare)},
+        f"created {key_file} for the mesh {mesh}, and the spare key {spare}: move that to a safe place\n"
+        f"next: gossamer invite NAME --key {key_file} --role admin",
+    )
+
+
+@admin.command()
+@key_option
+@click.option("--spare", type=PathName(dir_okay=False), required=True, help="File of the spare key.")
+@click.option("--force", is_flag=True, help="Also while members are unreachable.")
+@node_options
+def replace(key_file: Path, spare: Path, force: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """Write a new administrator's key to --key, and end the old one, which may be lost or stolen.
+
+    The members, grants and revocations that the running node knows stay. Unused invitations end.
+    """
+    from mesh.cli.key_files import read_key, write_key
+
+    spare_key = read_key(spare, mesh, is_spare=True)
+    with administer(spare_key, data) as (client, trust):
+        if (absent := _absent(client)) and not force:
+            why = f"unreachable: {', '.join(absent)}. Invitations and revocations that only they know would end"
+            raise ControlError(why, "reconnect them, or add --force")
+        key, statements = spare_key.replace_admins(trust, os.urandom)
+        write_key(key_file, key)
+        client.ask("trust.publish", statements=statements)
+    text = f"{key_file} is now the administrator's key; check who is invited: gossamer admin list"
+    Output(json=as_json).value({"id": str(key.id), "key": str(key_file)}, text)
+
+
+@admin.command()
+@key_option
+@click.option("--force", is_flag=True, help="Also if that excludes members, or some are unreachable.")
+@node_options
+def close(key_file: Path, force: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """End the change from a secret to invitations: the secret admits no node or client any more."""
+    from mesh.cli.key_files import read_key
+    from mesh.trust.statements import Closure
+
+    key = read_key(key_file, mesh)
+    with administer(key, data) as (client, trust):
+        if trust.is_mixed:
+            others = [each["name"] for each in client.ask("members") if not each["role"] and each["state"] != "left"]
+            if (late := sorted({*others, *_absent(client)})) and not force:
+                why = f"not invited yet, or unreachable: {', '.join(late)}"
+                raise ControlError(why, "start each with --invite and --secret-file, or add --force")
+            client.ask("trust.publish", statements=[*key.chain, key.sign(Closure(client.ask("trust.cut")))])
+    Output(json=as_json).value(True, "only invited nodes and clients are admitted")
+
+
+@admin.command("list")
+@node_options
+def list_keys(data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """List every key that has used an invitation: nodes, clients, and the revoked ones."""
+    from mesh.trust.trust import Trust
+
+    with client_of(data, mesh, is_any=True) as client:
+        statements = client.ask("trust.statements")["statements"]
+    (trust := Trust(statements[0])).add(statements)
+    rows = [
+        {"name": each.name, "id": str(key), "kind": "client" if each.is_client else "node", **trust.describe(key)}
+        for key, each in sorted(trust.standings.items(), key=lambda pair: (pair[1].name, pair[0]))
+    ]
+    shown = [{**row, "id": row["id"][:8], **role_cells(row)} for row in rows]
+    Output(json=as_json).table(shown, ("name", "kind", "id", "role", "ends"), full=rows)
+
+
+def role_cells(row: dict[str, Any]) -> dict[str, Any]:
+    """The role of a member and the end of its certificate, for a table."""
+    ends = row["ends_ms"] and time.strftime("%Y-%m-%d %H:%M", time.localtime(row["ends_ms"] // 1000))
+    return {"role": "revoked" if row["revoked"] else row["role"] or "not invited", "ends": ends}
+
+
+@command()
+@click.argument("name")
+@key_option
+@click.option(
+    "--role", type=click.Choice(("reader", "writer", "admin"), case_sensitive=False), default="writer",
+    show_default=True, help="A node with the role admin also renews the certificates of all members.",
+)  # fmt: skip
+@click.option("--expires", metavar="TIME", default="7d", show_default=True, help="It has to be used within this time.")
+@click.option("--mesh", default=None, help="Check that the key is for this mesh.")
+@_json_option
+def invite(name: str, key_file: Path, role: Role, expires: str, mesh: str | None, as_json: bool) -> None:
+    """Print an invitation for one node or client, for its --invite.
+
+    This needs no running node. The line is a secret: the first to use it becomes NAME.
+    """
+    from mesh.cli.key_files import read_key
+    from mesh.protocol.record import NAME_BYTES_MAX, is_name
+
+    if not is_name(name):
+        raise click.BadParameter(f"it must have 1 to {NAME_BYTES_MAX} printable bytes", param_hint="NAME")
+    made = read_key(key_file, mesh).invite(name, role, now_ms(), os.urandom, read_duration_ms(expires, "--expires"))
+    protect_stdout()
+    Output(json=as_json).value(made.text, made.text)
+
+
+@command()
+@click.argument("member")
+@key_option
+@click.option("--unused", is_flag=True, help="MEMBER has not joined yet: end its invitations.")
+@node_options
+def revoke(member: str, key_file: Path, unused: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """Remove MEMBER for good: a name with all its invitations so far, or the id of one key.
+
+    Its writes count as far as the running node has them now. Each member closes its links when the news arrives.
+    """
+    from mesh.base.escaping import escape
+    from mesh.cli.key_files import read_key
+
+    key = read_key(key_file, mesh)
+    with administer(key, data) as (client, trust):
+        meant, absent = member if unused else _resolve(member, trust), _absent(client)
+        revocation = key.revoke(meant, trust, now_ms(), lambda keys: client.ask("trust.cut", keys=[*map(bytes, keys)]))
+        client.ask("trust.publish", statements=[*key.chain, revocation])
+    Output(json=as_json).value(True, f"revoked {escape(member)}")
+    if absent := [each for each in absent if each != member]:
+        complain(f"unreachable now: {', '.join(absent)}", "they learn of it from the first member that knows")
+    if trust.is_mixed:
+        complain("with the secret it can still join under another key", f"gossamer admin close --key {key_file}")
+
+
+def _resolve(member: str, trust: Trust) -> str | NodeId:
+    from mesh.cli.spelling import choices
+
+    names = sorted({each.name for each in trust.standings.values()})
+    if member in names:
+        return member
+    keys = [each for each in trust.standings if member.lower() in (str(each), each.short)]
+    if len(keys) > 1:
+        raise Misused(f"several ids begin with {member}", "give the whole id: gossamer admin list --json")
+    if not keys:
+        remedy = f"{choices(member, names, 'members')}. If it has not joined yet, add --unused"
+        raise ControlError(f"no invited member has the name or id {member!r}", remedy)
+    return keys[0]
+
+
+for _each in (replace, close, list_keys, revoke):
+    _each.params += join_options()

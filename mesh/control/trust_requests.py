@@ -1,0 +1,56 @@
+"""The control requests of an administrator. The command signs, so the administrator's key never reaches a node."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from mesh.base.messages import KEY
+from mesh.control.node_requests import Process
+from mesh.core.admission import Admission
+from mesh.core.control_request import ControlRequest, NotSo
+from mesh.core.node import CoreNode
+from mesh.transport.identity import NodeId
+from mesh.trust.statements import parse
+
+
+def _admission(node: CoreNode) -> Admission:
+    if (admission := Process.of(node).context.admission) is None:
+        raise NotSo(f"{node.name} was not started with --invite; choose a node that was, with --data")
+    return admission
+
+
+class Statements(ControlRequest, frozen=True, tag="trust.statements"):
+    """All statements that the node holds, the charter first."""
+
+    for_clients = True
+
+    async def answer(self, node: CoreNode) -> Any:
+        trust = _admission(node).trust
+        return {"statements": trust.statements(), "had_secret": trust.had_secret}
+
+
+class Cut(ControlRequest, frozen=True, tag="trust.cut"):
+    """How far this node has the logs of ``keys``; without any, those of all authors that are not invited to write."""
+
+    for_clients = True
+
+    keys: list[KEY] | None = None
+
+    async def answer(self, node: CoreNode) -> Any:
+        return _admission(node).cut(None if self.keys is None else [*map(NodeId, self.keys)])
+
+
+class Publish(ControlRequest, frozen=True, tag="trust.publish"):
+    """Add signed statements. The answer comes when they are on this node's disk."""
+
+    for_clients = True
+
+    statements: list[bytes]
+
+    async def answer(self, node: CoreNode) -> Any:
+        admission = _admission(node)
+        admission.trust.add(self.statements)
+        if any(parse(each).id not in admission.trust.held for each in self.statements):
+            raise NotSo("this key may not sign that for this mesh; use the present administrator's key")
+        await admission.flush()
+        return True
