@@ -1,0 +1,24 @@
+"""The events of the audit log."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import ClassVar
+
+from mesh.protocol.facts import Fact
+from mesh.transport.identity import NodeId
+
+__all__ = ["AuditLogAltered"]
+
+
+@dataclass(frozen=True, slots=True)
+class AuditLogAltered(Fact):
+    """The audit log of ``member`` no longer has the history up to the entry ``seq``, which it had shown to this node.
+
+    It was shortened, rewritten, or restored from a backup.
+    """
+
+    name: ClassVar[str] = "audit.altered"
+    level: ClassVar[str] = "warning"
+    member: NodeId
+    seq: int

@@ -1,0 +1,27 @@
+"""Limits the entries that others can cause at will, so that they cannot push the rest out of the log."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+WINDOW_S = 3600.0
+SAME_MAX, OF_SOURCE_MAX, OF_EVENT_MAX = 5, 50, 200  # in a window; a flood then needs weeks to fill the default log
+
+
+class FloodLimit:
+    """Each kind of event has its own limit, so strangers cannot hide what members were denied."""
+
+    def __init__(self) -> None:
+        self._counts = Counter[tuple[str, ...]]()
+        self._until = 0.0
+
+    def admits(self, now: float, event: str, source: str, detail: str) -> bool:
+        """Whether this gets an entry of its own."""
+        if now >= self._until:
+            self._until = now + WINDOW_S
+            self._counts.clear()
+        limits = {(event,): OF_EVENT_MAX, (event, source): OF_SOURCE_MAX, (event, source, detail): SAME_MAX}
+        if any(self._counts[key] >= limit for key, limit in limits.items()):
+            return False
+        self._counts.update(limits.keys())
+        return True

@@ -1,0 +1,19 @@
+"""Settings of a node's audit log."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AuditConfig:
+    """Whether a node keeps an audit log, and how much of it."""
+
+    # None keeps one in a mesh by invitation only.
+    enabled: bool | None = None
+    # Bytes of all entries. Beyond that, the oldest are removed. An entry takes 300 to 500 bytes.
+    bytes_max: int = 64 << 20
+
+    def __post_init__(self) -> None:
+        if self.bytes_max < 64 << 10:
+            raise ValueError(f"need bytes_max of at least 64 KiB, got {self}")
