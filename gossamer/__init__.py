@@ -31,6 +31,8 @@ __all__ = [
     "ArchiveRowsLost",
     "Asked",
     "Attempt",
+    "AuditConfig",
+    "AuditLogAltered",
     "Backend",
     "BacklogFull",
     "BlobDamaged",
@@ -304,7 +306,9 @@ if TYPE_CHECKING:
     from mesh.agents.quota import Quota
     from mesh.agents.records import AgentRecord, Capability
     from mesh.agents.values.registration import register_type
+    from mesh.audit.events import AuditLogAltered
     from mesh.base.archive_config import ArchiveConfig
+    from mesh.base.audit_config import AuditConfig
     from mesh.base.errors import (
         AmbiguousName,
         AnotherLoop,
@@ -581,6 +585,8 @@ else:
         "MemoryArchive": "mesh.adapters.archive.memory.MemoryArchive",
         "register_archive": "mesh.adapters.archive.drivers.register_archive",
         "ArchiveConfig": "mesh.base.archive_config.ArchiveConfig",
+        "AuditLogAltered": "mesh.audit.events.AuditLogAltered",
+        "AuditConfig": "mesh.base.audit_config.AuditConfig",
         "MemoryRegistry": "mesh.adapters.registries.memory.MemoryRegistry",
         "Discovery": "mesh.transport.base.Discovery",
         "Hint": "mesh.transport.base.Hint",

@@ -22,6 +22,7 @@ from mesh.adapters.base.extension import AdaptersExtension
 from mesh.adapters.bridges.extension import BridgesExtension
 from mesh.agents.extension import CALL_S, AgentsExtension
 from mesh.agents.quota_service import QuotaExtension
+from mesh.audit.extension import AuditExtension
 from mesh.base.durations import to_seconds
 from mesh.consensus.extension import ConsensusExtension
 from mesh.control.extension import ClientsExtension
@@ -100,6 +101,7 @@ class Node(CoreNode, Work):
     """
 
     _EXTENSIONS = (
+        AuditExtension,
         AdaptersExtension,
         TracingExtension,
         WebExtension,

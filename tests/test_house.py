@@ -45,7 +45,8 @@ CORES = (
     *(f"mesh/tasks/{each}.py" for each in ("entries", "status", "decisions", "replay", "queue", "wire", "errors")),
     "mesh/tasks/failures.py", "mesh/tasks/timeline.py", "mesh/tasks/child_records.py",
     *(f"mesh/adapters/archive/{each}.py" for each in ("errors", "interface", "items", "columns", "sql")),
-    "mesh/adapters/base/errors.py", "mesh/base/archive_config.py",
+    "mesh/adapters/base/errors.py", "mesh/base/archive_config.py", "mesh/base/audit_config.py",
+    *(f"mesh/audit/{each}.py" for each in ("chain", "witness", "flood")),
     "mesh/agents/cron.py", "mesh/tracing/tree.py", "mesh/records/log.py", "mesh/records/wire.py",
     *(f"mesh/keepers/{each}.py" for each in ("base", "wire", "log", "chunks")),
     "mesh/state/base/records.py", "mesh/state/base/early_frames.py", "mesh/state/disk/pieces.py",
@@ -340,6 +341,7 @@ def test_every_package_says_what_it_is_for() -> None:
 PLAIN_ENGLISH = (
     "mesh/adapters/*",
     "mesh/web/*",
+    "mesh/audit/*",
     "mesh/remote/*",
     "mesh/agents/*",
     "mesh/cli/*",

@@ -21,8 +21,10 @@ class Recorder:
         self._present = {context.id}
         log.add("node.started", {"name": context.node.name, "mesh": context.mesh.name})
         self._ends = [context.observe(self._on_event)]
-        if context.trust is not None:
-            self._ends.append(context.on_statements(self._on_statements))
+        if (admission := context.admission) is not None:
+            new = (each for id, each in admission.trust.held.items() if id not in admission.known_before)
+            self._on_statements(sorted(new, key=lambda each: each.order))
+            self._ends.append(admission.trust.on_change.add(self._on_statements))
 
     def close(self) -> None:
         for end in self._ends:

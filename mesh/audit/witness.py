@@ -44,4 +44,6 @@ def witness(held: Witnessed | None, proof: Proof) -> tuple[Witnessed, bool]:
         return Witnessed(new, held.evidence), False
     # If the entries between were removed for their age, the old head is kept too: that claim may be false.
     is_altered = new.first <= old.last + 1
-    return Witnessed(new, (*held.evidence, old)[: EVIDENCE_MAX if is_altered else max(1, len(held.evidence))]), is_altered
+    return Witnessed(
+        new, (*held.evidence, old)[: EVIDENCE_MAX if is_altered else max(1, len(held.evidence))]
+    ), is_altered

@@ -36,7 +36,7 @@ file_argument = click.argument("file", type=PathName(dir_okay=False, allow_dash=
 
 def _from_file(file: Path) -> Iterator[str]:
     try:
-        with open(0 if str(file) == "-" else file, "rb") as raw:
+        with open(0 if str(file) == "-" else file, "rb") as raw:  # noqa: PTH123 - 0 is standard input
             text = io.TextIOWrapper(raw, json.detect_encoding(raw.peek(4)[:4]), errors="replace")
             yield from filter(str.strip, iter(lambda: text.readline(LINE_CHARS_MAX), ""))
     except OSError as failed:
@@ -108,7 +108,9 @@ def show(file: Path | None, event: str, since: str | None, limit: int, as_json: 
     rows, full = [], []
     for each in latest:
         time = datetime.fromtimestamp(each.at_ms / 1000, UTC)
-        details = " ".join(f"{key}={str(value)[:8] if key in IDS else _word(value)}" for key, value in each.fields.items())
+        details = " ".join(
+            f"{key}={str(value)[:8] if key in IDS else _word(value)}" for key, value in each.fields.items()
+        )
         rows.append({"seq": each.seq, "time": f"{time.astimezone():%F %T}", "event": each.event, "details": details})
         full.append({"seq": each.seq, "at_ms": each.at_ms, "event": each.event, "fields": each.fields})
     Output(json=as_json).table(rows, ("seq", "time", "event", "details"), full=full)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from mesh.cli import agent_commands, blob_commands, message_commands, node_commands, state_commands, task_commands
+from mesh.cli.audit_commands import audit
 from mesh.cli.group import Group, Lazy
 from mesh.cli.history_command import history
 from mesh.cli.kv_commands import kv
@@ -34,7 +35,7 @@ gossamer = Group(
     },
     sections={
         "A node": ("up", "leave", "retire", "id", "secret"),
-        "What it sees": ("members", "status", "doctor", "web"),
+        "What it sees": ("members", "status", "doctor", "web", "audit"),
         "Shared state": (
             "get", "put", "incr", "decr", "add", "remove", "edit", "delete", "dump", "digest", "watch", "drop-space"
         ),
@@ -78,7 +79,7 @@ for _module in (node_commands, state_commands, message_commands, agent_commands)
             gossamer.add_command(_each)
 gossamer.add_command(task_commands.task)  # groups: their commands are below them
 gossamer.add_command(blob_commands.blob)
-for _each in (history, trace, voters, lock, leader, kv):
+for _each in (audit, history, trace, voters, lock, leader, kv):
     gossamer.add_command(_each)
 for _name in ANY_MEMBER & gossamer.commands.keys():
     _each = gossamer.commands[_name]

@@ -52,6 +52,9 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 @click.option("--no-discovery", is_flag=True, help="Do not search the LAN; use only --join and known peers.")
 @click.option("--data", type=PathName(file_okay=False), default=None, envvar="GOSSAMER_DATA", help="Data directory.")
 @click.option(
+    "--audit/--no-audit", default=None, envvar="GOSSAMER_AUDIT", help="Keep an audit log. Default: with an invitation."
+)
+@click.option(
     "--consensus", metavar="URL", default=None, envvar="GOSSAMER_CONSENSUS",
     help="Keep locks, leaders and kv in this etcd cluster (etcd://HOST:PORT), and not on voters.",
 )  # fmt: skip
@@ -79,7 +82,7 @@ def up(
     name: str | None, mesh: str, secret_file: Path | None, is_open: bool, listen: str | None, join: tuple[str, ...],
     no_discovery: bool, data: Path | None, grace: float, log_level: str | None, as_json: bool, chaos: bool,
     advertise: str | None = None, archive: str | None = None, archive_calls: bool = False, archive_bodies: bool = False,
-    mirror: tuple[str, ...] = (),
+    mirror: tuple[str, ...] = (), audit: bool | None = None,
     agents: tuple[Agent, ...] = (), log_format: str = "text", consensus: str | None = None, **gateways: Any,
 ) -> None:  # fmt: skip
     """Run a node here until Ctrl-C, SIGTERM or `gossamer leave`.
@@ -107,7 +110,7 @@ def up(
         discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, agents=agents,
         grace_s=grace, web=WebOptions.take(gateways), gateways=Gateways(**gateways), crew=NodeSettings.take(),
         consensus=consensus, archive=archive, archive_calls="bodies" if archive_bodies else archive_calls,
-        mirror=mirror,
+        mirror=mirror, audit=audit,
     )  # fmt: skip
     if options.crew is not None and name in options.crew.leaving:
         from mesh.cli.crew_hand_over import run as hand_over

@@ -22,9 +22,20 @@ GRACE_VARIABLE = "GOSSAMER_GRACE"
 # Commands that only need some member. A client on another machine may give the first ones.
 ANY_MEMBER = frozenset({
     "members", "get", "dump", "watch", "subscribe", "agents", "pool", "call", "task", "top", "blob", "trace",
-    "voters", "lock", "leader", "kv", "history",
+    "voters", "lock", "leader", "kv", "history", "audit",
 })  # fmt: skip
-ANY_NODE = ANY_MEMBER | {"put", "incr", "decr", "add", "remove", "edit", "delete", "drop-space", "publish", "request"}
+ANY_NODE = (ANY_MEMBER - {"audit"}) | {
+    "put",
+    "incr",
+    "decr",
+    "add",
+    "remove",
+    "edit",
+    "delete",
+    "drop-space",
+    "publish",
+    "request",
+}
 
 command = partial(click.command, cls=Command)
 

@@ -20,6 +20,7 @@ from typing import Any, Literal
 from crdt.core.errors import CrdtError
 from mesh import Agent, Message, Node
 from mesh.adapters.base.errors import AdapterError
+from mesh.base.audit_config import AuditConfig
 from mesh.base.errors import DataOfAnotherMesh, MeshError, UnknownDataFormat
 from mesh.base.escaping import escape
 from mesh.cli.crew_data import is_running
@@ -87,6 +88,7 @@ class UpOptions:
     beside: str | None = None  # the node that this one serves: it is named after it, not after the host
     crew: NodeSettings | None = None
     consensus: str | None = None
+    audit: bool | None = None
     archive: str | None = None
     archive_calls: bool | Literal["bodies"] = False
     mirror: tuple[str, ...] = ()
@@ -153,7 +155,8 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
             node = Node(
                 name, mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
                 advertise=options.advertise, bootstrap=options.join, discovery=options.discovery, data=str(data),
-                config=NodeConfig(tune_interpreter=True), consensus=options.consensus, archive=options.archive,
+                config=NodeConfig(tune_interpreter=True, audit=AuditConfig(enabled=options.audit)),
+                consensus=options.consensus, archive=options.archive,
                 archive_calls=options.archive_calls, mirror=options.mirror,
             )  # fmt: skip
             for agent in options.agents:

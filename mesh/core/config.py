@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from gossamer.moved import with_old_settings
 from mesh.base.archive_config import ArchiveConfig
+from mesh.base.audit_config import AuditConfig
 from mesh.base.state_config import StateConfig
 from mesh.messaging.config import MessagingConfig
 from mesh.protocol.stack import StackConfig
@@ -30,6 +31,8 @@ class NodeConfig:
     messaging: MessagingConfig = field(default_factory=MessagingConfig)
     # The node's own archive of finished tasks.
     archive: ArchiveConfig = field(default_factory=ArchiveConfig)
+    # The node's audit log.
+    audit: AuditConfig = field(default_factory=AuditConfig)
     # The first TCP port on which the node tries to listen.
     port: int = DEFAULT_PORT
     # Seconds between checks whether the addresses of this machine have changed.

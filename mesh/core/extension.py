@@ -145,7 +145,7 @@ class Context:
         self.node, self.config, self.metrics = node, config, Metrics()
         declare_metrics(self.metrics, runtime)
         declare_queues(self.metrics, runtime, config)
-        self.id = runtime.identity.id
+        self.id, self.identity = runtime.identity.id, runtime.identity
         self.spawn: Spawn = outside_spans()(runtime.env.spawn)
         self.began = self.clock()
         self.joins = joins
@@ -197,6 +197,12 @@ class Context:
     def emit(self, event: Fact) -> None:
         """Log an event, and pass it to ``node.events()`` and the observers."""
         self._runtime.tell(event)
+
+    def observe(self, callback: Callable[[Fact], None]) -> Callable[[], None]:
+        """Like ``node.observe``. In ``open``, it first passes the events since the node began to start."""
+        for event in [*(self._runtime.early or ())]:
+            callback(event)
+        return self.node.observe(callback)
 
     # -- storage and requests, under names that programs do not see ---------------------------------------------------
 

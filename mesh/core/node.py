@@ -264,6 +264,7 @@ class CoreNode(SharedState, Messenger, Membership):
             each.open(self._context)
         for each in extensions:
             each.start()
+        runtime.early = None
         runtime.delivery.begun.set()
 
     def _end(self, runtime: Runtime) -> None:

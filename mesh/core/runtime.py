@@ -83,7 +83,7 @@ class Runtime:
         "copies",
         "delivery",
         "dialer",
-        "dropped",
+        "dropped", "early",
         "env",
         "event_counts",
         "groups",
@@ -120,6 +120,7 @@ class Runtime:
         self.trust, self.admission = trust, None if trust is None else Admission(self, trust)
         self._tell_node = tell
         self.dropped = dropped
+        self.early: deque[Fact] | None = deque(maxlen=config.events_max)  # until the extensions are open
         self.event_counts = Counter[str]()  # by name
         self.reported_drops = Counter[DropReason]()  # some reasons are only reported as events
         self._tunes = config.tune_interpreter
@@ -288,6 +289,8 @@ class Runtime:
     def tell(self, fact: Fact) -> None:
         """Log a fact, and pass it to the node's observers."""
         self.event_counts[fact.name] += 1
+        if self.early is not None:
+            self.early.append(fact)
         if isinstance(fact, Dropped):
             self.reported_drops[fact.reason] += fact.count
         if events.isEnabledFor(level := LEVELS[fact.level]):

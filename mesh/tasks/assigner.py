@@ -30,6 +30,7 @@ from mesh.messaging.content.received import Request
 from mesh.records.members import UNKNOWN_S, VERSION
 from mesh.records.wire import CREATED, Header, Row, encode
 from mesh.tasks import format_2
+from mesh.tasks.audit_entries import audit_end
 from mesh.tasks.decisions import Assign, Decision, Finish, Owner, Situation, decide
 from mesh.tasks.end_log import log_end
 from mesh.tasks.entries import StateChanged
@@ -422,6 +423,7 @@ class Assigner:
                 return
         if await journal.finish(entry, is_as_judged) and entry is not None and head.state not in ENDED:
             self._metrics.other_ends[entry.state] += 1
+            audit_end(self._store.audit, journal.status, entry)
         if entry is not None and head.state not in ENDED and journal.status.end == entry:
             with task_span(self._context.spans, journal):
                 log_end(journal.status, entry)

@@ -160,6 +160,7 @@ class Engine(Reasons):
         )
         if is_new or isinstance(source, Format2Source):  # that format does not report whether a record is new
             self.metrics.submitted.add()
+            self.store.audit.record("task.submitted", task=id, name=name, namespace=namespace, by=entry.by)
         handle: TaskHandle = TaskHandle(self, id, source, copies, returns)
         await handle.read_on()
         if key is not None and not is_new:

@@ -14,6 +14,7 @@ from mesh.agents import threads
 from mesh.agents.agent import HERE
 from mesh.agents.parameters import ArgumentsRefused
 from mesh.agents.task_function import TaskFunction, choose
+from mesh.audit.extension import AuditExtension
 from mesh.base.errors import Closed
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
@@ -22,6 +23,7 @@ from mesh.keepers.errors import KeepersUnreachable, UnknownRecord
 from mesh.messaging.content.part import is_parts
 from mesh.tasks import failures, values
 from mesh.tasks.attempt import CATCH_UP_S, CLEANUP_S, SLOW_WRITE_S, Attempt
+from mesh.tasks.audit_entries import audit_end
 from mesh.tasks.children import Children
 from mesh.tasks.context import TaskContext
 from mesh.tasks.decisions import canceled
@@ -223,6 +225,7 @@ class Run:
         await self._unhurried(written)
         if isinstance(entry, Ended):
             self.metrics.ends[entry.state] += 1
+            audit_end(AuditExtension.of(self._context.node), self.status, entry)
             if not entry.traceback:  # else ``_judge`` has logged it
                 log_end(self.status, entry)
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from msgspec import Raw
 
 from mesh.agents.directory import Directory
+from mesh.audit.extension import AuditExtension
 from mesh.base.errors import MeshError, StorageFault
 from mesh.core.extension import JOIN_S, Context
 from mesh.core.node import CoreNode
@@ -23,6 +24,7 @@ from mesh.records.members import VERSION
 from mesh.records.records import CREATE_S, Records
 from mesh.records.wire import CREATED, Header, Place
 from mesh.tasks import format_2
+from mesh.tasks.audit_entries import audit_command
 from mesh.tasks.entries import Command, Ended, Migrated, Submitted, encode
 from mesh.tasks.failed_tasks import FailedTasks
 from mesh.tasks.format_2 import Format2Journal, Format2Source
@@ -51,7 +53,7 @@ class TaskStore:
         old: Callable[[], Format2Records],
     ) -> None:
         self._node, self._context, self._directory = node, context, directory
-        self.records, self.old = records, old
+        self.records, self.old, self.audit = records, old, AuditExtension.of(node)
         self._rng = context.rng("journals")
         records.keeper.on_twin = lambda id: context.spawn(self.drop_second_migration(id), "twin of a task")
         context.spawn(FailedTasks(context, records, self.journal).run(), "failed tasks")
@@ -278,6 +280,10 @@ class TaskStore:
 
     async def command(self, source: Source, status: Status, command: Command, what: str) -> None:
         """Return when a majority has ``command``, and it had its effect. Raises why it had none, or ``NoQuorum``."""
+        await self._command(source, status, command, what)
+        audit_command(self.audit, status, command)
+
+    async def _command(self, source: Source, status: Status, command: Command, what: str) -> None:
         id = status.id
         if isinstance(source, Format2Source):
             if (refusal := status.refusal(command)) is not None:

@@ -1,0 +1,21 @@
+"""What the audit log records of commands and ends of tasks. It has no arguments, answers, results or errors."""
+
+from __future__ import annotations
+
+from mesh.audit.extension import AuditExtension
+from mesh.tasks.entries import Answered, Command, Ended, Requested
+from mesh.tasks.status import Status
+
+
+def audit_command(audit: AuditExtension, status: Status, command: Command) -> None:
+    if isinstance(command, Requested):
+        event, fields = "task.requested", {"request": str(command.do)}
+    elif isinstance(command, Answered):
+        event, fields = "task.answered", {"question": command.name}
+    else:
+        event, fields = "task.resolved", {"step": command.name}
+    audit.record(event, task=status.id, name=status.task.name, **fields, by=command.by)
+
+
+def audit_end(audit: AuditExtension, status: Status, end: Ended) -> None:
+    audit.record("task.ended", task=status.id, name=status.task.name, state=end.state)
