@@ -95,6 +95,7 @@ nav:
       - Logs: logs.md
       - Events and hooks: observing.md
       - A cluster on a LAN: lan-cluster.md
+      - Invitations: invitations.md
       - Containers and Kubernetes: containers.md
       - Registries: registries.md
       - Bridges: bridges.md
@@ -128,6 +129,7 @@ nav:
           - values/list.md
           - values/text.md
       - Guarantees: guarantees.md
+      - Security: security.md
       - Performance: performance.md
       - Wire format: wire.md
       - Glossary: glossary.md

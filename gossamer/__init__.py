@@ -31,6 +31,8 @@ __all__ = [
     "ArchiveRowsLost",
     "Asked",
     "Attempt",
+    "AuditConfig",
+    "AuditLogAltered",
     "Backend",
     "BacklogFull",
     "BlobDamaged",
@@ -49,6 +51,7 @@ __all__ = [
     "CallInfo",
     "CannotListen",
     "Capability",
+    "CertificateExpiring",
     "ChainTooLong",
     "ChangeTooLarge",
     "ChildTask",
@@ -83,6 +86,7 @@ __all__ = [
     "HyParViewConfig",
     "InvalidUrl",
     "InvalidValue",
+    "InvitationReused",
     "KeepersUnreachable",
     "KeyChange",
     "KeyEntry",
@@ -111,6 +115,7 @@ __all__ = [
     "Member",
     "MemberDown",
     "MemberGone",
+    "MemberRevoked",
     "MemberSuspect",
     "MemberUp",
     "MembersMissing",
@@ -138,6 +143,7 @@ __all__ = [
     "NodeConfig",
     "NodeId",
     "NotAMessage",
+    "NotAdmitted",
     "NotAsked",
     "NotAwaited",
     "NotConfirmed",
@@ -304,7 +310,9 @@ if TYPE_CHECKING:
     from mesh.agents.quota import Quota
     from mesh.agents.records import AgentRecord, Capability
     from mesh.agents.values.registration import register_type
+    from mesh.audit.events import AuditLogAltered
     from mesh.base.archive_config import ArchiveConfig
+    from mesh.base.audit_config import AuditConfig
     from mesh.base.errors import (
         AmbiguousName,
         AnotherLoop,
@@ -325,6 +333,7 @@ if TYPE_CHECKING:
         MeshError,
         NoHandler,
         NoSuchLetter,
+        NotAdmitted,
         NotConfirmed,
         NotReached,
         OutboxFull,
@@ -392,15 +401,18 @@ if TYPE_CHECKING:
     from mesh.node import Node
     from mesh.protocol.antientropy import AntiEntropyConfig
     from mesh.protocol.facts import (
+        CertificateExpiring,
         ClockAhead,
         Dropped,
         EventLoopBlocked,
         Fact,
+        InvitationReused,
         LinkLost,
         LinkOpened,
         LogForked,
         LogRenewed,
         MemberDown,
+        MemberRevoked,
         MemberSuspect,
         MemberUp,
         MessageDeadLettered,
@@ -536,6 +548,10 @@ else:
         "Register": "crdt.Register",
         "Remote": "mesh.gateway.backends.remote.Remote",
         "Reply": "mesh.gateway.backends.base.Reply",
+        "CertificateExpiring": "mesh.protocol.facts.CertificateExpiring",
+        "InvitationReused": "mesh.protocol.facts.InvitationReused",
+        "MemberRevoked": "mesh.protocol.facts.MemberRevoked",
+        "NotAdmitted": "mesh.base.errors.NotAdmitted",
         "Scan": "mesh.state.store.Scan",
         "Set": "crdt.Set",
         "StepOptions": "mesh.tasks.step_options.StepOptions",
@@ -581,6 +597,8 @@ else:
         "MemoryArchive": "mesh.adapters.archive.memory.MemoryArchive",
         "register_archive": "mesh.adapters.archive.drivers.register_archive",
         "ArchiveConfig": "mesh.base.archive_config.ArchiveConfig",
+        "AuditLogAltered": "mesh.audit.events.AuditLogAltered",
+        "AuditConfig": "mesh.base.audit_config.AuditConfig",
         "MemoryRegistry": "mesh.adapters.registries.memory.MemoryRegistry",
         "Discovery": "mesh.transport.base.Discovery",
         "Hint": "mesh.transport.base.Hint",

@@ -20,7 +20,12 @@ from typing import Any, Literal
 from crdt.core.errors import CrdtError
 from mesh import Agent, Message, Node
 from mesh.adapters.base.errors import AdapterError
+<<<<<<< HEAD
+from mesh.base.errors import DataOfAnotherMesh, MeshError, NotAdmitted, UnknownDataFormat
+=======
+from mesh.base.audit_config import AuditConfig
 from mesh.base.errors import DataOfAnotherMesh, MeshError, UnknownDataFormat
+>>>>>>> trust
 from mesh.base.escaping import escape
 from mesh.cli.crew_data import is_running
 from mesh.cli.crew_joining import turn_to_start
@@ -87,9 +92,11 @@ class UpOptions:
     beside: str | None = None  # the node that this one serves: it is named after it, not after the host
     crew: NodeSettings | None = None
     consensus: str | None = None
+    audit: bool | None = None
     archive: str | None = None
     archive_calls: bool | Literal["bodies"] = False
     mirror: tuple[str, ...] = ()
+    invite: str | None = field(default=None, repr=False)
 
 
 def read_secret(path: Path | None) -> str | None:
@@ -142,6 +149,12 @@ def candidates(options: UpOptions) -> Iterator[tuple[str, Path]]:
 async def start_node(options: UpOptions) -> tuple[Node, Path]:
     """A started node, and its data directory. Raises ``ControlError`` when all its possible directories are taken."""
     secret = read_secret(options.secret_file)
+    if options.invite is not None:
+        from mesh.cli.key_files import read_invite
+
+        invite = read_invite(options.invite, options.name)
+        mesh = invite.mesh if options.mesh == "default" else options.mesh
+        options = replace(options, invite=invite.text, mesh=mesh, name=options.name or invite.invitation.name)
     taken = None
     for name, data in candidates(options):
         taken = data
@@ -153,8 +166,14 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
             node = Node(
                 name, mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
                 advertise=options.advertise, bootstrap=options.join, discovery=options.discovery, data=str(data),
+<<<<<<< HEAD
                 config=NodeConfig(tune_interpreter=True), consensus=options.consensus, archive=options.archive,
+                archive_calls=options.archive_calls, mirror=options.mirror, invite=options.invite,
+=======
+                config=NodeConfig(tune_interpreter=True, audit=AuditConfig(enabled=options.audit)),
+                consensus=options.consensus, archive=options.archive,
                 archive_calls=options.archive_calls, mirror=options.mirror,
+>>>>>>> trust
             )  # fmt: skip
             for agent in options.agents:
                 node.add(agent)
@@ -164,6 +183,8 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
         except DataOfAnotherMesh as failed:
             remedy = f"start it with --mesh {failed.owner or 'and its former name'}, or use another --data"
             raise ControlError(f"data directory {data} belongs to another mesh than {options.mesh}", remedy) from failed
+        except NotAdmitted as failed:
+            raise ControlError(failed.trouble, failed.remedy) from failed
         except KeyFileUnsafe as failed:
             raise ControlError(f"{failed.path}: {failed.trouble}", failed.remedy) from failed
         except UnknownDataFormat as failed:
@@ -285,7 +306,7 @@ async def _run(
             lines.say(f"page: {page}")
         if lines.stdout.isatty():
             lines.say(HINT)
-        if options.secret_file is None and not options.open and options.listen is None:
+        if node.is_loopback_only and options.listen is None:
             complain(REACH_OTHERS)
         elif not options.json:
             beside.append(asyncio.create_task(printer.explain_if_alone()))
