@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 __all__ = [
+    "AccessDenied",
     "AdapterDown",
     "AdapterError",
     "AdapterUp",
@@ -314,6 +315,7 @@ if TYPE_CHECKING:
     from mesh.base.archive_config import ArchiveConfig
     from mesh.base.audit_config import AuditConfig
     from mesh.base.errors import (
+        AccessDenied,
         AmbiguousName,
         AnotherLoop,
         AnotherThread,

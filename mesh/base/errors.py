@@ -85,6 +85,17 @@ class TooManySpaces(MeshError):
         self.space, self.spaces_max = space, spaces_max
 
 
+class AccessDenied(MeshError):
+    """``member`` lacks the right to ``access`` the thing ``name`` of this ``kind``. Nothing was changed or sent."""
+
+    def __init__(self, member: str, kind: str, name: str, access: str = "write", is_revoked: bool = False) -> None:
+        remedy = f"it lacks the grant. An administrator can give it: gossamer grant {member} {kind} {name} --key FILE"
+        if is_revoked:
+            remedy = "it was revoked. Ask for a new invitation, and use a new data directory"
+        super().__init__(f"{member} may not {access} the {kind} {name!r}, so nothing was changed: {remedy}")
+        self.member, self.kind, self.name, self.access, self.is_revoked = member, kind, name, access, is_revoked
+
+
 class SpaceDropped(MeshError):
     """A member removed ``space``. It is empty, and this object is read-only. Nothing was written."""
 
@@ -373,6 +384,7 @@ class HandlerFailed(MeshError):
 
 
 __all__ = [
+    "AccessDenied",
     "AmbiguousName",
     "AnotherLoop",
     "AnotherThread",

@@ -125,6 +125,7 @@ class Privacy(_Statement, frozen=True, tag=10):
     """Only administrators and members with a grant may use ``namespace``."""
 
     namespace: _NAME
+    cut: bytes = b""
 
 
 class Closure(_Statement, frozen=True, tag=11):

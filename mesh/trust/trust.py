@@ -87,6 +87,7 @@ class Trust:
         self.standings: dict[NodeId, Standing] = {}
         self.issuers: set[NodeId] = set()
         self.private: set[str] = set()
+        self.privacy_cuts: dict[str, list[bytes]] = {}  # by namespace
         self.closures: list[bytes] = []
         self._admins: dict[bytes, Signed] = {self.charter.admin: self.root}
         self._kept: dict[bytes, frozenset[bytes]] = {}  # by dismissed key
@@ -104,6 +105,10 @@ class Trust:
     def is_mixed(self) -> bool:
         """Whether the former secret still makes a member. Any key is then a writer, unless it is revoked."""
         return self.had_secret and not self.closures
+
+    @property
+    def has_dismissals(self) -> bool:
+        return bool(self._kept)
 
     def standing(self, key: NodeId) -> Standing | None:
         """None if ``key`` is not invited, or its statements have not arrived yet."""
@@ -271,7 +276,8 @@ class Trust:
                 self._grants.setdefault(statement.name, {})[signed.id] = statement
             case Withdrawal(grant, cut):
                 self._withdrawals[grant] = tuple(sorted((*self._withdrawals.get(grant, ()), cut)))
-            case Privacy(namespace):
+            case Privacy(namespace, cut):
+                self.privacy_cuts.setdefault(namespace, []).append(cut)
                 self.private.add(namespace)
             case Closure(cut):
                 self.closures = sorted((*self.closures, cut))

@@ -7,22 +7,32 @@ forged is ever shown, who forges loses its links, and all that an honest node ho
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from itertools import product
 from typing import TYPE_CHECKING, Any, Literal
 
 import msgpack
 
 from crdt import Document
 from crdt.core.hlc import HLC_MAX
+from mesh.base.messages import SnapshotPart
+from mesh.protocol.generations import MARK
+from mesh.state.base.rights import GRANT_BYTES, OWN_ENTRIES, UNLIMITED
+from mesh.state.replica.base import read as read_base
+from mesh.state.replica.fork_proof import Proof
+from mesh.state.replica.snapshot import Snapshot
 from mesh.transport.base import MILLISECOND, SECOND, Lane
-from mesh.transport.frame import parse, seal
-from mesh.transport.identity import LOG_BYTES, SIGNATURE_BYTES, Origin
+from mesh.transport.frame import SignedFrame, parse, seal
+from mesh.transport.identity import LOG_BEGINS, LOG_BYTES, SIGNATURE_BYTES, Origin
 from sim.base.faults import Fault
 
 if TYPE_CHECKING:
     from sim.node import SimNode
     from sim.world import World
 
-Manner = Literal["forge", "mutate", "equivocate", "replay", "withhold", "flood", "insult", "future", "contradict"]
+Manner = Literal[
+    "forge", "mutate", "equivocate", "replay", "withhold", "flood", "insult", "future", "contradict", "overstep",
+    "smuggle",
+]  # fmt: skip
 ONE_IN = 3  # of relayed frames it mutates
 REPLAYED_MAX = 2000  # frames it remembers; the oldest are forgotten first
 REPLAY_EVERY_NS = 50 * MILLISECOND
@@ -44,6 +54,8 @@ def corrupt(world: World, node: SimNode, manner: Manner) -> Fault:
     - "insult": its first message on each new link is invalid.
     - "future": its writes have timestamps in the far future.
     - "contradict": it publishes different messages on a topic to the two halves of its peers.
+    - "overstep": in a mesh by invitation, it writes, accepts and relays as if all members had all rights.
+    - "smuggle": in such a mesh, it sends writes under rights that it lacks, false proofs, and altered snapshots.
     """
     fault = world.fault("byzantine", f"{node.name} {manner}")
     if fault.muted:
@@ -320,6 +332,63 @@ def _contradict(world: World, node: SimNode, fault: Fault) -> Callable[[], None]
     return swap(runtime.serving, "push", two_tongued)
 
 
+def _overstep(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
+    spaces = node.inside.spaces
+    rights = spaces._services.rights
+
+    def limit(stream: str, origin: Origin) -> int:
+        fault.fire()
+        return UNLIMITED
+
+    swaps = [
+        swap(rights, "limit", limit),
+        swap(rights, "log_prefixes", lambda key, title: [LOG_BEGINS]),
+        swap(rights, "vouches", lambda key, title: True),
+    ]
+    for replica in spaces._replicas.values():
+        replica.doc.check_op = None
+
+    def undo() -> None:
+        for each in swaps:
+            each()
+
+    return undo
+
+
+def _smuggle(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
+    runtime, rng = node.inside, world.seed.stream(f"byzantine/{node.name}")
+    identity, mesh = runtime.identity, runtime.mesh
+
+    def first_frame(stream: str, log: bytes) -> SignedFrame:
+        made: list[Any] = []
+        writer = Document(str(Origin.of(identity.id, log)), on_change=made.append)
+        writer.set("cooks").add(bytes(rng.choice([each for each in world.nodes if each is not node]).node.id))
+        return seal(
+            identity, mesh, stream=stream, log=log, first=1, count=1, hlc=made[0].hlc + rng.randrange(1 << 30),
+            previous=bytes(16), items=[made[0].item()],
+        )  # fmt: skip
+
+    def altered(replica: Any) -> bytes:
+        """It has the genuine ends of the logs that are folded here, and no values."""
+        base = read_base(replica.state)
+        assert base is not None
+        state = base.state and msgpack.packb([*msgpack.unpackb(base.state)[:-1], []])
+        return bytes(Snapshot(base.stream, base.stubs, state).seal(identity, mesh))
+
+    def act() -> None:
+        for replica, link in product(list(runtime.spaces._replicas.values()), links_of(node)):
+            fault.fire()
+            runtime._send(link.peer, SnapshotPart(replica.name, 1, 0, 1, altered(replica)))
+            stream = rng.choice((replica.name, f"{replica.title}{MARK}9"))  # the second would drop the space
+            prefix = rng.choice([LOG_BEGINS, OWN_ENTRIES, rng.choice(list(runtime.trust.held))[:GRANT_BYTES]])
+            log = prefix + rng.randbytes(LOG_BYTES - len(prefix))
+            link.try_send(Lane.BROADCAST, (frame := first_frame(stream, log)).raw)
+            if rng.random() < 0.3 and (proof := Proof.of(frame, first_frame(stream, log))):
+                runtime._send(link.peer, proof.message)
+
+    return every(world, node, FORGE_EVERY_NS, act)
+
+
 _MANNERS: dict[str, Callable[[Any, Any, Fault], Callable[[], None]]] = {
     "forge": _forge,
     "mutate": _mutate,
@@ -330,4 +399,6 @@ _MANNERS: dict[str, Callable[[Any, Any, Fault], Callable[[], None]]] = {
     "insult": _insult,
     "future": _future,
     "contradict": _contradict,
+    "overstep": _overstep,
+    "smuggle": _smuggle,
 }

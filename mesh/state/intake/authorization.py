@@ -26,7 +26,12 @@ class Authorization:
     other statements than this node; what was refused is asked for again while the peer holds it."""
 
     def __init__(
-        self, services: Services, rights: WriteRights, generations: Generations, present: Callable[[], list[NodeId]], linked: Container[NodeId]
+        self,
+        services: Services,
+        rights: WriteRights,
+        generations: Generations,
+        present: Callable[[], list[NodeId]],
+        linked: Container[NodeId],
     ) -> None:
         self._services, self._rights, self._generations, self._present = services, rights, generations, present
         self._linked = linked

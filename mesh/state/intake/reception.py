@@ -32,7 +32,16 @@ AHEAD_TOLD_MAX = 1024  # origins remembered for that
 class Reception:
     """``claim`` finds or makes a replica; of a stream that ``is_over`` there is none."""
 
-    __slots__ = ("_ahead_told", "_authorization", "_claim", "_in_time_ms", "_is_over", "_replicas", "_services", "verifier")
+    __slots__ = (
+        "_ahead_told",
+        "_authorization",
+        "_claim",
+        "_in_time_ms",
+        "_is_over",
+        "_replicas",
+        "_services",
+        "verifier",
+    )
 
     def __init__(
         self, services: Services, replicas: Mapping[str, Replica], claim: Callable[[str], Replica | None],

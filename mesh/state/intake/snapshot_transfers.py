@@ -33,7 +33,12 @@ class Transfers:
     is asked for again by repair.
     """
 
-    def __init__(self, services: Services, on_snapshot: Callable[[NodeId, Snapshot], None], authorization: Authorization | None = None) -> None:
+    def __init__(
+        self,
+        services: Services,
+        on_snapshot: Callable[[NodeId, Snapshot], None],
+        authorization: Authorization | None = None,
+    ) -> None:
         self._services, self._on_snapshot, self._authorization = services, on_snapshot, authorization
         self._transfers: dict[NodeId, _Transfer] = {}
         self._checking: dict[NodeId, None] = {}  # whose snapshot is being checked, off the loop

@@ -102,7 +102,11 @@ def _choose_own_log(state: SpaceState) -> Actions:
 def awaited(state: SpaceState, origin: Origin, seq: int) -> Actions:
     """A frame waits for the operation ``seq`` of a log. If that does not count, let the frame go on without it."""
     assert state.rights is not None
-    if seq <= state.rights.limit(state.name, origin) or origin in state.awaited or not state.rights.is_judged(origin.node):
+    if (
+        seq <= state.rights.limit(state.name, origin)
+        or origin in state.awaited
+        or not state.rights.is_judged(origin.node)
+    ):
         return
     if len(state.logs) + len(state.awaited) < state.config.origins_max:
         state.awaited.add(origin)

@@ -1,0 +1,158 @@
+"""A mesh by invitation: writes without the right count nowhere, and rights end at the same place on all members."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, suppress
+from random import Random
+from typing import Any
+
+from mesh.base.errors import AccessDenied
+from mesh.trust.statements import Grant, Role, Statement, Withdrawal, parse
+from sim.chaos.byzantine import corrupt
+from sim.convergence import Converged, everybody_sees_everybody
+from sim.node import SimNode
+from sim.scenario import scenario
+from sim.scenarios.retired import TENDING
+from sim.world import World
+
+YEAR_S = 365 * 86_400.0
+
+
+def invited(world: World, **roles: Role) -> list[SimNode]:
+    """Start nodes with these names and roles. They fold their logs and collect garbage every few seconds."""
+    return [world.spawn(names=[name], invite=world.invite(name, roles[name]), config=TENDING)[0] for name in roles]
+
+
+def publish(world: World, at: SimNode, statement: Callable[[], Statement]) -> bytes:
+    """Sign a statement as the administrator, and give it to the node ``at``. Returns its id."""
+
+    async def add() -> bytes:
+        at.inside.trust.add([raw := world.admin.sign(statement())])
+        return parse(raw).id
+
+    return world.run_in(at, add())
+
+
+def grant(world: World, member: SimNode, space: str, *, at: SimNode) -> bytes:
+    return publish(world, at, lambda: Grant(member.name, "space", space, "write", round(world.now * 1000)))
+
+
+def withdraw(world: World, member: SimNode, granted: bytes, *, at: SimNode) -> None:
+    publish(world, at, lambda: Withdrawal(granted, at.inside.spaces.cut([member.node.id])))
+
+
+def agree(world: World, nodes: Sequence[SimNode], space: str = "main", within: float = 120.0) -> None:
+    """Run until ``nodes`` have the same statements, and the same state of ``space``."""
+    world.run_until(lambda: len({each.inside.trust.digest() for each in nodes}) == 1, within=within)
+    others = [each.name for each in world.nodes if each not in nodes]
+    world.run_until(Converged(space, but=others, strict=False), within=within)
+
+
+@scenario(seeds=range(20))
+def dishonest_readers(world: World) -> None:
+    """Two readers with altered code write, relay for each other, fold, retire and drop: no other member changes."""
+    *honest, liar, helper = invited(world, a="writer", b="admin", c="reader", liar="reader", helper="reader")
+    world.run_until(everybody_sees_everybody)
+    a = honest[0].node
+    a.group("cooks").join()
+    a.space("jobs").register("next").set(1)
+    a.counter("n").increment()
+    world.run_for(1.0)
+    with corrupt(world, liar, "overstep"), corrupt(world, helper, "overstep"), corrupt(world, helper, "smuggle"):
+        with world.partition([liar], honest):
+            for _ in range(20):
+                liar.node.counter("n").increment(1000)
+                a.counter("n").increment()
+                world.run_for(0.2)
+            assert helper.node.counter("n").value > 1000
+        liar.node.space("groups").delete("cooks")
+        liar.node.space("own").flag("f").enable()
+        liar.node.retire(a.id)
+        world.run_in(liar, liar.node.drop_space("jobs"))
+        liar.node.space("jobs").register("next").set(2)
+        honest += invited(world, late="writer")
+        world.run_for(8.0)
+        for space in ("main", "jobs", "groups"):
+            agree(world, honest, space)
+    for each in honest:
+        assert each.node.space().value == {"n": 21}
+        assert each.node.space("jobs").value == {"next": 1}
+        assert each.node.group("cooks").members() == [a.id]
+        assert not each.inside.spaces.is_retired(a.id) and "own" not in each.inside.spaces.names
+
+
+@scenario(seeds=range(500))
+def revocations(world: World) -> None:
+    """A writer is revoked, and a grant withdrawn and given again, under cuts, crashes and wrong clocks. Of their writes
+    exactly those count that the administrator's node had. All others stay, and a newcomer gets the same."""
+    rng = world.seed.stream("revocations")
+    nodes = invited(world, a="admin", b="writer", reader="reader", guest="reader", thief="writer")
+    honest = nodes[:-1]
+    guest = honest[-1]
+    world.run_until(everybody_sees_everybody)
+    granted = grant(world, guest, "main", at=honest[0])
+    agree(world, nodes)
+    written: dict[str, set[str]] = {each.name: set() for each in nodes}
+    counted: dict[str, set[str]] = {}
+    revoke_in, withdraw_in = rng.randrange(3), rng.randrange(3)
+    for turn in range(3):
+        with ExitStack() as faults:
+            order, size = rng.sample(nodes, len(nodes)), rng.randint(1, 2)
+            faults.enter_context(world.partition(order[:size], order[size:]))
+            faults.enter_context(rng.choice(nodes).skew(rng.choice((-YEAR_S, -60.0, 3600.0, YEAR_S)))).fire()
+            _write(world, rng, written)
+            if turn == revoke_in:
+                at = rng.choice(honest)
+                counted["thief"] = written["thief"] & set(at.node.set("tokens"))
+                world.revoke("thief", at=at)
+            if turn == withdraw_in:
+                withdraw(world, guest, granted, at=(at := rng.choice(honest)))
+                counted["guest"] = written["guest"] & set(at.node.set("tokens"))
+            _write(world, rng, written)
+        world.run_for(rng.uniform(0.2, 3.0))
+        (victim := rng.choice(honest)).crash()
+        victim.restart()
+    agree(world, honest)
+    grant(world, guest, "main", at=rng.choice(honest))
+    honest += invited(world, late="reader")
+    agree(world, honest)
+    guest.node.set("tokens").add("again")
+    world.run_for(0.5)
+    agree(world, honest)
+
+    expected = {"again"}.union(*(written | counted).values())
+    returned = {each.fields.get("element") for each in guest.node.space().rejected_writes() if each.path == ("tokens",)}
+    assert returned == written["guest"] - counted["guest"] and not written["reader"]
+    world.sometimes("writes of the guest were returned", bool(returned))
+    world.sometimes("writes of the thief did not count", written["thief"] != counted["thief"])
+    for each in honest:
+        assert set(each.node.set("tokens")) == expected, f"{each.name}: {set(each.node.set('tokens')) ^ expected}"
+        assert each.node.space().value == guest.node.space().value
+    ids = {each.node.id for each in honest}
+    world.run_until(
+        lambda: all({m.id for m in each.node.members() if m.state == "alive"} == ids for each in honest), within=120.0
+    )
+
+
+def _write(world: World, rng: Random, written: dict[str, set[str]]) -> None:
+    """Each node that may adds tokens, and changes what the others wrote."""
+    for _ in range(3):
+        for each in world.nodes:
+            token, space = f"{each.name} {len(written[each.name])}", each.node.space()
+            with suppress(AccessDenied):
+                space.set("tokens").add(token)
+                written[each.name].add(token)
+                _edit(rng, space)
+        world.run_for(0.3)
+
+
+def _edit(rng: Random, space: Any) -> None:
+    sequence = rng.choice((space.text("text"), space.list("list")))
+    sequence.insert(rng.randint(0, len(sequence)), "xyz")
+    if rng.random() < 0.4:
+        del sequence[rng.randrange(len(sequence))]
+    space.map("map").counter("n").increment()
+    space.map("map").register("last").set(rng.randrange(100))
+    if rng.random() < 0.2:
+        space.delete("map")
