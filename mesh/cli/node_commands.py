@@ -82,11 +82,7 @@ def up(
     name: str | None, mesh: str, secret_file: Path | None, is_open: bool, listen: str | None, join: tuple[str, ...],
     no_discovery: bool, data: Path | None, grace: float, log_level: str | None, as_json: bool, chaos: bool,
     advertise: str | None = None, archive: str | None = None, archive_calls: bool = False, archive_bodies: bool = False,
-<<<<<<< HEAD
-    mirror: tuple[str, ...] = (), invite: str | None = None,
-=======
-    mirror: tuple[str, ...] = (), audit: bool | None = None,
->>>>>>> trust
+    mirror: tuple[str, ...] = (), audit: bool | None = None, invite: str | None = None,
     agents: tuple[Agent, ...] = (), log_format: str = "text", consensus: str | None = None, **gateways: Any,
 ) -> None:  # fmt: skip
     """Run a node here until Ctrl-C, SIGTERM or `gossamer leave`.
@@ -117,11 +113,7 @@ def up(
         discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, agents=agents,
         grace_s=grace, web=WebOptions.take(gateways), gateways=Gateways(**gateways), crew=NodeSettings.take(),
         consensus=consensus, archive=archive, archive_calls="bodies" if archive_bodies else archive_calls,
-<<<<<<< HEAD
-        mirror=mirror, invite=invite,
-=======
-        mirror=mirror, audit=audit,
->>>>>>> trust
+        mirror=mirror, audit=audit, invite=invite,
     )  # fmt: skip
     if options.crew is not None and name in options.crew.leaving:
         from mesh.cli.crew_hand_over import run as hand_over

@@ -20,12 +20,8 @@ from typing import Any, Literal
 from crdt.core.errors import CrdtError
 from mesh import Agent, Message, Node
 from mesh.adapters.base.errors import AdapterError
-<<<<<<< HEAD
-from mesh.base.errors import DataOfAnotherMesh, MeshError, NotAdmitted, UnknownDataFormat
-=======
 from mesh.base.audit_config import AuditConfig
-from mesh.base.errors import DataOfAnotherMesh, MeshError, UnknownDataFormat
->>>>>>> trust
+from mesh.base.errors import DataOfAnotherMesh, MeshError, NotAdmitted, UnknownDataFormat
 from mesh.base.escaping import escape
 from mesh.cli.crew_data import is_running
 from mesh.cli.crew_joining import turn_to_start
@@ -166,14 +162,9 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
             node = Node(
                 name, mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
                 advertise=options.advertise, bootstrap=options.join, discovery=options.discovery, data=str(data),
-<<<<<<< HEAD
-                config=NodeConfig(tune_interpreter=True), consensus=options.consensus, archive=options.archive,
-                archive_calls=options.archive_calls, mirror=options.mirror, invite=options.invite,
-=======
                 config=NodeConfig(tune_interpreter=True, audit=AuditConfig(enabled=options.audit)),
                 consensus=options.consensus, archive=options.archive,
-                archive_calls=options.archive_calls, mirror=options.mirror,
->>>>>>> trust
+                archive_calls=options.archive_calls, mirror=options.mirror, invite=options.invite,
             )  # fmt: skip
             for agent in options.agents:
                 node.add(agent)
