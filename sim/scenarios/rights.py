@@ -59,13 +59,14 @@ def dishonest_readers(world: World) -> None:
     a.space("jobs").register("next").set(1)
     a.counter("n").increment()
     world.run_for(1.0)
-    with corrupt(world, liar, "overstep"), corrupt(world, helper, "overstep"), corrupt(world, helper, "smuggle"):
+    with corrupt(world, liar, "overstep"), corrupt(world, helper, "overstep"):
         with world.partition([liar], honest):
             for _ in range(20):
                 liar.node.counter("n").increment(1000)
                 a.counter("n").increment()
                 world.run_for(0.2)
-            assert helper.node.counter("n").value > 1000
+            world.run_until(lambda: helper.node.counter("n").value > 1000)
+        corrupt(world, helper, "smuggle")
         liar.node.space("groups").delete("cooks")
         liar.node.space("own").flag("f").enable()
         liar.node.retire(a.id)

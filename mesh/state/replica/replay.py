@@ -7,6 +7,7 @@ from itertools import chain
 from operator import le
 
 from crdt import Change, CrdtError, Document
+from crdt.engine.dropped import detach
 from mesh.state.replica.snapshot import Snapshot, load
 from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.transport.frame import SignedFrame, parse_stub
@@ -82,11 +83,7 @@ def _changes_of(frame: SignedFrame, actor: str, forks: Mapping[str, int]) -> lis
         raise CrdtError(f"a frame of {frame.count} operations holds others")
     if forks:
         for change in changes:
-            if any(other in forks and count >= forks[other] for other, count in change.needs.items()):
-                change.needs = {
-                    other: min(count, forks[other] - 1) if other in forks else count
-                    for other, count in change.needs.items()
-                }
+            detach(change, forks)
     return changes
 
 
