@@ -31,6 +31,7 @@ from mesh.core.node import DEFAULT_MESH, CoreNode
 from mesh.gateway.extension import GatewayExtension
 from mesh.keepers.extension import KeepersExtension
 from mesh.metrics.extension import MetricsExtension
+from mesh.private.extension import PrivacyExtension
 from mesh.records.extension import RecordsExtension
 from mesh.tasks.extension import TasksExtension
 from mesh.tracing.extension import TracingExtension
@@ -111,6 +112,7 @@ class Node(CoreNode, Work):
         AgentsExtension,
         ConsensusExtension,
         TasksExtension,
+        PrivacyExtension,
         ArchiveExtension,
         ClientsExtension,
         MetricsExtension,
@@ -270,9 +272,13 @@ class Node(CoreNode, Work):
             progress=progress,
         )
 
-    def namespace(self, name: str = "default") -> Namespace:
-        """Return the namespace ``name``: separate names for the agents, topics, spaces and quotas of one team."""
-        return self._use(AgentsExtension, "node.namespace()").namespace(name)
+    def namespace(self, name: str = "default", *, private: bool = False) -> Namespace:
+        """Return the namespace ``name``: separate names for the agents, topics, spaces and quotas of one team.
+
+        Raises ``AccessDenied`` if it is private, and this node has no grant for it. With ``private``, raises
+        ``NotPrivate`` unless this node knows that an administrator has made it private.
+        """
+        return self._use(AgentsExtension, "node.namespace()").namespace(name, private=private)
 
     def explain_call(
         self, capability: str, *, version: str | None = None, tags: Sequence[str] = (), namespace: str = "default"

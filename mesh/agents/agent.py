@@ -69,6 +69,7 @@ class Agent:
     Start it with ``node.add(agent)``, or run its file with ``gossamer run FILE.py``.
 
     - ``namespace``: only calls in this namespace reach it.
+    - ``private``: a node refuses to run it, with ``NotPrivate``, unless it knows that its namespace is private.
     - ``type``, ``tags``: labels by which callers can select agents.
     - ``max_concurrency``: the limit of concurrent calls of all its functions. Further calls go to another provider.
     - ``callers``: the names of the agents whose nodes may call it. Nodes without any agent may always call it. None
@@ -84,8 +85,9 @@ class Agent:
 
     def __init__(
         self, name: str, *, namespace: str = "default", type: str = "", tags: Sequence[str] = (),
-        max_concurrency: int | None = None, callers: Sequence[str] | None = None,
+        max_concurrency: int | None = None, callers: Sequence[str] | None = None, private: bool = False,
     ) -> None:  # fmt: skip
+        self.private = private
         self.config: Mapping[str, Any] = {}  # its settings from a crew's file
         self.callers = None if callers is None else tuple(callers)
         self.name, self.namespace = check_word("agent", name), check_word("namespace", namespace)

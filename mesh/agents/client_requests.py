@@ -51,7 +51,7 @@ class WatchMesh(ControlStream, frozen=True, tag="watch-mesh"):
         try:
             while True:
                 changed.clear()
-                agents = {f"{each.namespace}/{each.name}/{each.node.id}": each for each in directory.records()}
+                agents = {f"{each.namespace}/{each.name}/{each.node.id}": each for each in extension.list()}
                 now = Changes({str(each.id): each for each in node.members()}, {**agents})
                 yield to_plain(Changes(_changes(known.members, now.members), _changes(known.agents, now.agents)))
                 known = now

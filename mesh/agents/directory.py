@@ -2,7 +2,7 @@
 
 A record changes only when a node's agents do, which is rare. Liveness comes from the membership protocol and is not
 stored, and load is reported in answers. So idle agents cost nothing. A record is valid only if the node that it
-describes wrote it.
+describes wrote it. Each private namespace has such a space of its own.
 """
 
 from __future__ import annotations
@@ -18,9 +18,10 @@ import msgspec
 from mesh.agents.records import AgentRecord, Capability, Entry, State, decode, encode
 from mesh.base.callbacks import Callbacks
 from mesh.base.errors import MeshError
+from mesh.core.extension import Context
 from mesh.core.membership import Member
 from mesh.protocol.facts import Fact
-from mesh.state.space import Space
+from mesh.state.replica.watch import Watch
 from mesh.transport.identity import NodeId
 
 SPACE = "mesh.agents"
@@ -34,70 +35,45 @@ log = logging.getLogger("gossamer.agents")
 Offer = tuple[NodeId, Entry, Capability]
 
 
-class Directory:
-    """What one node knows of all agents. ``members`` lists the members, ``clock`` is the event loop's time."""
+class Section:
+    """One space of the directory. ``on_read`` receives each node whose record was read."""
 
-    def __init__(
-        self, me: NodeId, space: Space, members: Callable[[], list[Member]], clock: Callable[[], float]
-    ) -> None:
-        self._me, self._space, self._list_members, self._clock = me, space, members, clock
+    def __init__(self, context: Context, on_read: Callable[[NodeId], None]) -> None:
+        self.context, self.space, self._on_read = context, context.space(SPACE), on_read
+        self._me = context.id
         self._own: list[Entry] = []
-        self._entries: dict[NodeId, list[Entry]] = {}
-        self._offers: dict[tuple[str, str], list[Offer]] | None = None  # by namespace and capability
-        self._named: dict[tuple[str, str], list[tuple[NodeId, Entry]]] = {}  # by namespace and name, as of ``_offers``
-        self._members: dict[NodeId, Member] | None = None
-        self._alive_at: dict[NodeId, float] = {}  # when each unresponsive node was last known to be alive
-        self.on_change: Callable[[], object] = lambda: None  # an agent was added, removed or changed
-        self.watchers = Callbacks[Callable[[], object]]()  # the same, for clients
-        self._changes = space.watch()
-        for key in space.live_keys():
+        self.entries: dict[NodeId, list[Entry]] = {}
+        self.following = context.spawn(self._follow(self.space.watch()), "agents")
+        for key in self.space.live_keys():
             self._read(key)
 
-    # -- what this node offers ---------------------------------------------------------------------------------------
+    def listed(self, node: NodeId, entries: list[Entry]) -> list[Entry]:
+        """Those agents of ``node`` that belong here. So an outsider cannot attract the calls of a private namespace."""
+        context = self.context
+        if context.namespace is None:
+            return [each for each in entries if not context.is_private(each.namespace)]
+        return [each for each in entries if each.namespace == context.namespace and context.may_write(node)]
 
     def publish(self, entries: list[Entry]) -> None:
-        """Publish this node's agents to all members. Raises the errors of a write."""
-        if entries != self._own:
-            self._own = entries
+        if (own := self.listed(self._me, entries)) != self._own:
+            self._own = own
             self._write()
 
     def _write(self) -> None:
         key = str(self._me)
         if self._own:
-            self._space.register(key).set(encode(self._own))
-        elif key in self._space.live_keys():
-            self._space.delete(key)
+            self.space.register(key).set(encode(self._own))
+        elif key in self.space.live_keys():
+            self.space.delete(key)
         self._read(key)
 
-    # -- what other nodes offer ----------------------------------------------------------------------------------------
-
-    async def follow(self) -> None:
-        """Apply changes to the directory until the node stops."""
-        async for event in self._changes:
+    async def _follow(self, changes: Watch) -> None:
+        async for event in changes:
             self._read(event.key)
-            if event.key == str(self._me) and self._entries.get(self._me, []) != self._own:
+            if event.key == str(self._me) and self.entries.get(self._me, []) != self._own:
                 await asyncio.sleep(WRITE_AGAIN_S)
                 with suppress(MeshError):  # writing to disk failed: retry at the next change
                     self._write()
-
-    async def prune(self) -> None:
-        """Remove the records of nodes that have long been unresponsive. Only the first live member does this."""
-        while True:
-            await asyncio.sleep(PRUNE_EVERY_S)
-            now, alive = self._clock(), [each.id for each in self._list_members() if each.state == "alive"]
-            if self._me != min(alive, default=None):
-                continue
-            for node in list(self._entries):
-                if self.member(node) is None:
-                    self._alive_at.setdefault(node, now)
-                if now - self._alive_at.get(node, now) > RETENTION_S:
-                    with suppress(MeshError):  # writing to disk failed: retry in the next round
-                        self._space.delete(str(node))
-
-    def on_fact(self, fact: Fact) -> None:
-        """Invalidate the cached members after a membership event."""
-        if fact.name.startswith("member."):
-            self._members = None
 
     def _read(self, key: str) -> None:
         """Load the record under ``key``. It is ignored if another node wrote it, or if it cannot be decoded."""
@@ -105,17 +81,82 @@ class Directory:
             node = NodeId.parse(key)
         except ValueError:
             return
+        self.entries.pop(node, None)
+        record = self.space.register(key)
+        if (author := record.author) is not None and author.startswith(key):
+            try:
+                self.entries[node] = decode(record.value)
+            except msgspec.ValidationError as wrong:
+                log.warning("the agents of %s are not listed: %s", node.short, wrong)
+        self._on_read(node)
+
+
+class Directory:
+    """What one node knows of all agents."""
+
+    def __init__(self, context: Context) -> None:
+        self._context, self._me = context, context.id
+        self._list_members, self._clock = context.node.members, context.clock
+        self._own: list[Entry] = []
+        self._entries: dict[NodeId, list[Entry]] = {}
+        self._offers: dict[tuple[str, str], list[Offer]] | None = None  # by namespace and capability
+        self._named: dict[tuple[str, str], list[tuple[NodeId, Entry]]] = {}  # by namespace and name, as of ``_offers``
+        self._members: dict[NodeId, Member] | None = None
+        self._alive_at: dict[NodeId, float] = {}  # when each unresponsive node was last known to be alive
+        self.watchers = Callbacks[Callable[[], object]]()  # an agent was added, removed or changed
+        self._sections: dict[Context, Section] = {}
+        self._unwatch = context.on_rights.add(self._on_rights)
+        self._on_rights()
+
+    def close(self) -> None:
+        """Stop following changes."""
+        self._unwatch()
+        for each in self._sections.values():
+            each.following.cancel()
+
+    def publish(self, entries: list[Entry]) -> None:
+        """Publish this node's agents to the members that may see them. Raises the errors of a write."""
+        self._own = entries
+        for each in self._sections.values():
+            each.publish(entries)
+
+    def _on_rights(self) -> None:
+        contexts = self._context, *self._context.private.values()
+        self._sections = {each: self._sections.get(each) or Section(each, self._merge) for each in contexts}
+        for node in [*self._entries, *(node for each in self._sections.values() for node in each.entries)]:
+            self._merge(node)
+        for each in self._sections.values():
+            with suppress(MeshError):  # writing to disk failed: retry at the next change
+                each.publish(self._own)
+
+    def _merge(self, node: NodeId) -> None:
         self._entries.pop(node, None)
+        if found := [it for each in self._sections.values() for it in each.listed(node, each.entries.get(node, []))]:
+            self._entries[node] = found
         self._offers = None
-        self.on_change()
         self.watchers()
-        record = self._space.register(key)
-        if (author := record.author) is None or not author.startswith(key):
-            return
-        try:
-            self._entries[node] = decode(record.value)
-        except msgspec.ValidationError as wrong:
-            log.warning("the agents of %s are not listed: %s", node.short, wrong)
+
+    async def prune(self) -> None:
+        """Remove the records of nodes that have long been unresponsive. Only the first live writer does this."""
+        while True:
+            await asyncio.sleep(PRUNE_EVERY_S)
+            now, alive = self._clock(), [each.id for each in self._list_members() if each.state == "alive"]
+            for section in self._sections.values():
+                if self._me == min(filter(section.context.may_write, alive), default=None):
+                    self._prune(section, now)
+
+    def _prune(self, section: Section, now: float) -> None:
+        for node in list(section.entries):
+            if self.member(node) is None:
+                self._alive_at.setdefault(node, now)
+            if now - self._alive_at.get(node, now) > RETENTION_S:
+                with suppress(MeshError):  # writing to disk failed: retry in the next round
+                    section.space.delete(str(node))
+
+    def on_fact(self, fact: Fact) -> None:
+        """Invalidate the cached members after a membership event."""
+        if fact.name.startswith("member."):
+            self._members = None
 
     def member(self, node: NodeId) -> Member | None:
         """``node`` as the membership sees it."""

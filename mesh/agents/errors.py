@@ -58,3 +58,14 @@ class QuotaExceeded(MeshError):
             f"quota {name!r}: {wanted} units requested, {free} available on this node; {rest}. No unit was used"
         )
         self.name, self.wanted, self.free, self.holders = name, wanted, free, dict(holders)
+
+
+class NotPrivate(MeshError):
+    """``private=True`` was given, and this node does not know ``namespace`` as private. Nothing was sent."""
+
+    def __init__(self, namespace: str) -> None:
+        super().__init__(
+            f"the namespace {namespace!r} is not private as far as this node knows, so it was not used. Run "
+            f"`gossamer namespace private {namespace} --key FILE`, or let this node reach a member that has heard of it"
+        )
+        self.namespace = namespace

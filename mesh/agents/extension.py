@@ -6,6 +6,7 @@ import builtins
 from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any
 
+from mesh.agents.errors import NotPrivate
 from mesh.agents.metrics import AgentMetrics
 from mesh.agents.quota_service import QuotaExtension
 from mesh.base.durations import to_seconds
@@ -26,7 +27,7 @@ class AgentsExtension(Extension):
     """``Node`` describes the methods. The extension for tasks sets ``task_runner``."""
 
     control = ("mesh.agents.control", "mesh.agents.client_requests")
-    task_runner: Callable[[], TaskRunner]
+    task_runner: TaskRunner
 
     def __init__(self) -> None:
         self.added: builtins.list[Agent] = []  # they start again with the node
@@ -76,7 +77,8 @@ class AgentsExtension(Extension):
         self, capability: str | None = None, *, type: str | None = None, tag: str | None = None,
         namespace: str | None = None,
     ) -> builtins.list[AgentRecord]:  # fmt: skip
-        return matching(self.host.directory.records(), capability, type=type, tag=tag, namespace=namespace)
+        visible = (each for each in self.host.directory.records() if self.context.may_see(each.namespace))
+        return matching(visible, capability, type=type, tag=tag, namespace=namespace)
 
     def call(
         self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
@@ -96,13 +98,17 @@ class AgentsExtension(Extension):
         return ParallelMap(self.host.caller, _selector(capability, namespace=namespace), [*items], **options).run()
 
     def explain(self, capability: str, **selected: Any) -> builtins.list[dict[str, Any]]:
+        self.context.within(selected.get("namespace", "default"))
         return self.host.caller.explain(_selector(capability, **selected))
 
-    def namespace(self, name: str) -> Namespace:
+    def namespace(self, name: str, *, private: bool = False) -> Namespace:
         from mesh.agents.namespace import Namespace
 
-        node = self.context.node
-        return Namespace(node, name, QuotaExtension.of(node).quotas)
+        namespace = Namespace(self.context.node, name)
+        if private and not self.context.is_private(name):
+            raise NotPrivate(name)
+        _ = QuotaExtension.of(self.context.node).within(name).quotas  # from now on it settles their ledgers
+        return namespace
 
 
 def matching(

@@ -15,7 +15,8 @@ from crdt.core.value import VALUE_BYTES_MAX
 from mesh.agents.agent import Agent, Function
 from mesh.agents.call import Observers
 from mesh.agents.caller import Caller
-from mesh.agents.directory import SPACE, Directory
+from mesh.agents.directory import Directory
+from mesh.agents.errors import NotPrivate
 from mesh.agents.metrics import AgentMetrics
 from mesh.agents.open_calls import OpenCalls
 from mesh.agents.records import check_listable
@@ -24,6 +25,7 @@ from mesh.agents.wire import DRAIN, LOAD, handler_name
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context
 from mesh.messaging.content.received import Request
+from mesh.trust.policy import Need
 
 DRAIN_S = 86_400.0  # in effect no limit: the caller decides how long to wait
 RESERVE_BYTES = 32 << 10  # of a node's record in the directory, which imported tools leave to agents that come later
@@ -35,21 +37,21 @@ class TaskRunner(Protocol):
     def add(self, runner: Runner) -> None:
         """Run the tasks of this agent. Another call adds those that it has got since."""
 
-    def drain(self) -> None:
+    def release(self) -> None:
         """Let other nodes continue the tasks that run here."""
 
 
 class Host:
-    """The agents of one node, created at first use. ``tasks`` returns what runs their tasks."""
+    """The agents of one node, created at first use. ``tasks`` runs their tasks."""
 
     def __init__(
-        self, context: Context, tasks: Callable[[], TaskRunner], metrics: AgentMetrics, on_answered: Observers
+        self, context: Context, tasks: TaskRunner, metrics: AgentMetrics, on_answered: Observers
     ) -> None:
         self._context, self._on_answered = context, on_answered
         spawn = self._spawn = context.spawn
         node = self._node = context.node
         self._task_runner, self._metrics = tasks, metrics
-        self.directory = Directory(node.id, context.space(SPACE), node.members, context.clock)
+        self.directory = Directory(context)
         self.caller = Caller(context, self.directory, metrics)
         self.calls = OpenCalls(context)
         self.runners: dict[Agent, Runner] = {}
@@ -57,7 +59,7 @@ class Host:
         node.observe(self.directory.on_fact)
         context.serve(DRAIN, self._drain, timeout=DRAIN_S)
         context.serve(LOAD, self._load)
-        self._tasks = [spawn(self.directory.follow(), "agents"), spawn(self.directory.prune(), "agents tidy")]
+        self._tasks = [spawn(self.directory.prune(), "agents tidy")]
         self._loop, self._variables = asyncio._get_running_loop(), copy_context()
 
     def add(self, agent: Agent) -> None:
@@ -66,12 +68,17 @@ class Host:
             return
         if any((each.namespace, each.name) == (agent.namespace, agent.name) for each in self.runners):
             raise ValueError(f"this node has an agent {agent.name!r} in the namespace {agent.namespace!r} already")
+        if self._context.is_private(agent.namespace):
+            assert self._context.guard is not None
+            self._context.guard.require(Need("namespace", agent.namespace))
+        elif agent.private:
+            raise NotPrivate(agent.namespace)
         check_listable(agent.entry(), [each.entry() for each in self.runners])
         runner = self.runners[agent] = Runner(
             self._context, agent, self.publish, self.directory.on_node, self.calls, self._on_answered
         )
         self._serve(agent)
-        self._task_runner().add(runner)
+        self._task_runner.add(runner)
         self._tasks.append(self._spawn(runner.run(), f"agent {agent.name}"))
         self.publish()
 
@@ -89,7 +96,7 @@ class Host:
         def apply() -> None:
             if self._tasks and agent in self.runners:
                 self._serve(agent)
-                self._task_runner().add(self.runners[agent])
+                self._task_runner.add(self.runners[agent])
                 self.publish()
 
         if self._loop is None or asyncio._get_running_loop() is self._loop:
@@ -131,20 +138,22 @@ class Host:
     async def _drain(self, request: Request[bool]) -> bool:
         """Refuse new calls and answer when the running ones have ended, or accept calls again."""
         if request.body:
-            self._task_runner().drain()
+            self._task_runner.release()
             await asyncio.gather(*(each.drain() for each in self.runners.values()))
         else:
             for each in self.runners.values():
                 each.resume()
         return bool(self.runners)
 
-    async def _load(self, _: Request[None]) -> dict[str, tuple[int, int]]:
-        return {name: load for each in self.runners.values() for name, load in each.load()}
+    async def _load(self, request: Request[None]) -> dict[str, tuple[int, int]]:
+        seen = [each for each in self.runners.values() if self._context.may_see(each.agent.namespace, request.sender)]
+        return {name: load for each in seen for name, load in each.load()}
 
     def close(self) -> None:
         """Stop the agents, and remove them from the directory."""
         for each in self._tasks:
             each.cancel()
         self._tasks = []
+        self.directory.close()
         with suppress(MeshError):  # the disk fails; the others ignore the agents of a member that has left
             self.directory.publish([])

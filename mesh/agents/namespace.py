@@ -8,7 +8,8 @@ from typing import Any
 
 from mesh.agents.extension import AgentsExtension
 from mesh.agents.pools import Pool, pools
-from mesh.agents.quota import Quota, Quotas
+from mesh.agents.quota import Quota
+from mesh.agents.quota_service import QuotaExtension
 from mesh.agents.records import AgentRecord, check_word
 from mesh.base.durations import to_seconds
 from mesh.core.node import CoreNode
@@ -19,12 +20,12 @@ from mesh.state.space import Space
 class Namespace:
     """Separate names for the agents, topics, spaces and quotas of one team: ``node.namespace("team-a")``.
 
-    Namespaces prevent name clashes. They are not access control: every member of the mesh can use all of them.
+    Namespaces prevent name clashes. Every member can read them, unless an administrator has made them private.
     """
 
-    def __init__(self, node: CoreNode, name: str, quotas: Quotas) -> None:
+    def __init__(self, node: CoreNode, name: str) -> None:
         self.name = check_word("namespace", name)
-        self._node, self._quotas = node, quotas
+        self._node = node
 
     def agents(self, capability: str | None = None) -> list[AgentRecord]:
         """Return the agents of this namespace on all nodes; with ``capability``, only those that offer it."""
@@ -52,4 +53,5 @@ class Namespace:
 
     def quota(self, name: str, *, per: float | timedelta | None = None) -> Quota:
         """Return the quota ``name``: a limit that all nodes share. With ``per`` seconds, it is a rate limit."""
-        return self._quotas.quota(f"{self.name}/{check_word('quota', name)}", to_seconds(per))
+        quotas = QuotaExtension.of(self._node).within(self.name).quotas
+        return quotas.quota(f"{self.name}/{check_word('quota', name)}", to_seconds(per))

@@ -171,7 +171,7 @@ class Quota:
             changes = space.watch(self.key)
             with suppress(MeshError, TimeoutError):
                 async with asyncio.timeout(ASK_S):
-                    given = await self._quotas.node.request(
+                    given = await context.request(
                         node, SHARE, [self.key, missing, space.actor], timeout=ASK_S
                     )
                     while given and self.free < units:
@@ -247,9 +247,9 @@ class Quotas:
 
     def __init__(self, node: CoreNode, context: Context) -> None:
         self.node, self.context = node, context
-        self.space: Space = node.space(SPACE)
+        self.space: Space = context.space(SPACE)
         self._quotas: dict[str, Quota] = {}
-        self.hand_over = HandOver(node, context, lambda: [self.by_key(key) for key in keys_in(self.space)])
+        self.hand_over = HandOver(context, lambda: [self.by_key(key) for key in keys_in(self.space)])
         self.is_closed = False
         self._following = context.spawn(self._follow(), "quotas")
 

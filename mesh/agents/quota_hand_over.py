@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING
 from mesh.agents.quota_service import INHERIT, RELEASE, SPACE
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context
-from mesh.core.node import CoreNode
 from mesh.state.space import Space
 from mesh.transport.identity import NodeId
 
@@ -42,9 +41,9 @@ def covers(space: Space, clock: Mapping[str, int]) -> bool:
 class HandOver:
     """Both ends of a hand-over, on one node. ``quotas`` lists all quotas of the mesh."""
 
-    def __init__(self, node: CoreNode, context: Context, quotas: Callable[[], list[Quota]]) -> None:
-        self._node, self._context, self._quotas = node, context, quotas
-        self._space = node.space(SPACE)
+    def __init__(self, context: Context, quotas: Callable[[], list[Quota]]) -> None:
+        self._context, self._quotas = context, quotas
+        self._space = context.space(SPACE)
         self._incoming = 0
         self.has_begun = False
 
@@ -121,4 +120,4 @@ class HandOver:
                     raise TimeoutError
                 await until(lambda: covers(self._space, clock))
                 self._settled()
-                await self._node.store(SPACE).update({})  # an empty commit: what arrived is on disk after it
+                await self._context.store(SPACE).update({})  # an empty commit: what arrived is on disk after it

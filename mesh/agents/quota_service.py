@@ -138,7 +138,7 @@ class QuotaExtension(Extension):
                 await self.quotas.by_key(key).reclaimer.run_soon()
 
     def _on_fact(self, fact: Fact) -> None:
-        if isinstance(fact, WritesLost) and fact.stream == SPACE:
+        if isinstance(fact, WritesLost) and fact.stream == self.context.title(SPACE):
             self.context.spawn(self._charge_rejected(), "quotas")
 
     async def _charge_rejected(self) -> None:

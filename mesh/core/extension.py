@@ -6,12 +6,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeAlias, TypeVar
 
+from mesh.base.callbacks import Callbacks
 from mesh.base.errors import Closed, RequestTimeout
 from mesh.base.messages import Note
 from mesh.core.config import NodeConfig
@@ -32,6 +33,8 @@ from mesh.state.store import Store
 from mesh.transport.base import MILLISECOND, SECOND, Hint, Link, Timer
 from mesh.transport.identity import Mesh, NodeId
 from mesh.transport.offload import offloaded
+from mesh.trust import privacy
+from mesh.trust.policy import Need
 
 if TYPE_CHECKING:
     from mesh.core.admission import Admission
@@ -39,6 +42,7 @@ if TYPE_CHECKING:
     from mesh.trust.trust import Trust
 
 T = TypeVar("T")
+E = TypeVar("E", bound="Extension")
 
 Spawn: TypeAlias = Callable[[Coroutine[Any, Any, None], str], Any]
 """Runs a coroutine under a name until it ends or the node stops. What it returns has ``cancel()``."""
@@ -92,6 +96,10 @@ class Extension:
         """This extension of ``node``. One that ``Node._EXTENSIONS`` does not list is created and opened now."""
         return node._extension(cls)
 
+    def within(self, namespace: str) -> Self:
+        """The instance that serves ``namespace``: see ``Context.within``."""
+        return self.context.within(namespace).extension(type(self))
+
     @staticmethod
     def control_of(node: CoreNode) -> tuple[str, ...]:
         """The modules with the control requests of all extensions of ``node``."""
@@ -136,6 +144,8 @@ class Context:
     ``remembers``: it has such addresses on its disk.
     """
 
+    namespace: str | None = None  # the private one that it serves: see ``mesh/private/context.py``
+
     def __init__(
         self, node: CoreNode, runtime: Runtime, config: NodeConfig, exits: AsyncExitStack, *,
         discovers: bool, joins: bool, remembers: bool,
@@ -149,6 +159,10 @@ class Context:
         self.spawn: Spawn = outside_spans()(runtime.env.spawn)
         self.began = self.clock()
         self.joins = joins
+        self.root = self
+        self.private: dict[str, Context] = {}  # of the private namespaces that this node is in
+        self.entered: set[str] = set()  # those that it has been in since it started
+        self.on_rights = Callbacks[Callable[[], object]]()  # see ``rights_changed``
         self._alone_at = self.began + (JOIN_S if joins else DISCOVERY_S if discovers or remembers else 0.0)
         self._peers: dict[NodeId, Peer] | None = None
         self._has_older: bool | None = None
@@ -208,7 +222,7 @@ class Context:
 
     def store(self, name: str) -> Store:
         """A key-value store on this node's disk. Its name begins with "mesh."."""
-        return self.node.store(_own(name, OWN_SPACES))
+        return self.node.store(self.title(_own(name, OWN_SPACES)))
 
     def table(self, name: str) -> Table:
         """Raw records on this node's disk, for a log that is written too often for a ``store``."""
@@ -216,11 +230,15 @@ class Context:
 
     def space(self, name: str) -> Space:
         """Shared state that ``node.spaces()`` does not list. Its name begins with "mesh."."""
-        return self.node.space(_own(name, OWN_SPACES))
+        return self.node.space(self.title(_own(name, OWN_SPACES)))
 
     def has_space(self, name: str) -> bool:
         """Whether this node has that space. ``space`` would create it."""
-        return name in self._runtime.spaces.names
+        return self.title(name) in self._runtime.spaces.names
+
+    def title(self, name: str) -> str:
+        """The whole name of a ``space`` or a ``store``."""
+        return name if self.namespace is None else f"{self.namespace}/{name}"
 
     def serve(self, name: str, handler: RequestHandler, *, timeout: float | None = None) -> None:
         """Answer requests, as ``node.on`` does. The name begins with "mesh/", so ``node.instrument`` skips them."""
@@ -229,6 +247,10 @@ class Context:
     def request(self, to: NodeId, name: str, body: Any = None, *, timeout: float | None) -> Coroutine[Any, Any, Any]:
         """Ask what ``serve`` has registered on a member. Raises what ``node.request`` raises."""
         return self.node.request(to, _own(name, OWN), body, timeout=timeout)
+
+    def stream(self, to: NodeId, name: str, body: Any) -> AsyncGenerator[Any, None]:
+        """The same for a handler that is an async generator."""
+        return self.node.stream(to, _own(name, OWN), body)
 
     async def query(self, to: NodeId, name: str, body: Any = None, *, timeout: float) -> Any:
         """A ``request`` that changes nothing. A loss among relays is not reported, so without a link to the member it
@@ -273,6 +295,51 @@ class Context:
         """The key whose rights a client has: its own, or this node's if it got its key from the control socket."""
         admission = self._runtime.admission
         return self.id if admission is not None and client == admission.gate.local_client else client
+
+    # -- private namespaces ------------------------------------------------------------------------------------------
+
+    def extension(self, kind: type[E]) -> E:
+        """The instance of an extension that runs on this context."""
+        return kind.of(self.node)
+
+    def is_private(self, namespace: str) -> bool:
+        return self.trust is not None and namespace in self.trust.private
+
+    def within(self, namespace: str) -> Context:
+        """The context that serves ``namespace``. Raises ``AccessDenied`` unless this node, and the caller for which it
+        acts, may read it."""
+        if self.guard is None or not self.is_private(namespace):
+            return self.root
+        for who in (self.guard.actor, self.id):
+            self.guard.require(Need("namespace", namespace, access="read"), who)
+        if namespace not in self.private:
+            raise Closed(f"the namespace {namespace!r}")
+        return self.private[namespace]
+
+    def may_see(self, namespace: str, who: NodeId | None = None) -> bool:
+        """Whether data of ``namespace`` may go to ``who``: by default the caller for which this node acts."""
+        if self.guard is None or not self.is_private(namespace):
+            return True
+        return self.guard.allows(who or self.guard.actor, Need("namespace", namespace, access="read"))
+
+    def require_clearance(self, who: NodeId | None = None) -> None:
+        """Before data goes out that mixes all namespaces of this node, such as spans. Raises ``AccessDenied``."""
+        if self.guard is not None and (asker := who or self.guard.actor) != self.id:
+            for each in sorted(self.entered):
+                self.guard.require(Need("namespace", each, access="read"), asker)
+
+    def may_write(self, member: NodeId) -> bool:
+        """Whether the copies and the agents of ``member`` count."""
+        return (trust := self._runtime.trust) is None or privacy.may_write(trust, member, self.namespace)
+
+    def may_keep(self, member: NodeId) -> bool:
+        """Whether ``member`` may be chosen as a keeper."""
+        return (trust := self._runtime.trust) is None or privacy.may_keep(trust, member, self.namespace)
+
+    def rights_changed(self) -> None:
+        """Report that these answers may have changed, to ``on_members`` and ``on_rights``."""
+        self._runtime.on_members()
+        self.on_rights()
 
     # -- members -----------------------------------------------------------------------------------------------------
 

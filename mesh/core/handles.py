@@ -10,6 +10,8 @@ from gossamer.moved import Renamed
 from mesh.core.runtime import Runtime
 from mesh.state.space import Space
 from mesh.state.store import Store
+from mesh.trust.policy import Need
+from mesh.trust.privacy import of_space
 
 OWN_SPACES = "mesh."  # the names of the spaces and stores of extensions begin with this
 
@@ -24,15 +26,20 @@ class SharedState:
     def space(self, name: str = "main") -> Space:
         """The shared state named ``name``. Every member of the mesh has a copy. Repeated calls return the same
         object."""
-        return self._running("node.space()").spaces.space(name)
+        runtime = self._running("node.space()")
+        if runtime.guard is not None and (need := _read_need(runtime, name)) is not None:
+            runtime.guard.require(need)
+        return runtime.spaces.space(name)
 
     def spaces(self) -> list[str]:
         """The names of all spaces that this node has, including those created by other members.
 
-        The mesh's own spaces are left out: their names begin with "mesh.".
+        The mesh's own spaces are left out: their names begin with "mesh.". So are those of a private namespace that
+        this node is not in.
         """
-        names = self._running("node.spaces()").spaces.names
-        return [each for each in names if not each.startswith(OWN_SPACES)]
+        runtime = self._running("node.spaces()")
+        names = runtime.spaces.names
+        return [each for each in names if not each.startswith(OWN_SPACES) and _is_listed(runtime, each)]
 
     def store(self, name: str) -> Store:
         """Return the store ``name``: a key-value store on this node's disk, which is not replicated."""
@@ -87,3 +94,16 @@ class SharedState:
     def text(self, key: str) -> Text:
         """The text ``key`` in the space "main", which several nodes can edit at the same time."""
         return self.space().text(key)
+
+
+def _read_need(runtime: Runtime, space: str) -> Need | None:
+    """None unless the space is private."""
+    namespace = of_space(runtime.trust, space) if runtime.trust is not None and isinstance(space, str) else None
+    return None if namespace is None else Need("space", space, namespace, "read")
+
+
+def _is_listed(runtime: Runtime, space: str) -> bool:
+    if (guard := runtime.guard) is None or (need := _read_need(runtime, space)) is None:
+        return True
+    is_own = space.partition("/")[2].startswith(OWN_SPACES)
+    return not is_own and guard.allows(runtime.identity.id, need) and guard.allows(guard.actor, need)

@@ -97,7 +97,7 @@ class Blobs:
     async def _put_staged(self, data: AsyncIterable[bytes], copies: int, keep_ms: int) -> BlobRef:
         """The name is known only at the end, so the data is written to this node's disk first."""
         self._staged += 1
-        staged = Staged(self._node, f"{self._staged}/")
+        staged = Staged(self._context, f"{self._staged}/")
         name = Fingerprint()
         try:
             async for part in evenly(data):

@@ -10,7 +10,7 @@ from random import Random
 from msgspec.structs import replace
 
 from mesh.base.errors import MeshError
-from mesh.core.node import CoreNode
+from mesh.core.extension import Context
 from mesh.keepers.base import COPIES
 from mesh.keepers.batcher import LATER
 from mesh.keepers.errors import KeepersUnreachable, RecordFenced, UnknownRecord
@@ -54,9 +54,9 @@ class Copy:
 class Copies:
     """Queries the keepers of a record, and all members if the keepers do not have it."""
 
-    def __init__(self, node: CoreNode, push: str, placement: Placement, questions: QuestionBatcher) -> None:
+    def __init__(self, context: Context, push: str, placement: Placement, questions: QuestionBatcher) -> None:
         """``push`` names the request that makes a member send its copy to others."""
-        self._node, self._push, self._placement, self._questions = node, push, placement, questions
+        self._context, self._push, self._placement, self._questions = context, push, placement, questions
         self._wanted: dict[str, int] = {}  # the number of copies, where it differs from the default
         self._hints: dict[str, None] = {}
 
@@ -179,7 +179,7 @@ class Copies:
         best, _ = await self._best(id, await self._questions.ask_all(self.holders(id), Read(id, -1)))
         others = [bytes(each) for each in self.keepers(id) if each != best]
         try:
-            pushed = await self._node.request(best, self._push, [id, others], timeout=PUSHED_S)
+            pushed = await self._context.request(best, self._push, [id, others], timeout=PUSHED_S)
         except MeshError as failed:
             self.hint(id)
             raise KeepersUnreachable(id, [best]) from failed

@@ -62,14 +62,15 @@ class Placement:
     def _refresh(self) -> None:
         if self._is_current:
             return
-        present = [each for each in self._context.peers.values() if each.is_present]
+        present = [each for each in self._context.peers.values() if each.is_present and self._context.may_write(each.id)]
         self._probe_all([each for each in present if each.version == 1])
         here, now = {each.id: each for each in present if each.id not in self._too_old}, self._context.clock()
         self._joined_at = {id: at for id, at in self._joined_at.items() if id in here}
         for id, each in here.items():
             if id not in self._here or self._here[id].incarnation != each.incarnation:
                 self._joined_at[id] = now
-        able = [each for each in here.values() if each.has_disk] or [*here.values()]
+        able = [each for each in here.values() if self._context.may_keep(each.id)]
+        able = [each for each in able if each.has_disk] or able
         self._pool = {each.id: each for each in [each for each in able if each.status != "stopping"] or able}
         self._here, self._keepers, self._is_current = here, {}, True
 
@@ -100,7 +101,7 @@ class Placement:
         away += context.unheard()
         if not any(each.has_disk for each in self.pool.values()):
             away += [each.id for each in peers.values() if each.state == "left" and each.has_disk]
-        return [each for each in away if not context.is_retired(each)]
+        return [each for each in away if context.may_write(each) and not context.is_retired(each)]
 
     def has_disk(self, member: NodeId) -> bool:
         """Whether ``member``, online or not, has a disk."""
@@ -110,7 +111,7 @@ class Placement:
     def require_members(self, id: str) -> None:
         """Raise ``KeepersUnreachable`` if this node has no disk, is configured to join others, and has met none."""
         context = self._context
-        if context.joins and len(context.peers) == 1 and not context.peers[context.id].has_disk:
+        if context.joins and len(context.root.peers) == 1 and not context.peers[context.id].has_disk:
             raise KeepersUnreachable(id, [], "this node has no data directory, and reaches no other member")
 
     @property
@@ -118,7 +119,7 @@ class Placement:
         """Whether this node stops, and other members take its copies."""
         self._refresh()
         me = self._context.id
-        return self._here[me].status == "stopping" and me not in self._pool
+        return self._context.peers[me].status == "stopping" and me not in self._pool
 
     def accepts(self, member: NodeId) -> bool:
         """Whether ``member`` gets new copies. One with a full disk does only if all disks are full."""

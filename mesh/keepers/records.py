@@ -14,7 +14,7 @@ import msgspec
 from mesh.base.callbacks import Callbacks
 from mesh.base.errors import MeshError, ValueRefused
 from mesh.core.membership import Member
-from mesh.core.node import CoreNode
+from mesh.core.extension import Context
 from mesh.keepers.base import COPIES, UNOWNED, Entry, Epoch, Record
 from mesh.keepers.copies import TRIES, Copies, Copy
 from mesh.keepers.errors import KeepersUnreachable, RecordFenced
@@ -55,7 +55,7 @@ class ReplicatedRecords:
 
     def __init__(
         self,
-        node: CoreNode,
+        context: Context,
         listing: str,
         store: RecordStore,
         questions: QuestionBatcher,
@@ -63,8 +63,9 @@ class ReplicatedRecords:
         watches: Watches,
         clock: Callable[[], int],
     ) -> None:
-        self._node, self._listing, self._store, self._questions, self._copies = node, listing, store, questions, copies
-        self._watches, self._clock, self._me = watches, clock, [node.id]
+        self._context, self._listing, self._store = context, listing, store
+        self._questions, self._copies = questions, copies
+        self._watches, self._clock, self._me = watches, clock, [context.id]
         self._callbacks: dict[str, Callbacks[Callable[[Record], object]]] = defaultdict(Callbacks)
         self._awaited: dict[str, Callable[[], object]] = {}
         # The length and chain of the records that this node wrote to last.
@@ -179,14 +180,15 @@ class ReplicatedRecords:
         async def ask(member: Member) -> bool:
             with suppress(MeshError, TimeoutError):
                 async with asyncio.timeout(LIST_S):
-                    async for raw in self._node.stream(member.id, self._listing, kind):
+                    async for raw in self._context.stream(member.id, self._listing, kind):
                         for each in decode_headers(raw):
                             if each.id not in found or supersedes(each, found[each.id]):
                                 found[each.id] = each
                 return True
             return False
 
-        members = [each for each in self._node.members() if each.state != "left"]
+        context = self._context
+        members = [each for each in context.node.members() if each.state != "left" and context.may_write(each.id)]
         answered = await asyncio.gather(*map(ask, members))
         silent = [member for member, has_answered in zip(members, answered, strict=True) if not has_answered]
         return [_record(found[id], found[id].seq) for id in sorted(found)], silent

@@ -48,17 +48,17 @@ class Shard:
         names, clock = Names(name), context.now_ms
         self.context, self.placement = context, placement
         self._loaded, self._members_changed = asyncio.Event(), asyncio.Event()
-        self.store = RecordStore(node.store(names.store), self._on_written, clock(), bytes_max)
+        self.store = RecordStore(context.store(names.store), self._on_written, clock(), bytes_max)
         self.store.on_damage = self._on_damage
         self.questions = QuestionBatcher(context, names.ask, self._ask)
-        self._copies = Copies(node, names.push, placement, self.questions)
+        self._copies = Copies(context, names.push, placement, self.questions)
         self._watches = Watches(node.id, self.store, self._copies, self.questions)
         self.keeper = self.keeper_type(self.store, clock, self._watches.watch, self._watches.wake)
         self.repair = Repair(
             context, self.store, self.keeper, self.questions, placement, is_periodic=bytes_max is not None
         )
         self.records = ReplicatedRecords(
-            node, names.list, self.store, self.questions, self._copies, self._watches, clock
+            context, names.list, self.store, self.questions, self._copies, self._watches, clock
         )
         context.serve(names.push, self.repair.on_push)
         context.serve(names.list, self._on_list)

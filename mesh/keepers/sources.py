@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, Protocol, TypeAlias
 
 from mesh.agents import threads
-from mesh.core.node import CoreNode
+from mesh.core.extension import Context
 from mesh.keepers.chunks import CHUNK_BYTES
 
 STAGE = "mesh.staged"  # a store: data of an iterator, until its name is known
@@ -63,8 +63,8 @@ class File(Source):
 class Staged(Source):
     """Data that is stored temporarily on this node's disk."""
 
-    def __init__(self, node: CoreNode, prefix: str) -> None:
-        self._store, self._prefix, self._count = node.store(STAGE), prefix, 0
+    def __init__(self, context: Context, prefix: str) -> None:
+        self._store, self._prefix, self._count = context.store(STAGE), prefix, 0
 
     async def add(self, part: bytes) -> None:
         """Append the next part."""

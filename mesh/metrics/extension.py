@@ -70,13 +70,14 @@ class MetricsExtension(Extension):
         age_ms = int((self.context.clock() - self._history.end_s) * 1000)
         return {"age_ms": age_ms, "series": self._history.series(min(max(1, request.body), POINTS_MAX))}
 
-    async def _on_agents(self, _: Request[None]) -> list[dict[str, Any]]:
+    async def _on_agents(self, request: Request[None]) -> list[dict[str, Any]]:
         declared = self.context.metrics.declared
         response_time, errors = declared["agent_response_time_seconds"], declared["agent_errors_total"].read()
         return [
             dict(zip(response_time.labels, labels, strict=True))
             | {"calls": each.count, "errors": errors[labels], "p50_s": each.quantile(0.5), "p99_s": each.quantile(0.99)}
             for labels, each in sorted(response_time.read().items())
+            if self.context.may_see(labels[0], request.sender)
         ]
 
 

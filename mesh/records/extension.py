@@ -66,7 +66,7 @@ class RecordsExtension(Extension):
 
             context = self.context
             old = context.store("mesh.records")
-            self._records = Records(context.node, context, lambda: not old.is_empty)
+            self._records = Records(context, lambda: not old.is_empty)
             self._records.on_change.add(self.on_change)
             self.on_keeper(self._records.keeper)
         return self._records

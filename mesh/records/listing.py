@@ -57,7 +57,7 @@ class Listing:
         reports: dict[str, set[bytes]] = {}  # the keepers that have listed an open copy
 
         async def read(member: bytes, limit: asyncio.Timeout, first_page_s: float | None) -> None:
-            pages = self._context.node.stream(NodeId(member), LIST, encode(query))
+            pages = self._context.stream(NodeId(member), LIST, encode(query))
             async with aclosing(pages), asyncio.timeout(first_page_s) as first_page:
                 async for raw in pages:
                     for each in decode_headers(raw):

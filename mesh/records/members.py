@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from math import inf
 
 from mesh.core.extension import Context, Peer
@@ -39,6 +39,7 @@ class Members:
 
     def _on_members(self) -> None:
         self._verdicts.clear()
+        self._peers = None  # rights may have changed
         for each in self._waiting:
             _wake(each)
 
@@ -67,7 +68,7 @@ class Members:
     def is_able(self, member: bytes) -> bool:
         """Whether it is present, and can write."""
         peer = self.peer(member)
-        return peer is not None and peer.is_present and peer.status != "full"
+        return peer is not None and peer.is_present and peer.status != "full" and self._context.may_write(peer.id)
 
     def is_stopping(self, member: bytes) -> bool:
         peer = self.peer(member)
@@ -92,11 +93,16 @@ class Members:
 
     def present(self) -> list[bytes]:
         """All members that are present, and can hold records."""
-        return [bytes(id) for id, each in self._context.peers.items() if each.is_present and each.version >= VERSION]
+        return [bytes(each.id) for each in self._writers() if each.is_present and each.version >= VERSION]
+
+    def _writers(self) -> Collection[Peer]:
+        context = self._context
+        peers = context.peers.values()
+        return peers if context.trust is None else [each for each in peers if context.may_write(each.id)]
 
     def away(self) -> list[bytes]:
         """Members that may return with records that no present member has."""
-        peers = self._context.peers.values()
+        peers = self._writers()
         only_disks = any(each.has_disk for each in peers)
         silent = [
             each.id
@@ -105,12 +111,13 @@ class Members:
             and (each.has_disk or not (only_disks or each.has_ended))
             and not self.is_retired(each.id)
         ]
-        return [*dict.fromkeys([*map(bytes, silent + self._context.unheard()), *self.last_disks()])]
+        silent += filter(self._context.may_write, self._context.unheard())
+        return [*dict.fromkeys([*map(bytes, silent), *self.last_disks()])]
 
     def last_disks(self) -> list[bytes]:
         """The members with a disk that have left or crashed, if only members without one are present: they have kept
         their records."""
-        on_disks = [each for each in self._context.peers.values() if each.has_disk]
+        on_disks = [each for each in self._writers() if each.has_disk]
         if any(each.is_present for each in on_disks):
             return []
         ended = [each.id for each in on_disks if each.state == "left" or (each.state, each.cause) == CRASHED]
@@ -119,7 +126,7 @@ class Members:
     def ended_keepers(self, id: str) -> list[bytes]:
         """The members that would keep ``id``, if the processes of all of them have crashed; else none."""
         ended = [
-            each.id for each in self._context.peers.values() if each.has_disk and (each.state, each.cause) == CRASHED
+            each.id for each in self._writers() if each.has_disk and (each.state, each.cause) == CRASHED
         ]
         if len(ended) < COPIES or len(ended := [*{*ended}.intersection(self._context.voters())]) < COPIES:
             return []
@@ -149,7 +156,7 @@ class Members:
                 id: self._full_since.get(id, now) for id, each in peers.items() if each.status == "full"
             }
             staying = [each for each in peers.values() if each.is_present and each.version >= VERSION]
-            staying = [each for each in staying if each.status != "stopping"]
+            staying = [each for each in staying if each.status != "stopping" and self._context.may_keep(each.id)]
             staying = [each for each in staying if each.has_disk] or staying
             self._usable = [each.id for each in staying if each.status != "full" and each.state == "alive"]
         return self._usable
@@ -169,7 +176,7 @@ class Members:
     def place(self, id: str) -> tuple[bytes, ...]:
         """The keepers of a new record: the best usable members by rendezvous hash. None if all disks are full."""
         usable = self.usable
-        if not usable and self.is_stopping(self.me):
+        if not usable and self.is_stopping(self.me) and self._context.may_keep(self._context.id):
             return (self.me,)
         return tuple(map(bytes, ranked(id, [(each, True) for each in usable], COPIES)))
 

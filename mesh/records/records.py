@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from mesh.base.callbacks import Callbacks
 from mesh.base.errors import Closed, StorageFault, ValueRefused
 from mesh.core.extension import JOIN_S, Context
-from mesh.core.node import CoreNode
 from mesh.keepers.batcher import Batcher, encode_reply
 from mesh.keepers.errors import KeepersUnreachable
 from mesh.messaging.content.received import Request
@@ -22,7 +21,7 @@ from mesh.records.extension import ASK, STORE
 from mesh.records.keeper import Keeper
 from mesh.records.listing import Listing
 from mesh.records.log import LACKING, NONCE_BITS, birth_of, copies_in, extended, is_majority, pages, rank
-from mesh.records.members import Members
+from mesh.records.members import VERSION, Members
 from mesh.records.reader import Reader
 from mesh.records.repair import Repair
 from mesh.records.twins import Twins
@@ -71,13 +70,14 @@ class Found:
 class Records:
     """The records of the mesh, from one node. ``has_old`` says whether this node stores records of format 2."""
 
-    def __init__(self, node: CoreNode, context: Context, has_old: Callable[[], bool]) -> None:
+    def __init__(self, context: Context, has_old: Callable[[], bool]) -> None:
         self._context, self._rng = context, context.rng("records")
+        self.namespace = context.namespace  # the private one whose records these are
         self.members = Members(context)
         self.batcher = Batcher(context, ASK, self._ask, decode_answers)
         self._client = Client(self.batcher, self.members)
         self._watches = Watches(self._client)
-        self.keeper = Keeper(context, node.store(STORE), self.members, self._watches, has_old)
+        self.keeper = Keeper(context, context.store(STORE), self.members, self._watches, has_old)
         self.repair = Repair(context, self._client, self.keeper, self._watches, self.writer)
         self.clock = SharedClock(context, self._client)
         self.repair.on_tick = self.clock.check
@@ -228,7 +228,9 @@ class Records:
         if not keepers:
             raise self.no_quorum(id, members.present(), "a new task", may_take_effect=False)
         is_alone = keepers == (members.me,) and all(
-            each == members.me or members.is_stopping(each) for each in members.present()
+            each.id == members.me or each.status == "stopping"
+            for each in self._context.root.peers.values()
+            if each.is_present and each.version >= VERSION
         )
         if is_alone and self._context.joins and not self._context.peers[self._context.id].has_disk:
             unreached = KeepersUnreachable(id, [*map(NodeId, members.away())])

@@ -125,7 +125,7 @@ class Assigner:
         self._wake.set()
         self._has_other_members, self._asked_at = True, 0.0
         self._ends = [self._records.on_change.add(self._on_copy), context.on_members(self._on_members)]
-        directory.on_change = self._on_agents
+        self._ends.append(directory.watchers.add(self._on_agents))
         context.serve(FREE, self._on_free)
 
     def watch_old(self, records: Format2Records) -> None:
@@ -306,6 +306,7 @@ class Assigner:
             is_delayed=is_delayed,
             can_run=head.request != "cancel" or task.kind in self._agents(),
             is_early=task.is_early,
+            is_exposed=self._context.namespace is None and self._context.is_private(head.namespace),
         )
         decision = decide(head, known)
         if is_delayed or head.request == "cancel" or self._is_orphaned(task, owner, decision):

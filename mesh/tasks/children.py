@@ -21,6 +21,7 @@ from mesh.agents.errors import UnexpectedResult
 from mesh.agents.results import as_type
 from mesh.base.errors import Closed
 from mesh.base.loggers import escaping_logger
+from mesh.base.errors import ValueRefused
 from mesh.core.extension import Context
 from mesh.keepers.errors import KeepersUnreachable
 from mesh.records.log import is_majority
@@ -78,6 +79,11 @@ class Children:
     async def submit(self, attempt: Attempt, operation: Operation, submission: Submission, *, detached: bool) -> None:
         """Create the child, or replay that."""
         name = operation.name
+        if not self.engine.serves(submission.namespace):
+            raise ValueRefused(
+                f"a task of the namespace {self._status.task.namespace!r} cannot have a child in "
+                f"{submission.namespace!r}, since one of them is private. Use `node.submit` with a key, in a step"
+            )
 
         async def perform() -> Outcome:
             await self._create(attempt, operation, name, submission, detached)

@@ -102,7 +102,7 @@ class PlanTask(ControlRequest, frozen=True, tag="client-plan"):
     failed: Plan | None
 
     async def answer(self, node: CoreNode) -> Any:
-        engine = TasksExtension.of(node).engine
+        engine = TasksExtension.of(node).within(self.submission.namespace).engine
         if self.failed is not None:
             await engine.store.records.withdraw(self.failed.place)
         return msgspec.msgpack.encode(await engine.plan(self.submission))

@@ -22,7 +22,7 @@ class Situation:
 
     ``is_committed``: all of the record is known to be final. ``still_silent``: how many of the former owners that fell
     silent have not returned. ``is_delayed``: the delay of a release has not passed. ``can_run``: an agent takes it.
-    ``is_early``: its start time has not come.
+    ``is_early``: its start time has not come. ``is_exposed``: its namespace is private, and its record is not.
     """
 
     owner: Owner
@@ -32,6 +32,7 @@ class Situation:
     is_delayed: bool = False
     can_run: bool = True
     is_early: bool = False
+    is_exposed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +71,8 @@ def decide(head: Head, known: Situation) -> Decision:
         owner = "left"
     if owner == "alive":
         return Wait()
+    if known.is_exposed:
+        return Finish(Ended("failed", now_ms, error="its namespace has become private: submit it again"))
     has_died = owner in ("closed", "lost", "timeout") and was_computing(head)
     is_deadly = has_died and (
         head.deaths + known.still_silent + 1 >= DEATHS_MAX or head.deaths + len(head.silent) + 1 >= SILENCES_MAX

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import builtins
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -43,7 +42,8 @@ CLOCK_S = 0.5  # how long a task without `delay`, `at` or `ttl` waits for the sh
 
 
 class Engine(Reasons):
-    """``old`` returns the records of format 2."""
+    """``old`` returns the records of format 2. Each private namespace has an engine of its own, to which this one
+    passes its tasks: ``engine_of`` returns that of a context."""
 
     def __init__(
         self,
@@ -53,6 +53,7 @@ class Engine(Reasons):
         directory: Directory,
         old: Callable[[], Format2Records],
         metrics: TaskMetrics,
+        engine_of: Callable[[Context], Engine],
     ) -> None:
         super().__init__(context.is_present, directory.records, context.now_ms)
         self._node, self._context, self.metrics = node, context, metrics
@@ -60,24 +61,41 @@ class Engine(Reasons):
         self.spawn, self.name, self.now_ms = context.spawn, node.name, records.clock.now_ms
         self.is_running = True
         self._rng = context.rng("tasks")
-        self.store = TaskStore(node, context, records, directory, old)
+        self.store = TaskStore(node, context, records, directory, old, lambda each: engine_of(each).store)
+        self._engine_of = engine_of
         self.worker = Worker(node, context, self)
         self.assigner = Assigner(node, context, self.store, directory, self.cancel_children, metrics)
-        self.pending = PendingCount(node, context, records.members, self.assigner.queue.by_namespace.__getitem__)
+        self.pending = PendingCount(context, records.members, self.assigner.queue.by_namespace.__getitem__)
         self.delayed = PendingCount(
-            node, context, records.members, lambda namespace: self.assigner.delayed()[namespace], is_delayed=True
+            context, records.members, lambda namespace: self.assigner.delayed()[namespace], is_delayed=True
         )
         self._assigning = context.spawn(self.assigner.run(), "tasks")
-        self._schedules: builtins.list[Any] = []
+        self._schedules: dict[Any, str] = {}  # the namespace of each
         self._directory = directory
         self._registry: KeyRegistry | None = None
+
+    def within(self, namespace: str) -> Engine:
+        """The engine for the tasks of that namespace. Raises ``AccessDenied``."""
+        context = self._context.within(namespace)
+        return self if context is self._context else self._engine_of(context)
+
+    def serves(self, namespace: str) -> bool:
+        """Whether that is this one."""
+        return self._context.namespace == (namespace if self._context.is_private(namespace) else None)
 
     def add(self, runner: Runner) -> None:
         """Run the tasks of an agent here, and submit those that have a schedule."""
         for each in self.worker.add(runner):
             if each.cron is not None:
-                schedule = Schedule(self._node, self.store.records.clock, runner.agent.namespace, each, self)
-                self._schedules.append(self.spawn(schedule.run(), f"schedule of {each.name}"))
+                schedule = Schedule(self._context, self.store.records.clock, runner.agent.namespace, each, self)
+                self._schedules[self.spawn(schedule.run(), f"schedule of {each.name}")] = runner.agent.namespace
+
+    def remove(self, namespace: str) -> None:
+        """Undo ``add`` for the agents of a namespace that has become private."""
+        self.worker.remove(namespace)
+        for each in [each for each, its in self._schedules.items() if its == namespace]:
+            each.cancel()
+            del self._schedules[each]
 
     def drain(self) -> None:
         """Let other nodes continue the tasks that run here."""
@@ -121,6 +139,8 @@ class Engine(Reasons):
         ``admit`` was called for it. ``keepers``: instead of the usual ones. Raises ``KeyTaken``, ``TasksFull``,
         ``UnfitValue`` and ``KeepersUnreachable``.
         """
+        if (engine := self.within(submission.namespace)) is not self:
+            return await engine.create(submission, returns, is_first=is_first)
         name, namespace, key = submission.name, submission.namespace, submission.key
         id = (submission.id or self.new_id()) if key is None else id_of(namespace, name, key)
         if not is_admitted:

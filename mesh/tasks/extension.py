@@ -13,6 +13,7 @@ from mesh.records.extension import RecordsExtension
 from mesh.tasks.metrics import TaskMetrics
 
 if TYPE_CHECKING:
+    from mesh.agents.runner import Runner
     from mesh.tasks.engine import Engine
 
 
@@ -26,10 +27,39 @@ class TasksExtension(Extension):
 
     def open(self, context: Context) -> None:
         super().open(context)
-        self._metrics = TaskMetrics(context.metrics, lambda: self._engine)
-        KeepersExtension.of(context.node).on_task = self._on_old_task
-        RecordsExtension.of(context.node).on_change = self._on_task
-        AgentsExtension.of(context.node).task_runner = lambda: self.engine
+        context.extension(KeepersExtension).on_task = self._on_old_task
+        context.extension(RecordsExtension).on_change = self._on_task
+        if context.namespace is None:
+            self._metrics = TaskMetrics(context.metrics, self._engines)
+            self._runners: dict[Runner, None] = {}
+            AgentsExtension.of(context.node).task_runner = self
+            context.on_rights.add(self._on_rights)
+
+    def _engines(self) -> list[Engine]:
+        private = self._context.private.values() if self._context else ()
+        extensions = self, *(each.extension(TasksExtension) for each in private)
+        return [each._engine for each in extensions if each._engine is not None]
+
+    def add(self, runner: Runner) -> None:
+        """See ``TaskRunner``."""
+        context, namespace = self.context, runner.agent.namespace
+        if runner.agent.tasks:
+            self._runners[runner] = None
+        if not context.is_private(namespace):
+            self.engine.add(runner)
+            return
+        self.engine.remove(namespace)
+        if (inside := context.private.get(namespace)) is not None and inside.may_write(context.id):
+            _engine_of(inside).add(runner)
+
+    def release(self) -> None:
+        """See ``TaskRunner``."""
+        for each in self._engines():
+            each.drain()
+
+    def _on_rights(self) -> None:
+        for each in [*self._runners]:
+            self.add(each)
 
     @property
     def engine(self) -> Engine:
@@ -38,10 +68,9 @@ class TasksExtension(Extension):
             from mesh.tasks.engine import Engine
 
             context, node = self.context, self.context.node
-            directory, records = AgentsExtension.of(node).host.directory, RecordsExtension.of(node).records
-            self._engine = Engine(
-                node, context, records, directory, lambda: KeepersExtension.of(node).shards.records, self._metrics
-            )
+            directory, records = AgentsExtension.of(node).host.directory, context.extension(RecordsExtension).records
+            keepers, metrics = context.extension(KeepersExtension), TasksExtension.of(node)._metrics
+            self._engine = Engine(node, context, records, directory, lambda: keepers.shards.records, metrics, _engine_of)
         return self._engine
 
     def _on_task(self, key: str) -> None:
@@ -67,3 +96,7 @@ class TasksExtension(Extension):
         if engine is not None:
             engine.close()
         super().close()
+
+
+def _engine_of(context: Context) -> Engine:
+    return context.extension(TasksExtension).engine

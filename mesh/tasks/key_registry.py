@@ -50,6 +50,7 @@ class KeyRegistry:
     ) -> None:
         self._context, self._records, self._backend, self._now_ms = context, records, backend, now_ms
         self._owed, self._is_sweeping = 0, False
+        self._prefix = PREFIX if context.namespace is None else f"tasks@{context.namespace}/".encode()
 
     async def register(self, id: str, found: Found) -> tuple[bytes, ...]:
         """The keepers on which to create ``id``, which the search ``found`` has not found. There are none if the caller
@@ -58,7 +59,7 @@ class KeyRegistry:
             return await self._register(id, found)
 
     async def _register(self, id: str, found: Found) -> tuple[bytes, ...]:
-        key, now_ms = PREFIX + id.encode(), await self._now_ms()
+        key, now_ms = self._prefix + id.encode(), await self._now_ms()
         entries = (await self._backend.read(Range.of_key(key), timeout=TIMEOUT_S)).entries
         keepers = self._records.place(id).keepers
         for each in entries:
@@ -90,12 +91,12 @@ class KeyRegistry:
         try:
             with suppress(MeshError):  # the next new registration tries again
                 while self._owed:
-                    keys, limit = Range(after + b"\0", Range.of_prefix(PREFIX).end), self._owed
+                    keys, limit = Range(after + b"\0", Range.of_prefix(self._prefix).end), self._owed
                     page = await self._backend.read(keys, limit=limit, timeout=TIMEOUT_S)
-                    self._owed -= limit if after == PREFIX else len(page.entries)
+                    self._owed -= limit if after == self._prefix else len(page.entries)
                     for each in page.entries:
                         await self._remove_if_forgotten(each)
-                    after = page.entries[-1].key if page.has_more else PREFIX
+                    after = page.entries[-1].key if page.has_more else self._prefix
         finally:
             self._is_sweeping = False
 
@@ -103,7 +104,7 @@ class KeyRegistry:
         registration = msgspec.msgpack.decode(entry.value, type=Registration)
         if await self._now_ms() - registration.at_ms < SETTLED_MS:
             return
-        found = await self._records.find(entry.key.removeprefix(PREFIX).decode())
+        found = await self._records.find(entry.key.removeprefix(self._prefix).decode())
         if found.header is None and not may_be_hidden(registration.keepers, found):
             removal = Transaction((Compare(entry.key, "modified", entry.modified),), (Delete(entry.key),))
             await self._backend.transact(removal, timeout=TIMEOUT_S)

@@ -6,12 +6,11 @@ from collections import Counter
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from mesh.core.metrics import EMPTY, Histogram, Labels, Metrics, Series
+from mesh.core.metrics import EMPTY, Fill, Histogram, Labels, Metrics, Series
 
 if TYPE_CHECKING:
     from mesh.tasks.engine import Engine
 
-T = TypeVar("T")
 
 TASK = ("namespace", "task")
 ENDS = ("completed", "failed", "canceled", "rejected")
@@ -28,11 +27,14 @@ class RunMetrics:
 
 
 class TaskMetrics:
-    """``engine`` returns None until this node first submits, runs or keeps a task."""
+    """``engines`` returns none until this node first submits, runs or keeps a task."""
 
-    def __init__(self, metrics: Metrics, engine: Callable[[], Engine | None]) -> None:
-        def reader(read: Callable[[Engine], T], without: T) -> Callable[[], T]:
-            return lambda: without if (found := engine()) is None else read(found)
+    def __init__(self, metrics: Metrics, engines: Callable[[], list[Engine]]) -> None:
+        def total(read: Callable[[Engine], int]) -> Callable[[], int]:
+            return lambda: sum(map(read, engines()))
+
+        def fullest(read: Callable[[Engine], Fill]) -> Callable[[], Fill]:
+            return lambda: max(map(read, engines()), default=EMPTY)
 
         self.submitted = metrics.counter(
             "tasks_submitted_total", "Tasks that were created on this node. A repeated key creates none."
@@ -65,37 +67,37 @@ class TaskMetrics:
             "task_queue_length",
             "Tasks that wait for an agent, of those that this node coordinates, and its own tasks that wait for a slot "
             "to continue. Scale by the sum over all nodes.",
-            reader(lambda it: len(it.assigner.queue) + it.worker.waiting_for_slots(), 0),
+            total(lambda it: len(it.assigner.queue) + it.worker.waiting_for_slots()),
         )
         metrics.gauge(
             "tasks_delayed",
             "Tasks that wait for their start time, of those that this node coordinates.",
-            reader(lambda it: it.assigner.delayed().total(), 0),
+            total(lambda it: it.assigner.delayed().total()),
         )
-        metrics.gauge("tasks_owned", "Tasks that run or wait on this node.", reader(lambda it: len(it.worker.runs), 0))
+        metrics.gauge("tasks_owned", "Tasks that run or wait on this node.", total(lambda it: len(it.worker.runs)))
         metrics.gauge(
             "tasks_running",
             "Tasks that use a slot of an agent on this node.",
-            reader(lambda it: sum(each.own.has_slot for each in it.worker.runs.values()), 0),
+            total(lambda it: sum(each.own.has_slot for each in it.worker.runs.values())),
         )
         full = "against this node's part of the limit of the mesh. At that limit `submit` raises `TasksFull`."
         metrics.queue(
             "tasks_pending",
             "items",
             f"Tasks of one namespace that wait for an agent, {full}",
-            reader(lambda it: it.pending.fill(it.assigner.queue.by_namespace), EMPTY),
+            fullest(lambda it: it.pending.fill(it.assigner.queue.by_namespace)),
         )
         metrics.queue(
             "tasks_delayed",
             "items",
             f"Tasks of one namespace that wait for their start time, {full}",
-            reader(lambda it: it.delayed.fill(it.assigner.delayed()), EMPTY),
+            fullest(lambda it: it.delayed.fill(it.assigner.delayed())),
         )
         metrics.queue(
             "task_journal",
             "bytes",
             "Entries of one task that no majority has yet. At the limit the task waits for its keepers.",
-            reader(lambda it: max((each.own.journal.fill() for each in it.worker.runs.values()), default=EMPTY), EMPTY),
+            fullest(lambda it: max((each.own.journal.fill() for each in it.worker.runs.values()), default=EMPTY)),
         )
 
     def _finished(self) -> dict[Labels, int]:

@@ -8,7 +8,6 @@ from contextlib import suppress
 
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context
-from mesh.core.node import CoreNode
 from mesh.messaging.content.received import Request
 from mesh.records.members import Members
 from mesh.tasks.errors import TasksFull
@@ -26,10 +25,10 @@ class PendingCount:
     for their start time, and not for an agent."""
 
     def __init__(
-        self, node: CoreNode, context: Context, members: Members, count: Callable[[str], int], is_delayed: bool = False
+        self, context: Context, members: Members, count: Callable[[str], int], is_delayed: bool = False
     ) -> None:
         self._is_delayed, self._request = is_delayed, DELAYED if is_delayed else PENDING
-        self._node, self._members, self._clock, self._spawn = node, members, context.clock, context.spawn
+        self._context, self._members, self._clock, self._spawn = context, members, context.clock, context.spawn
         self._counts: dict[str, dict[NodeId, int]] = {}  # by namespace and coordinator
         self._total: dict[str, int] = {}  # in the whole mesh, by these
         self._own: Counter[str] = Counter()  # submitted here since the last answer
@@ -58,7 +57,7 @@ class PendingCount:
 
     async def _ask(self, namespace: str, keeper: NodeId) -> None:
         with suppress(MeshError):
-            count = await self._node.request(keeper, self._request, namespace, timeout=ASK_EVERY_S)
+            count = await self._context.request(keeper, self._request, namespace, timeout=ASK_EVERY_S)
             alive = {*self._members.usable}
             known = self._counts.setdefault(namespace, {})
             known[keeper] = count

@@ -68,6 +68,7 @@ class RecordSource:
 
     def __init__(self, records: Records, reader: Reader, get_blob: GetBlob) -> None:
         self._records, self.reader, self._get_blob = records, reader, get_blob
+        self.namespace = records.namespace
         self._last = 0  # the line of the last entry
         self._is_stale = False
         self._first: list[AnyEntry | None] = []

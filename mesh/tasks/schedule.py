@@ -16,7 +16,7 @@ from mesh.agents.cron import when
 from mesh.agents.task_function import TaskFunction
 from mesh.base.errors import MeshError, StorageFault
 from mesh.base.loggers import escaping_logger
-from mesh.core.node import CoreNode
+from mesh.core.extension import Context
 from mesh.keepers.errors import KeepersUnreachable
 from mesh.records.clock import SharedClock
 from mesh.tasks.errors import KeyTaken, UnknownTask
@@ -38,10 +38,10 @@ class Schedule:
     """The schedule of one task function."""
 
     def __init__(
-        self, node: CoreNode, clock: SharedClock, namespace: str, function: TaskFunction, tasks: Engine
+        self, context: Context, clock: SharedClock, namespace: str, function: TaskFunction, tasks: Engine
     ) -> None:
         assert function.cron is not None
-        self._node, self._clock, self._cron, self._tasks = node, clock, function.cron, tasks
+        self._context, self._clock, self._cron, self._tasks = context, clock, function.cron, tasks
         self._namespace, self._name = namespace, function.name
         self._arguments = function.arguments
         self._late_ms = min(LATE_MS, function.offer.keep_ms // 2 or LATE_MS)  # later, the key may be forgotten
@@ -111,16 +111,16 @@ class Schedule:
         return False
 
     def _get(self, key: str) -> int | None:
-        space = self._node.space(SPACE)
+        space = self._context.space(SPACE)
         value = space.register(key).value if key in space.live_keys() else None
         value = value if type(value) is int and 0 < value < 1 << 47 else None
         return max(value or 0, self._own[key]) if key in self._own else value
 
     def _set(self, key: str, value: int) -> None:
         self._own[key] = value
-        if self._node.space(SPACE).get(key) != value:
+        if self._context.space(SPACE).get(key) != value:
             try:
-                self._node.space(SPACE).register(key).set(value)
+                self._context.space(SPACE).register(key).set(value)
             except (MeshError, StorageFault):
                 return
         del self._own[key]

@@ -6,6 +6,7 @@ import asyncio
 import builtins
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from math import inf
 from typing import TYPE_CHECKING
 
 from msgspec import Raw
@@ -42,7 +43,11 @@ ID_CHARS_MAX = 128
 
 
 class TaskStore:
-    """``old`` returns the records of format 2; it is called only where some may exist."""
+    """``old`` returns the records of format 2; it is called only where some may exist.
+
+    ``store_of`` returns the store of a private namespace. The public store also finds, lists and steers their tasks,
+    as far as its caller may see them.
+    """
 
     def __init__(
         self,
@@ -51,7 +56,9 @@ class TaskStore:
         records: Records,
         directory: Directory,
         old: Callable[[], Format2Records],
+        store_of: Callable[[Context], TaskStore],
     ) -> None:
+        self._store_of = store_of
         self._node, self._context, self._directory = node, context, directory
         self.records, self.old, self.audit = records, old, AuditExtension.of(node)
         self._rng = context.rng("journals")
@@ -144,8 +151,27 @@ class TaskStore:
     async def _get_blob(self, name: str) -> bytes:
         return await KeepersExtension.of(self._node).shards.blobs.get(name)
 
+    def _private(self, namespace: str | None = None) -> builtins.list[TaskStore]:
+        context = self._context
+        inside = context.private.items() if context.namespace is None else ()
+        return [self._store_of(each) for name, each in inside if namespace in (None, name) and context.may_see(name)]
+
     async def find(self, id: str) -> Source:
-        """The journal of a task. Raises ``UnknownRecord`` and ``KeepersUnreachable``."""
+        """The journal of a task. Raises ``UnknownRecord`` and ``KeepersUnreachable``.
+
+        Private namespaces come first, so that an outsider cannot hide a task behind another one with its id.
+        """
+        failure: MeshError = UnknownRecord(str(id))
+        for each in (*self._private(), self):
+            try:
+                return await each._find(id)
+            except UnknownRecord:
+                continue
+            except KeepersUnreachable as unreached:
+                failure = unreached
+        raise failure
+
+    async def _find(self, id: str) -> Source:
         if not isinstance(id, str) or not 0 < len(id) <= ID_CHARS_MAX or not id.isprintable() or "/" in id:
             raise UnknownRecord(str(id))
         found = await self.records.find(id)
@@ -171,6 +197,19 @@ class TaskStore:
     async def list(self, query: Query) -> tuple[builtins.list[tuple[str, Head]], builtins.list[NodeId], bool]:
         """The id and the summary of the newest tasks for ``query``, the members that did not answer, and whether its
         limit may have cut the list. Some may not match it: the caller filters them."""
+        stores = self._private(query.namespace)
+        if query.namespace is None or self._context.within(query.namespace) is self._context:
+            stores.append(self)
+        lists = [await each._list(query) for each in stores]
+        oldest_ms = max((min(head.at_ms for _, head in found) for found, _, is_cut in lists if is_cut), default=-inf)
+        heads = (each for found, _, _ in lists for each in found)
+        return (
+            [(id, head) for id, head in heads if head.at_ms >= oldest_ms and self._context.may_see(head.namespace)],
+            [each for _, silent, _ in lists for each in silent],
+            oldest_ms > -inf,
+        )
+
+    async def _list(self, query: Query) -> tuple[builtins.list[tuple[str, Head]], builtins.list[NodeId], bool]:
         listed = await self.records.listing.ask_all(query)
         found, silent = [(each.id, decode_head(each.head)) for each in listed.headers], listed.silent
         is_cut = 0 < query.limit <= len(found)
@@ -280,6 +319,9 @@ class TaskStore:
 
     async def command(self, source: Source, status: Status, command: Command, what: str) -> None:
         """Return when a majority has ``command``, and it had its effect. Raises why it had none, or ``NoQuorum``."""
+        if isinstance(source, RecordSource) and source.namespace not in (None, self._context.namespace):
+            await self._store_of(self._context.within(source.namespace)).command(source, status, command, what)
+            return
         await self._command(source, status, command, what)
         audit_command(self.audit, status, command)
 

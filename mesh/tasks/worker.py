@@ -72,6 +72,13 @@ class Worker:
         runner.on_release = offer
         return new
 
+    def remove(self, namespace: str) -> None:
+        """Take no more tasks of that namespace, and release those that run here."""
+        self._functions = {key: each for key, each in self._functions.items() if key[0] != namespace}
+        for run in [*self.runs.values()]:
+            if run.offer.namespace == namespace:
+                run.abort()
+
     # -- offers ------------------------------------------------------------------------------------------------------
 
     async def _on_offer(self, request: Request[Any]) -> Any:

@@ -26,7 +26,9 @@ class Calls:
         self._run = f"{context.id.short}.{context.peers[context.id].incarnation}"
 
     def record(self, call: Answered) -> None:
-        """A call has ended."""
+        """A call has ended. One in a private namespace is left out, since every member can search the archive."""
+        if self._context.is_private(call.namespace):
+            return
         context, span, error = self._context, ACTIVE.get(), call.error
         at_ms, trace_id = valid_time(context.now_ms()), "" if span is None else span.trace_id
         state, caller = "completed" if error is None else "failed", context.peers.get(call.sender)

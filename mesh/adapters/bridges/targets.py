@@ -93,7 +93,6 @@ class TaskTarget(_Function):
     def __init__(self, context: Context, ends: Ends) -> None:
         super().__init__(context, ends)
         self._engine = TasksExtension.of(context.node).engine
-        self._members = RecordsExtension.of(context.node).records.members
         self._has_seen_disk = self._has_warned = False
 
     def _offers(self) -> list[Capability]:
@@ -113,7 +112,7 @@ class TaskTarget(_Function):
         try:
             with self._span(record):
                 submission, _ = prepare(end.name, arguments, key=key, namespace=end.namespace)
-                await self._engine.create(submission, keepers=keepers)
+                await self._engine.within(end.namespace).create(submission, keepers=keepers)
         except KeyTaken:
             pass  # an earlier delivery has created it, and has read the same body for another version of the function
         except ValueRefused as wrong:
@@ -122,8 +121,10 @@ class TaskTarget(_Function):
 
     def _keepers(self, id: str, *, has_agent: bool) -> tuple[bytes, ...]:
         """Where the task must be created, or none for the usual members. Raises ``NotNow`` if it would not be safe."""
-        context = self._context
+        context = self._context.within(self._end.namespace)
+        members = context.extension(RecordsExtension).records.members
         disks = [each for each in context.peers.values() if each.has_disk and not context.is_retired(each.id)]
+        disks = [each for each in disks if context.may_keep(each.id)]
         self._has_seen_disk |= bool(disks)
         if not self._has_seen_disk:
             if not has_agent:
@@ -139,8 +140,8 @@ class TaskTarget(_Function):
                 f"most members with a data directory do not answer: {', '.join(sorted(silent)):.200} "
                 "(for one that is lost for good: `gossamer retire NAME`)"
             )
-        keepers = self._members.place(id)
-        if not keepers or not all(peer.has_disk for each in keepers if (peer := self._members.peer(each))):
+        keepers = members.place(id)
+        if not keepers or not all(peer.has_disk for each in keepers if (peer := members.peer(each))):
             raise NotNow("no member with a data directory can store the task")
         # Left to choose, a node without a disk would keep the task itself if those members failed meanwhile.
         return () if context.peers[context.id].has_disk else keepers

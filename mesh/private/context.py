@@ -1,0 +1,123 @@
+"""``PrivateContext``: a private namespace, presented to an extension as a mesh of its own."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping
+from contextlib import aclosing
+from inspect import CORO_CLOSED, getcoroutinestate
+from random import Random
+from typing import Any, cast
+
+from mesh.base.callbacks import Callbacks
+from mesh.base.errors import NotReached
+from mesh.core.extension import Context, E, Extension, Peer
+from mesh.core.metrics import Metrics
+from mesh.messaging.content.handler import RequestHandler
+from mesh.transport.identity import NodeId
+from mesh.trust.policy import private_name
+from mesh.trust.privacy import may_read, was_removed
+from mesh.trust.trust import Trust
+
+PRUNE_AT_MIN = 64  # background tasks, from which those that have ended are forgotten
+
+
+class PrivateContext(Context):
+    """Its members are those inside the namespace, and it sends nothing to any other.
+
+    Its requests, stores and spaces have names of their own. So a member that has not heard that the namespace is
+    private has no handler for them, and takes none of its data.
+    """
+
+    namespace: str
+
+    def __init__(self, root: Context, trust: Trust, namespace: str) -> None:
+        vars(self).update(vars(root))
+        self.namespace, self._trust = namespace, trust
+        self.metrics, self.spawn, self.began = Metrics(), self._spawn, self.clock()
+        self.extensions: dict[type[Extension], Extension] = {}
+        self._inside: dict[NodeId, Peer] | None = None
+        self._on_members = Callbacks[Callable[[], object]]()
+        self._ends = [root.on_members(self._on_root_members)]
+        self._spawned: dict[Coroutine[Any, Any, None], Any] = {}
+        self._prune_at = PRUNE_AT_MIN
+
+    def close(self) -> None:
+        """End its extensions, handlers and background tasks. The node may go on."""
+        for extension in reversed(self.extensions.values()):
+            extension.close()
+        for end in self._ends:
+            end()
+        for each in self._spawned.values():
+            each.cancel()
+
+    def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> Any:
+        if len(self._spawned) >= self._prune_at:
+            self._spawned = {each: it for each, it in self._spawned.items() if getcoroutinestate(each) != CORO_CLOSED}
+            self._prune_at = PRUNE_AT_MIN + 2 * len(self._spawned)
+        handle = self._spawned[work] = self.root.spawn(work, name)
+        return handle
+
+    def extension(self, kind: type[E]) -> E:
+        return cast(E, self.extensions[kind])
+
+    def rng(self, stream: str) -> Random:
+        return super().rng(f"{self.namespace}/{stream}")
+
+    # -- requests ----------------------------------------------------------------------------------------------------
+
+    def serve(self, name: str, handler: RequestHandler, *, timeout: float | None = None) -> None:
+        super().serve(private_name(name, self.namespace), handler, timeout=timeout)
+        self._ends.append(lambda: self.node.off(handler))
+
+    async def request(self, to: NodeId, name: str, body: Any = None, *, timeout: float | None) -> Any:
+        return await super().request(to, self._name_for(to, name), body, timeout=timeout)
+
+    async def stream(self, to: NodeId, name: str, body: Any) -> AsyncGenerator[Any, None]:
+        async with aclosing(super().stream(to, self._name_for(to, name), body)) as items:
+            async for each in items:
+                yield each
+
+    def _name_for(self, to: NodeId, name: str) -> str:
+        if not self._is_inside(to):
+            raise NotReached(to, f"it is not in the private namespace {self.namespace!r}")
+        return private_name(name, self.namespace)
+
+    # -- members -----------------------------------------------------------------------------------------------------
+
+    def _is_inside(self, member: NodeId) -> bool:
+        return member == self.id or may_read(self._trust, member, self.namespace)
+
+    def _on_root_members(self) -> None:
+        self._inside = None
+        self._on_members()
+
+    @property
+    def peers(self) -> Mapping[NodeId, Peer]:
+        if self._inside is None:
+            self._inside = {id: each for id, each in self.root.peers.items() if self._is_inside(id)}
+        return self._inside
+
+    @property
+    def has_older_members(self) -> bool:
+        return False
+
+    def is_present(self, member: NodeId) -> bool:
+        return member in self.peers and super().is_present(member)
+
+    def is_retired(self, member: NodeId) -> bool:
+        return self.root.is_retired(member) or was_removed(self._trust, member, self.namespace)
+
+    def voters(self) -> list[NodeId]:
+        return [*filter(self._is_inside, super().voters())]
+
+    def unheard(self) -> list[NodeId]:
+        return [*filter(self._is_inside, super().unheard())]
+
+    def on_members(self, callback: Callable[[], object]) -> Callable[[], None]:
+        return self._on_members.add(callback)
+
+    def is_joining(self, settle_s: float) -> bool:
+        return self.root.is_joining(settle_s)
+
+    async def wait_for_mesh(self) -> None:
+        await self.root.wait_for_mesh()
