@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any
 
-from mesh.base.messages import KEY
+from msgspec import Meta
+
+from mesh.base.messages import KEY, STATEMENTS_MAX
 from mesh.control.node_requests import Process
 from mesh.core.admission import Admission
 from mesh.core.control_request import ControlRequest, NotSo
@@ -45,7 +47,7 @@ class Publish(ControlRequest, frozen=True, tag="trust.publish"):
 
     for_clients = True
 
-    statements: list[bytes]
+    statements: Annotated[list[bytes], Meta(max_length=STATEMENTS_MAX)]
 
     async def answer(self, node: CoreNode) -> Any:
         admission = _admission(node)

@@ -84,6 +84,8 @@ class Admission:
             if self.trust.joined_ms(self._me) > self.trust.invitation(self.trust.standings[self._me].ticket).expires_ms:
                 remedy = "check the clock of this machine, or ask for a new one: gossamer invite"
                 raise NotAdmitted(Expired.reason, "the invitation has expired", remedy)
+            if self._neighbours():
+                self._settle()
         self.gate.is_joining, self._is_kept = False, True
         self._store()
         self._runtime.spaces.keep([(META, CHARTER, self.trust.root.raw)])
@@ -105,11 +107,12 @@ class Admission:
 
     def linked(self, link: EstablishedLink) -> None:
         """A link to a member or a client is up, and nothing was sent on it yet."""
-        if not link.is_client:
+        if not link.is_client and not link.credential:
             self._is_answered.set()
         if link.credential:
             shown = read_credential(link.credential)
-            if not link.is_client:
+            # Two nodes that start together say nothing about the mesh that both want to join.
+            if not link.is_client and not (shown.is_joining and self.gate.is_joining):
                 self._settle()
             self._add(link.peer, shown.chain)
         if not self._is_welcome(link):  # the news came during the handshake
@@ -118,6 +121,7 @@ class Admission:
             self._send([link], [] if shown.digest == self.trust.digest() else self.trust.statements())
 
     def _settle(self) -> None:
+        self._is_answered.set()
         self.gate.is_settled, self.gate.is_joining = True, False
         if self._settled_id != self._runtime.mesh.id:
             self._settled_id = self._runtime.mesh.id

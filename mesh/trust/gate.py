@@ -27,7 +27,7 @@ class Credential(msgspec.Struct, frozen=True, array_like=True):
     """What each side shows: its ``chain``, then its certificate with the chain of the issuer.
 
     ``digest``: of all statements that it holds. ``mesh_id``: under which it signs. ``is_settled``: it has had a link
-    to an invited member.
+    to an invited member. ``is_joining``: it is starting, and waits for that.
     """
 
     chain: Annotated[list[bytes], Meta(max_length=3)]
@@ -35,6 +35,7 @@ class Credential(msgspec.Struct, frozen=True, array_like=True):
     digest: HASH
     mesh_id: HASH
     is_settled: bool
+    is_joining: bool
 
 
 read_credential = msgspec.msgpack.Decoder(Credential).decode
@@ -70,7 +71,7 @@ class Gate:
         trust, me = self.trust, self.identity.id
         certificate = [*trust.chain(found.signer), found.raw] if (found := trust.certificate(me)) else []
         return msgspec.msgpack.encode(
-            Credential(trust.chain(me), certificate, trust.digest(), self._mesh_id, self.is_settled)
+            Credential(trust.chain(me), certificate, trust.digest(), self._mesh_id, self.is_settled, self.is_joining)
         )
 
     def check(self, peer: NodeId, credential: bytes, *, is_client: bool, is_for_client: bool) -> None:

@@ -1,0 +1,41 @@
+"""The commands of an administrator, with real nodes."""
+
+from __future__ import annotations
+
+import pytest
+
+from gossamer import Client
+from mesh.trust.key_text import from_text
+from tests.mesh.cli.nodes import Nodes, read_until, until
+
+
+@pytest.mark.slow
+def test_a_mesh_from_the_first_key_to_a_revocation(nodes: Nodes) -> None:
+    key, new = str(nodes.folder / "admin.key"), str(nodes.folder / "new.key")
+    spare = nodes.json("admin", "create", "--key", key, "--mesh", "home")["spare"]
+    roles = {"office": "admin", "hall": "writer", "script": "reader"}
+    lines = {name: nodes.run("invite", name, "--key", key, "--role", role).stdout for name, role in roles.items()}
+    assert all(each.count("\n") == 1 for each in lines.values())
+    nodes.start("office", "--invite", lines["office"], program=None)
+    hall = nodes.start("hall", GOSSAMER_INVITE=lines["hall"])
+    join = ("--join", nodes.ready["office"]["addresses"][0])
+    rows = until(
+        lambda: found if len(found := nodes.json("members", *join, "--invite", lines["script"])) == 2 else None
+    )
+    assert [(each["role"], bool(each["ends_ms"])) for each in rows] == [("writer", True), ("admin", False)]
+    with Client(data=nodes.ready["office"]["data"]) as client:
+        assert len(client.members()) == 2
+
+    nodes.json("admin", "replace", "--spare", spare, "--key", new, "--data", "office")
+    assert "was replaced" in nodes.run("revoke", "hall", "--key", key, "--data", "office").stderr
+    assert "--unused" in nodes.run("revoke", "hal", "--key", new, "--data", "office").stderr
+    nodes.json("revoke", "hall", "--key", new, "--data", "office")
+    read_until(hall, "member.revoked")
+    assert "this node was revoked" in nodes.run("doctor", "--data", "hall").stdout
+    assert [each["revoked"] for each in nodes.json("admin", "list", "--data", "office")] == [True, False, False]
+
+    stored = b"".join(each.read_bytes() for each in (nodes.folder / "state").rglob("*") if each.is_file())
+    texts = [("gossamer-admin-", each.read_text()) for each in nodes.folder.glob("*.key*")]
+    for prefix, text in (*texts, *(("gossamer-invite-", each) for each in lines.values())):
+        seed, (charter, *_) = from_text(prefix, text)
+        assert charter in stored and seed not in stored and prefix.encode() not in stored
