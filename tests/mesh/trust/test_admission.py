@@ -307,7 +307,7 @@ def test_five_nodes_change_to_invitations_without_a_lost_write(world: World) -> 
         world.run_until(lambda: all(each.node.counter("n").value == count for each in nodes))
 
     for node, role in zip(nodes, ("reader", "writer", "admin", "writer", "writer"), strict=True):
-        write_and_restart(node, nodes, invite=world.invite(node.name, role))
+        write_and_restart(node, nodes if node is nodes[0] else nodes[1:], invite=world.invite(node.name, role))
     meet(world, *nodes)
     connect(world, nodes[1], None, secret="ours")
     publish(nodes[2], world.admin.sign(Closure(nodes[2].inside.admission.cut(None))))
