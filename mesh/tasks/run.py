@@ -76,7 +76,7 @@ class Run:
         offer: Offer,
         me: str,
     ) -> None:
-        self._node, self._context, self._functions, self._offer, self._me = node, context, functions, offer, me
+        self._node, self._context, self._functions, self.offer, self._me = node, context, functions, offer, me
         self._engine = engine
         self.metrics = engine.metrics.functions.of(offer.namespace, offer.name)  # an agent here has that name
         self._children: Children | None = None
@@ -140,11 +140,11 @@ class Run:
                 if await self.own.wait(lambda: self.own.is_leaving, AGAIN_S):
                     return False
         status = self.status
-        is_taken = status.epoch[0] >= self._offer.epoch and status.epoch[1] != self._me and not status.left
+        is_taken = status.epoch[0] >= self.offer.epoch and status.epoch[1] != self._me and not status.left
         return not status.is_over and (self._journal.is_format_2 or not is_taken or status.is_retried)
 
     async def _own(self, *, must_record_start: bool) -> None:
-        own, journal, cause = self.own, self._journal, self._offer.cause
+        own, journal, cause = self.own, self._journal, self.offer.cause
         version = self.status.version
         function = choose(self._functions, version or None, has_started=self.status.starts > 0 or version == "")
         if function is None:

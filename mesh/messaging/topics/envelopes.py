@@ -1,0 +1,108 @@
+"""Encrypts messages on the topics of private namespaces, which any member may relay.
+
+A publisher has a random key for each namespace, and makes another when the members inside change. Each envelope has
+that key once for each of them, under the key of the pair. So no member has to fetch or store a key. Both layers are
+XChaCha20-Poly1305. As with relays, whoever learns a node's key later can read what was recorded.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache, partial
+from typing import NamedTuple
+
+import msgspec
+import nacl.bindings as sodium
+import nacl.exceptions
+
+from mesh.base.errors import ValueRefused
+from mesh.transport.base import FRAME_BYTES_MAX, Env
+from mesh.transport.identity import Identity, Mesh, NodeId
+from mesh.trust.privacy import may_read, of_topic
+from mesh.trust.trust import Trust
+
+SEALED = ".sealed"  # behind the namespace, it is the topic that outsiders see
+PURPOSE = b"topic"
+KEY_BYTES, NONCE_BYTES = 32, 24
+ID_BYTES = 16  # of a member's id in an envelope
+PAIRS_MAX = 4096  # cached keys of pairs: one costs 100 us to compute
+ENVELOPE_BYTES_MAX = FRAME_BYTES_MAX - 1024  # the rest is for the head and the signature of the frame
+
+
+class Envelope(msgspec.Struct, frozen=True, array_like=True):
+    """``keys``: the key of ``box``, encrypted for each member."""
+
+    keys: dict[bytes, bytes]
+    box: bytes
+
+
+class _Key(NamedTuple):
+    version: int  # of the statements
+    members: list[NodeId]
+    secret: bytes
+    wrapped: dict[bytes, bytes]
+
+
+_decode = msgspec.msgpack.Decoder(Envelope).decode
+
+
+class Envelopes:
+    """See the module."""
+
+    def __init__(self, env: Env, identity: Identity, mesh: Mesh, trust: Trust) -> None:
+        self._env, self._me, self._trust = env, identity.id, trust
+        self._pair_key = lru_cache(PAIRS_MAX)(partial(identity.agree, PURPOSE, mesh.id))
+        self._keys: dict[str, _Key] = {}
+
+    def cover(self, topic: str) -> str | None:
+        """What outsiders see instead of a private topic; None for any other."""
+        namespace = of_topic(self._trust, topic) if self._trust.private else None
+        return namespace and namespace + SEALED
+
+    def seal(self, cover: str, item: bytes) -> bytes:
+        """The envelope for an item. Raises ``ValueRefused``."""
+        key = self._key(cover)
+        raw = msgspec.msgpack.encode(Envelope(key.wrapped, self._encrypt(item, cover, key.secret)))
+        if len(raw) > ENVELOPE_BYTES_MAX:
+            raise ValueRefused(
+                f"with the keys for the {len(key.members)} members of its private namespace the message has {len(raw)} "
+                f"bytes, and at most {ENVELOPE_BYTES_MAX} fit. Put the value into a blob of that namespace"
+            )
+        return raw
+
+    def is_inside(self, cover: str) -> bool:
+        """Whether this node should be able to open envelopes under ``cover``."""
+        return self.cover(cover) == cover and may_read(self._trust, self._me, cover.removesuffix(SEALED))
+
+    def open(self, author: NodeId, cover: str, raw: bytes) -> bytes | None:
+        """The item in an envelope. None if it is not for this node, or not by ``author``."""
+        try:
+            envelope, pair_key = _decode(raw), self._pair_key(author)
+            if pair_key is None or (wrapped := envelope.keys.get(self._me[:ID_BYTES])) is None:
+                return None
+            return _decrypt(envelope.box, author, cover, _decrypt(wrapped, author, cover, pair_key))
+        except (msgspec.MsgspecError, nacl.exceptions.CryptoError, RecursionError, ValueError):
+            return None
+
+    def _key(self, cover: str) -> _Key:
+        trust, key = self._trust, self._keys.get(cover)
+        if key is None or key.version != trust.version:
+            nodes = sorted(id for id, each in trust.standings.items() if not each.is_client)
+            members = [each for each in nodes if may_read(trust, each, cover.removesuffix(SEALED))]
+            if key is None or key.members != members:
+                key = _Key(0, members, self._env.entropy(KEY_BYTES), {})
+                for each in members:
+                    if (pair_key := self._pair_key(each)) is not None:
+                        key.wrapped[each[:ID_BYTES]] = self._encrypt(key.secret, cover, pair_key)
+            key = self._keys[cover] = key._replace(version=trust.version)
+        return key
+
+    def _encrypt(self, plain: bytes, cover: str, key: bytes) -> bytes:
+        nonce = self._env.entropy(NONCE_BYTES)
+        return nonce + sodium.crypto_aead_xchacha20poly1305_ietf_encrypt(plain, self._me + cover.encode(), nonce, key)
+
+
+def _decrypt(box: bytes, author: NodeId, cover: str, key: bytes) -> bytes:
+    if len(box) < NONCE_BYTES + sodium.crypto_aead_xchacha20poly1305_ietf_ABYTES:
+        raise ValueError("the box is too short")
+    nonce, text = box[:NONCE_BYTES], box[NONCE_BYTES:]
+    return sodium.crypto_aead_xchacha20poly1305_ietf_decrypt(text, author + cover.encode(), nonce, key)
