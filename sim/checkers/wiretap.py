@@ -1,0 +1,67 @@
+"""``Wiretap``: searches all that some nodes receive and store for marked values."""
+
+from __future__ import annotations
+
+import re
+import zlib
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
+from typing import Any
+from unittest.mock import patch
+
+from mesh.base.wire import encode
+from mesh.core.runtime import Runtime
+from sim.machine.storage import SimStorage
+from sim.world import World
+
+_MARK = re.compile(rb"canary_([a-z]+)_([0-9]+)_")
+_DEFLATED = re.compile(rb"\x78[\x01\x5e\x9c\xda]")
+
+
+def mark(kind: str, number: int = 0) -> str:
+    """A value that a wiretap finds. It is also valid as a name."""
+    return f"canary_{kind}_{number}_"
+
+
+class Wiretap:
+    """Sees each frame of a link, each relayed message after it is decrypted, and each write to a disk. Create it before
+    the first node. ``found`` has the kind and the number of each mark, by the name of the node."""
+
+    def __init__(self, world: World[Any]) -> None:
+        self._world, self._patches = world, ExitStack()
+        self.found: dict[str, set[tuple[str, int]]] = defaultdict(set)
+        self._tap(Runtime, "_on_frame", lambda it, link, lane, raw: self.search(it.env.process.name, raw))
+        self._tap(Runtime, "_deliver", lambda it, peer, message: self.search(it.env.process.name, encode(message)))
+        self._tap(SimStorage, "commit", self._on_commit)
+        world.on_end.append(self._patches.close)
+
+    def _tap(self, owner: type, name: str, look: Callable[..., None]) -> None:
+        method = getattr(owner, name)
+
+        def tapped(*arguments: Any) -> Any:
+            look(*arguments)
+            return method(*arguments)
+
+        self._patches.enter_context(patch.object(owner, name, tapped))
+
+    def _on_commit(self, storage: SimStorage, puts: Any, cuts: Any = ()) -> None:
+        name = next(each.name for each in self._world.nodes if each.machine.disk is storage._disk)
+        for _, key, value in puts:
+            self.search(name, key + value)
+
+    def search(self, name: str, raw: bytes) -> None:
+        """Record the marks in ``raw``, which the node ``name`` has got."""
+        for each in _readings(bytes(raw)):
+            self.found[name].update((kind.decode(), int(number)) for kind, number in _MARK.findall(each))
+
+    def kinds(self, name: str, since: int = 0) -> set[str]:
+        """The kinds of the marks that a node has got, from that number on."""
+        return {kind for kind, number in self.found[name] if number >= since}
+
+
+def _readings(raw: bytes) -> Iterator[bytes]:
+    yield raw
+    for each in _DEFLATED.finditer(raw):
+        with suppress(zlib.error):
+            yield zlib.decompressobj().decompress(raw[each.start() :])
