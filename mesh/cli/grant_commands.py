@@ -1,0 +1,148 @@
+"""``gossamer grant``: gives, lists and withdraws rights beyond a role."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from mesh.cli.admin_commands import administer, key_option, now_ms
+from mesh.cli.group import Command
+from mesh.cli.options import F, client_of, join_options, node_options
+from mesh.cli.output import Output, complain
+from mesh.control.errors import ControlError
+
+if TYPE_CHECKING:
+    from mesh.trust.statements import Kind
+    from mesh.trust.trust import Right, Trust
+
+KINDS: dict[Kind, str] = {
+    "namespace": "Everything in this namespace.",
+    "space": "Writing this space.",
+    "topic": "Publishing on this topic.",
+    "capability": "Calling this capability or request handler; on_message for messages.",
+    "task": "Submitting, answering and cancelling this task.",
+}
+PATTERN_CHARS_MAX = 256
+
+grant = click.Group("grant", help="Give, list and withdraw rights beyond a role.")
+grant.command_class = Command
+
+
+def _kind_options(function: F) -> F:
+    for kind, text in reversed(KINDS.items()):
+        function = click.option(f"--{kind}", metavar="PATTERN", multiple=True, help=text)(function)
+    return function
+
+
+def _named(patterns: dict[str, Any]) -> list[tuple[Kind, str]]:
+    named = [(kind, each) for kind in KINDS for each in dict.fromkeys(patterns[kind])]
+    for kind, each in named:
+        _check(each, f"--{kind}")
+    return named
+
+
+def _check(text: str, what: str) -> None:
+    if not 0 < len(text) <= PATTERN_CHARS_MAX or not text.isprintable():
+        raise click.BadParameter(f"it must have 1 to {PATTERN_CHARS_MAX} printable characters", param_hint=what)
+
+
+def _valid(trust: Trust, name: str) -> list[Right]:
+    return [each for each in trust.rights(name) if not each.cuts]
+
+
+def _show(trust: Trust, names: list[str], as_json: bool) -> None:
+    columns = ("name", "kind", "pattern", "access")
+    grants = (each.grant for name in names for each in _valid(trust, name))
+    rows = sorted({(each.name, each.kind, each.pattern, each.access) for each in grants})
+    Output(json=as_json).table([dict(zip(columns, each, strict=True)) for each in rows], columns)
+
+
+@grant.command()
+@click.argument("name")
+@_kind_options
+@click.option("--read-only", is_flag=True, help="Only reading, which matters in a private namespace.")
+@key_option
+@node_options
+def give(
+    name: str, read_only: bool, key_file: Path, data: Path | None, mesh: str | None, as_json: bool, **patterns: Any
+) -> None:
+    """Give rights to NAME: a member, a client, or a caller of a gateway or the page. Prints all its grants.
+
+    Each option may be repeated. In a PATTERN, * stands for any text; quote it in a shell.
+    """
+    from mesh.cli.key_files import read_key
+    from mesh.trust.statements import Access, Grant
+
+    _check(name, "NAME")
+    if not (named := _named(patterns)):
+        raise click.UsageError(f"name what to grant, with {', '.join(f'--{each}' for each in KINDS)}")
+    key = read_key(key_file, mesh)
+    access: Access = "read" if read_only else "write"
+    with administer(key, data) as (client, trust):
+        held = {(each.grant.kind, each.grant.pattern, each.grant.access) for each in _valid(trust, name)}
+        at_ms = max([now_ms(), *(each.grant.at_ms + 1 for each in trust.rights(name))])
+        signed = [key.sign(Grant(name, *each, access, at_ms)) for each in named if (*each, access) not in held]
+        client.ask("trust.publish", statements=[*key.chain, *signed])
+        trust.add(signed)
+    _show(trust, [name], as_json)
+    if trust.named(name).is_revoked:
+        complain(f"{name} is revoked", "its grants count when it is invited again")
+    elif all(each.name != name for each in trust.standings.values()):
+        complain(f"no member or client is called {name} yet", "that is fine for a caller of a gateway or the page")
+    if read_only and any((*each, "write") in held for each in named):
+        complain(f"{name} still has the grant to write", "withdraw that first, then give this again")
+
+
+@grant.command("list")
+@click.argument("name", required=False)
+@node_options
+def list_grants(name: str | None, data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """List the grants of NAME, or all."""
+    from mesh.trust.statements import Grant
+    from mesh.trust.trust import Trust
+
+    with client_of(data, mesh, is_any=True) as client:
+        statements = client.ask("trust.statements")["statements"]
+    (trust := Trust(statements[0])).add(statements)
+    names = {each.statement.name for each in trust.held.values() if isinstance(each.statement, Grant)}
+    _show(trust, [*names] if name is None else [name], as_json)
+
+
+@grant.command()
+@click.argument("name")
+@_kind_options
+@click.option("--all", "is_all", is_flag=True, help="All grants of NAME.")
+@key_option
+@node_options
+def withdraw(
+    name: str, is_all: bool, key_file: Path, data: Path | None, mesh: str | None, as_json: bool, **patterns: Any
+) -> None:
+    """Withdraw grants of NAME, named as they were given. Prints those that are left.
+
+    Its writes to spaces count as far as the running node has them now.
+    """
+    from mesh.cli.key_files import read_key
+    from mesh.trust.statements import Withdrawal
+
+    if bool(named := _named(patterns)) == is_all:
+        raise click.UsageError("name the grants as they were given, such as --task report, or give --all")
+    key = read_key(key_file, mesh)
+    with administer(key, data) as (client, trust):
+        meant = [each for each in _valid(trust, name) if is_all or (each.grant.kind, each.grant.pattern) in named]
+        missing = sorted({*named} - {(each.grant.kind, each.grant.pattern) for each in meant})
+        if missing or not meant:
+            what = "".join(f" for the {kind} {pattern!r}" for kind, pattern in missing[:1])
+            raise ControlError(f"{name} has no grant{what}; nothing was withdrawn", "see `gossamer grant list`")
+        cut = client.ask("trust.cut", keys=[bytes(id) for id, each in trust.standings.items() if each.name == name])
+        for right in meant:  # one at a time, since a cut may be large
+            client.ask("trust.publish", statements=[*key.chain, signed := key.sign(Withdrawal(right.id, cut))])
+            trust.add([signed])
+    _show(trust, [name], as_json)
+    if (role := trust.named(name).role) != "reader":
+        complain(f"{name} keeps the rights of its role {role}", "to limit it, revoke it and invite it as a reader")
+
+
+for _each in grant.commands.values():
+    _each.params += join_options()

@@ -1,0 +1,137 @@
+"""Checks rights in a mesh by invitation, and reports what it denies. ``mesh/trust/policy.py`` has what needs which.
+
+The receiver's check is the one that protects. A node also checks its own calls, so that they fail at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from functools import lru_cache
+from typing import TypeAlias
+
+from mesh.base.errors import AccessDenied
+from mesh.protocol.facts import Fact, RightDenied
+from mesh.transport.base import SECOND, Env, Timer
+from mesh.transport.identity import NodeId
+from mesh.trust.policy import Need, Principal, topic_need
+from mesh.trust.statements import ROLES
+from mesh.trust.trust import Standing, Trust
+
+Who: TypeAlias = NodeId | str
+"""The key of a member or a client, or the name under which a gateway or the page knows its caller."""
+
+CACHED_MAX = 4096  # decisions; the least recently used one is made again
+REPORT_NS = 10 * SECOND  # repeats of a denial within this time become one event
+REPORTED_MAX = 32  # different denials in that time; further ones are counted for their caller, and then together
+
+# It counts only in the task that has set it: links and background work inherit the variables of whatever started them.
+_acting: ContextVar[tuple[object, Who] | None] = ContextVar("gossamer.acting", default=None)
+
+
+class Guard:
+    """See the module."""
+
+    def __init__(self, env: Env, me: NodeId, trust: Trust, tell: Callable[[Fact], None]) -> None:
+        self._env, self._me, self._trust, self._tell = env, me, trust, tell
+        self._decided = lru_cache(CACHED_MAX)(self._decide)  # these three take the version of ``trust`` as a key
+        self._principals = lru_cache(CACHED_MAX)(self._principal)
+        self._topics = lru_cache(CACHED_MAX)(lambda topic, version: topic_need(topic, trust.private))
+        self._repeats: dict[tuple[str, str], int] = {}
+        self._timer: Timer | None = None
+
+    def allows(self, who: Who, need: Need) -> bool:
+        """Whether ``who`` has this right now. Nothing is reported."""
+        return self._decided(who, need, self._trust.version)
+
+    def _standing(self, who: Who) -> Standing | None:
+        return self._trust.named(who) if isinstance(who, str) else self._trust.standing(who)
+
+    def _decide(self, who: Who, need: Need, version: int) -> bool:
+        found = self._standing(who)
+        if need.kind is not None:
+            return self._trust.permits(found, need.kind, need.name, need.access, need.namespace)
+        if found is not None and found.is_revoked:
+            return False
+        if self._trust.is_mixed and need.role != "admin":
+            return True
+        return found is not None and ROLES.index(found.role) >= ROLES.index(need.role)
+
+    def denial(self, who: Who, need: Need) -> AccessDenied | None:
+        """None if ``who`` has this right. Otherwise the denial is reported."""
+        if self._decided(who, need, self._trust.version):
+            return None
+        found = self._standing(who)
+        name = str(who) if found is None else found.name
+        self._report(name, need.action)
+        if found is None or found.is_revoked:
+            return AccessDenied(name, need.action, "It was revoked" if found else "Its invitation is not known here")
+        return AccessDenied(name, need.action, need.remedy(name, self._trust.private))
+
+    def require(self, need: Need, who: Who | None = None) -> None:
+        """Raise ``AccessDenied`` unless ``who`` has this right. The default is this node."""
+        if (denial := self.denial(self._me if who is None else who, need)) is not None:
+            raise denial
+
+    def topic(self, topic: str) -> Need:
+        """What a message on ``topic`` needs."""
+        return self._topics(topic, self._trust.version)
+
+    # -- who has called ----------------------------------------------------------------------------------------------
+
+    def principal(self, member: NodeId, acting_for: Who = "") -> Principal | None:
+        """``member``, or the caller for which it acts. A reader vouches for no other. None without an invitation."""
+        return self._principals(member, acting_for, self._trust.version)
+
+    def _principal(self, member: NodeId, acting_for: Who, version: int) -> Principal | None:
+        if (own := self._trust.standing(member)) is None:
+            return None
+        if acting_for in ("", member) or own.role == "reader":
+            return Principal(own.name, own.role)
+        other = self._standing(acting_for)
+        return other and Principal(other.name, min(other.role, own.role, key=ROLES.index), own.name)
+
+    @contextmanager
+    def acting_for(self, who: Who) -> Iterator[None]:
+        """Attribute to ``who`` what the current asyncio task does in this block. It checks nothing."""
+        token = _acting.set((asyncio.current_task(), who))
+        try:
+            yield
+        finally:
+            with suppress(ValueError):  # another task has continued the generator that contains the block
+                _acting.reset(token)
+
+    @property
+    def actor(self) -> Who:
+        """For whom the current asyncio task acts: by default this node."""
+        acting = _acting.get()
+        return acting[1] if acting is not None and acting[0] is asyncio.current_task() else self._me
+
+    @property
+    def caller(self) -> Principal | None:
+        """The same as others see it."""
+        return self.principal(self._me, self.actor)
+
+    # -- reports -----------------------------------------------------------------------------------------------------
+
+    def _report(self, name: str, action: str) -> None:
+        key = name, action
+        if key not in self._repeats and len(self._repeats) >= REPORTED_MAX:
+            key = name if len(self._repeats) < 2 * REPORTED_MAX else "(others)", "(various)"
+        if key in self._repeats:
+            self._repeats[key] += 1
+            return
+        self._repeats[key] = 0
+        self._timer = self._timer or self._env.call_at(self._env.mono() + REPORT_NS, self.flush)
+        self._tell(RightDenied(name, action, 1))
+
+    def flush(self) -> None:
+        """Report the repeats that were only counted so far."""
+        if self._timer is not None:
+            self._timer.cancel()
+        repeats, self._repeats, self._timer = self._repeats, {}, None
+        for key, count in repeats.items():
+            if count:
+                self._tell(RightDenied(*key, count))

@@ -1,0 +1,96 @@
+"""Which right each action needs. What is not listed here is closed to readers."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Collection
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import NamedTuple
+
+from mesh.base.errors import ON_MESSAGE
+from mesh.trust.statements import Access, Kind, Role
+
+# The mesh's own requests that a reader may send. All others need the role writer.
+OPEN_TO_READERS = frozenset({
+    # They change nothing.
+    "mesh/load", "mesh/links", "mesh/metrics/history", "mesh/metrics/agents", "mesh/traces/spans", "mesh/traces/latest",
+    "mesh/records/3/list", "mesh/records/list", "mesh/blobs/list", "mesh/tasks/pending", "mesh/tasks/delayed",
+    "mesh/archive/find", "mesh/archive/stays", "mesh/audit/heads",
+    # They concern only the sender.
+    "mesh/audit/witness", "mesh/stopping",
+    # They carry reads and writes, and their handlers check each.
+    "mesh/records/3", "mesh/records", "mesh/blobs", "mesh/voters", "mesh/voters/request", "mesh/tasks/forward",
+})  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True)
+class Principal:
+    """Who has called, in a mesh by invitation: the ``name`` and the ``role`` of its invitation.
+
+    ``via`` is empty for a member, which has proven its name. For a client, and for a caller of a gateway or the page,
+    it names the member that vouches for it. ``role`` is then at most that of this member.
+    """
+
+    name: str
+    role: Role
+    via: str = ""
+
+
+class Need(NamedTuple):
+    """The right to the thing ``name``. Without a ``kind``, ``name`` is an action for which only ``role`` will do."""
+
+    kind: Kind | None
+    name: str
+    namespace: str | None = None
+    access: Access = "write"
+    role: Role = "writer"
+
+    @property
+    def action(self) -> str:
+        """Completes "X may not …"."""
+        if self.kind is None:
+            return self.name
+        if self == MESSAGE:
+            return "send messages"
+        verbs = {"topic": "publish on", "capability": "call", "task": "submit or control", "space": "write"}
+        verb = "read" if self.access == "read" else verbs.get(self.kind, "use")
+        is_inside = self.kind in ("capability", "task") and self.namespace not in (None, "default")
+        return f"{verb} the {self.kind} {self.name!r}" + (f" of the namespace {self.namespace!r}" if is_inside else "")
+
+    def remedy(self, caller: str, private: Collection[str]) -> str:
+        """What an administrator has to give."""
+        if self.kind is None:
+            return f"It needs the role {self.role}: gossamer invite {shlex.quote(caller)} --role {self.role} --key FILE"
+        kind, name = ("namespace", self.namespace) if self.namespace and self.namespace in private else self[:2]
+        exact = "".join(f"[{each}]" if each in "*?[" else each for each in name)
+        words = [caller, f"--{kind}", exact, *(["--read-only"] if self.access == "read" else [])]
+        return f"It needs a grant: gossamer grant give {shlex.join(words)} --key FILE"
+
+
+MESSAGE = Need("capability", ON_MESSAGE)
+PROVIDE = Need(None, "run agents")
+WRITE_RECORDS = Need(None, "write the records of tasks")
+WRITE_BLOBS = Need(None, "store or delete blobs")
+WRITE_KEYS = Need(None, "take locks or write keys")
+VOTE = Need(None, "vote or change the voters")
+
+
+@lru_cache(4096)
+def request_need(name: str) -> Need:
+    """For the request or stream ``name``, or for a message if that is empty."""
+    if name.startswith("mesh/"):
+        return Need(None, f"send the request {name!r}", role="reader" if name in OPEN_TO_READERS else "writer")
+    match name.split("/"):
+        case [namespace, _agent, function]:
+            return Need("capability", function, namespace)
+    return Need("capability", name or ON_MESSAGE)
+
+
+def topic_need(topic: str, private: Collection[str]) -> Need:
+    """For a message on ``topic``, or for a broadcast if that is empty. The name of a namespace may contain dots."""
+    if not topic:
+        return MESSAGE
+    first, dot, _ = topic.partition(".")
+    inside = (each for each in private if topic.startswith(f"{each}."))
+    return Need("topic", topic, max(inside, key=len, default=first if dot else None))
