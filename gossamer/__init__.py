@@ -164,6 +164,7 @@ __all__ = [
     "PendingLetter",
     "PlumtreeConfig",
     "Pool",
+    "Principal",
     "ProberConfig",
     "ProvidersBusy",
     "PublishFull",
@@ -182,6 +183,7 @@ __all__ = [
     "Reply",
     "Request",
     "RequestTimeout",
+    "RightDenied",
     "Route",
     "RouteCounts",
     "RouteEnded",
@@ -422,6 +424,7 @@ if TYPE_CHECKING:
         PartitionSuspected,
         PeerMisbehaved,
         PeerRefused,
+        RightDenied,
         SpaceRemoved,
         SpaceStalled,
         StateDamaged,
@@ -477,6 +480,7 @@ if TYPE_CHECKING:
     from mesh.transport.errors import Misuse
     from mesh.transport.identity import NodeId, Origin
     from mesh.transport.lanes import LanesConfig
+    from mesh.trust.policy import Principal
 
     __version__: str
 else:
@@ -599,6 +603,8 @@ else:
         "MemoryArchive": "mesh.adapters.archive.memory.MemoryArchive",
         "register_archive": "mesh.adapters.archive.drivers.register_archive",
         "ArchiveConfig": "mesh.base.archive_config.ArchiveConfig",
+        "Principal": "mesh.trust.policy.Principal",
+        "RightDenied": "mesh.protocol.facts.RightDenied",
         "AuditLogAltered": "mesh.audit.events.AuditLogAltered",
         "AuditConfig": "mesh.base.audit_config.AuditConfig",
         "MemoryRegistry": "mesh.adapters.registries.memory.MemoryRegistry",

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeAlias
 
 from mesh.transport.identity import NodeId
+from mesh.trust.policy import Principal
 
 
 class NotRun(Exception):
@@ -23,6 +24,7 @@ class Call:
       continue if this node fails.
     - ``observed``: the messages that the caller passed to ``Conversation.observe`` since the last turn.
     - ``interrupted``: whether the caller cancelled the last turn before it ended.
+    - ``caller``: the name and the role of the caller in a mesh by invitation, else None.
 
     Internal: ``is_parts``.
     """
@@ -35,6 +37,7 @@ class Call:
     interrupted: bool = False
     is_new: bool = field(default=False, repr=False)  # whether this turn saved something
     is_parts: bool | None = field(default=None, repr=False)  # whether the arguments were parts, if that is known
+    caller: Principal | None = None
 
     def save(self, value: Any) -> None:
         """Keep ``value`` (at most 64 KiB as MessagePack) for the next turn of this conversation."""

@@ -36,6 +36,7 @@ from mesh.core.extension import Context
 from mesh.messaging.content.part import is_parts
 from mesh.messaging.content.received import Encoded
 from mesh.transport.identity import NodeId
+from mesh.trust.policy import Need
 
 ASKED_MAX = 8  # providers that one call asks, refusals included
 COMPARED_MAX = 16  # providers whose scores one call compares, so that it costs the same however many there are
@@ -57,6 +58,7 @@ class Selector(msgspec.Struct, frozen=True, kw_only=True):
     tags: Sequence[str] = ()
     conversation: Conversation | None = None
     is_external: bool = False  # for a client or a command, which may call all agents
+    acting_for: str = ""  # see ``Ask``
 
     def match(self, offer: Offer) -> float | None:
         """Return how well ``offer`` matches, from 0 to 1, or None if it is ruled out."""
@@ -99,7 +101,13 @@ class Caller:
         """
         self._metrics.calls_made.add()
         call = self._call_in_span if self._spans.wants_call() else self._call
-        return call(selector, arguments, timeout, retries, key, returns)
+        return call(self._attributed(selector), arguments, timeout, retries, key, returns)
+
+    def _attributed(self, selector: Selector) -> Selector:
+        if (guard := self._context.guard) is None:
+            return selector
+        name = caller.name if (caller := guard.caller) and caller.via else ""
+        return selector if name == selector.acting_for else msgspec.structs.replace(selector, acting_for=name)
 
     async def _call_in_span(self, selector: Selector, *others: Any) -> Any:
         with self._spans.span("call", selector.capability):
@@ -169,7 +177,7 @@ class Caller:
     def stream(self, selector: Selector, arguments: Any, returns: Any = None) -> Answers:
         """Return the items that one provider yields."""
         self._metrics.calls_made.add()
-        return Answers(self, selector, arguments, returns)
+        return Answers(self, self._attributed(selector), arguments, returns)
 
     def explain(self, selector: Selector) -> list[dict[str, Any]]:
         """List each provider with the parts of its score, the best one first."""
@@ -204,6 +212,7 @@ class Caller:
         if len(left) > 1:
             left = {key: each for key, each in left.items() if not self._is_stopping(key[0])} or left
         if not left or len(tries.asked) >= ASKED_MAX:
+            self._context.require(Need("capability", selector.capability, selector.namespace))
             if tries.failed is not None:
                 raise tries.failed
             offers = self._directory.offers(selector.namespace, selector.capability, selector.agent)
@@ -272,6 +281,7 @@ class Caller:
         ask = Ask(
             plain(arguments),
             is_external=selector.is_external,
+            acting_for=selector.acting_for,
             transfer=transfer.id if is_current else 0,
             is_parts=None if selector.is_external else is_parts(arguments),  # a client's are plain values already
         )

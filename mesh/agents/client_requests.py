@@ -18,6 +18,7 @@ from mesh.core.membership import Member
 from mesh.core.node import CoreNode
 from mesh.messaging.content.spans import Parent
 from mesh.transport.identity import NodeId
+from mesh.trust.policy import Need
 
 GATHER_S = 0.05  # changes within this time are one message
 
@@ -97,6 +98,9 @@ class BaseCall(ControlRequest, frozen=True):
     arguments: Any
     selected: dict[str, Any]
     turn: Turn | None
+
+    async def need(self, node: CoreNode) -> Need:
+        return Need("capability", self.capability, self.selected.get("namespace", "default"))
 
     def span(self, node: CoreNode, trace: str) -> AbstractContextManager[object]:
         """A span below that of the client, if ``trace`` names one."""

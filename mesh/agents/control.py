@@ -15,6 +15,7 @@ from mesh.agents.results import Marked
 from mesh.agents.wire import DRAIN
 from mesh.core.control_request import ControlRequest, ControlStream, Name, Seconds, member
 from mesh.core.node import CoreNode
+from mesh.trust.policy import Need
 
 
 class Agents(ControlRequest, frozen=True, tag="agents"):
@@ -62,6 +63,9 @@ class Wanted(ControlRequest, frozen=True):
     namespace: Name = "default"
     agent: Name | None = None
     is_external: bool = False
+
+    async def need(self, node: CoreNode) -> Need:
+        return Need("capability", self.capability, self.namespace)
 
 
 class Call(Wanted, frozen=True, tag="call"):

@@ -38,8 +38,15 @@ class Directory:
     """What one node knows of all agents. ``members`` lists the members, ``clock`` is the event loop's time."""
 
     def __init__(
-        self, me: NodeId, space: Space, members: Callable[[], list[Member]], clock: Callable[[], float]
+        self,
+        me: NodeId,
+        space: Space,
+        members: Callable[[], list[Member]],
+        clock: Callable[[], float],
+        may_provide: Callable[[NodeId, str], bool] = lambda node, namespace: True,
     ) -> None:
+        self._may_provide = may_provide
+        self._claimed: dict[NodeId, list[Entry]] = {}  # also the agents that their node has no right to run
         self._me, self._space, self._list_members, self._clock = me, space, members, clock
         self._own: list[Entry] = []
         self._entries: dict[NodeId, list[Entry]] = {}
@@ -75,7 +82,7 @@ class Directory:
         """Apply changes to the directory until the node stops."""
         async for event in self._changes:
             self._read(event.key)
-            if event.key == str(self._me) and self._entries.get(self._me, []) != self._own:
+            if event.key == str(self._me) and self._claimed.get(self._me, []) != self._own:
                 await asyncio.sleep(WRITE_AGAIN_S)
                 with suppress(MeshError):  # writing to disk failed: retry at the next change
                     self._write()
@@ -106,6 +113,7 @@ class Directory:
         except ValueError:
             return
         self._entries.pop(node, None)
+        self._claimed.pop(node, None)
         self._offers = None
         self.on_change()
         self.watchers()
@@ -113,9 +121,20 @@ class Directory:
         if (author := record.author) is None or not author.startswith(key):
             return
         try:
-            self._entries[node] = decode(record.value)
+            self._claimed[node] = decode(record.value)
+            self._entries[node] = self._allowed(node)
         except msgspec.ValidationError as wrong:
             log.warning("the agents of %s are not listed: %s", node.short, wrong)
+
+    def _allowed(self, node: NodeId) -> list[Entry]:
+        return [each for each in self._claimed[node] if self._may_provide(node, each.namespace)]
+
+    def check_providers(self) -> None:
+        """Rights have changed."""
+        if (entries := {node: self._allowed(node) for node in self._claimed}) != self._entries:
+            self._entries, self._offers = entries, None
+            self.on_change()
+            self.watchers()
 
     def member(self, node: NodeId) -> Member | None:
         """``node`` as the membership sees it."""

@@ -24,6 +24,9 @@ from mesh.agents.wire import DRAIN, LOAD, handler_name
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context
 from mesh.messaging.content.received import Request
+from mesh.transport.identity import NodeId
+from mesh.trust.policy import PROVIDE, Need
+from mesh.trust.statements import Certificate, Signed
 
 DRAIN_S = 86_400.0  # in effect no limit: the caller decides how long to wait
 RESERVE_BYTES = 32 << 10  # of a node's record in the directory, which imported tools leave to agents that come later
@@ -49,7 +52,9 @@ class Host:
         spawn = self._spawn = context.spawn
         node = self._node = context.node
         self._task_runner, self._metrics = tasks, metrics
-        self.directory = Directory(node.id, context.space(SPACE), node.members, context.clock)
+        self.directory = Directory(node.id, context.space(SPACE), node.members, context.clock, self._may_provide)
+        if context.trust is not None:
+            context.trust.on_change.add(self._on_statements)
         self.caller = Caller(context, self.directory, metrics)
         self.calls = OpenCalls(context)
         self.runners: dict[Agent, Runner] = {}
@@ -60,10 +65,19 @@ class Host:
         self._tasks = [spawn(self.directory.follow(), "agents"), spawn(self.directory.prune(), "agents tidy")]
         self._loop, self._variables = asyncio._get_running_loop(), copy_context()
 
+    def _may_provide(self, node: NodeId, namespace: str) -> bool:
+        return self._context.allows(node, PROVIDE) and self._context.allows(node, Need("namespace", namespace))
+
+    def _on_statements(self, added: list[Signed]) -> None:
+        if self._tasks and not all(isinstance(each.statement, Certificate) for each in added):
+            self.directory.check_providers()
+
     def add(self, agent: Agent) -> None:
         """Start ``agent`` on this node, and publish it in the directory."""
         if agent in self.runners:
             return
+        self._context.require(PROVIDE)
+        self._context.require(Need("namespace", agent.namespace))
         if any((each.namespace, each.name) == (agent.namespace, agent.name) for each in self.runners):
             raise ValueError(f"this node has an agent {agent.name!r} in the namespace {agent.namespace!r} already")
         check_listable(agent.entry(), [each.entry() for each in self.runners])

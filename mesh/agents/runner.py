@@ -59,6 +59,7 @@ class Runner:
     ) -> None:
         self._node, self._clock, self._calls, self._on_answered = context.node, context.clock, calls, on_answered
         self.agent, self._changed, self._agents_of = agent, changed, agents_of
+        self._guard = context.guard
         self.state: Literal["active", "draining", "maintenance"] = "active"
         self._is_warm, self._is_healthy = not agent.warmups, True
         self.running = 0  # calls in progress
@@ -258,6 +259,8 @@ class Runner:
             except MeshError as failed:
                 raise NotRun(f"the agent {self.agent.name!r} could not fetch the arguments: {failed}") from None
         call = Call(request.sender, request.deadline, ask.conversation, ask.saved, ask.observed, ask.interrupted)
+        if self._guard is not None:
+            call.caller = self._guard.principal(request.sender, ask.acting_for)
         call.is_parts = ask.is_parts
         return ask, call, function.parameters.read(ask.arguments, call)
 

@@ -38,6 +38,7 @@ class Ask(msgspec.Struct, array_like=True, frozen=True):
     transfer: int = 0
     is_large: bool = False
     is_parts: bool | None = None
+    acting_for: Annotated[str, Meta(max_length=256)] = ""  # the name of a client, or of the caller of a gateway
 
 
 class Answer(msgspec.Struct, array_like=True, frozen=True):
@@ -58,4 +59,5 @@ class Answer(msgspec.Struct, array_like=True, frozen=True):
 
 def as_body(message: Ask | Answer) -> list[Any]:
     """Encode a message as a MessagePack value."""
-    return list(msgspec.structs.astuple(message))
+    fields = list(msgspec.structs.astuple(message))
+    return fields[:-1] if isinstance(message, Ask) and not message.acting_for else fields

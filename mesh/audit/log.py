@@ -71,9 +71,9 @@ class AuditLog:
         self.pending.append((max(0, self._context.now_ms()), event, fields))
         self._write_soon()
 
-    def omit(self, event: str) -> None:
+    def omit(self, event: str, count: int = 1) -> None:
         """Count an event that gets no entry of its own."""
-        self._omitted[event] += 1
+        self._omitted[event] += count
         if self._summary is None:
             self._summary = self._context.call_later(SUMMARY_S, self._summarize)
 

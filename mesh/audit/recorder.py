@@ -6,7 +6,16 @@ from mesh.audit.events import AuditLogAltered
 from mesh.audit.flood import FloodLimit
 from mesh.audit.log import AuditLog
 from mesh.core.extension import Context
-from mesh.protocol.facts import Fact, LogForked, MemberDown, MemberUp, PeerMisbehaved, PeerRefused, WritesRefused
+from mesh.protocol.facts import (
+    Fact,
+    LogForked,
+    MemberDown,
+    MemberUp,
+    PeerMisbehaved,
+    PeerRefused,
+    RightDenied,
+    WritesRefused,
+)
 from mesh.transport.address import host_of
 from mesh.transport.identity import NodeId
 from mesh.trust import statements
@@ -27,6 +36,8 @@ class Recorder:
             self._ends.append(admission.trust.on_change.add(self._on_statements))
 
     def close(self) -> None:
+        if self._context.guard is not None:
+            self._context.guard.flush()
         for end in self._ends:
             end()
         self._log.add("node.stopped", {})
@@ -40,20 +51,25 @@ class Recorder:
                 self._present.discard(member)
                 fields = {"name": self._name(member) or name, "member": member, "cause": cause}
                 self._limited("member.left", member, "", fields)
+            case RightDenied(caller, action, count):
+                self._limited(event.name, caller, action, event.fields(), count)
             case PeerRefused(address, reason, peer):
                 fields = {"name": peer and self._name(peer), **event.fields()}
                 self._limited(event.name, host_of(address), f"{reason} {peer}", fields)
             case PeerMisbehaved(member) | AuditLogAltered(member):
                 self._limited(event.name, member, "", {"name": self._name(member), **event.fields()})
+            case WritesRefused(stream, origin) if name := self._name(origin.node):
+                action = f"write the space {stream!r}"
+                self._limited(RightDenied.name, name, action, {"caller": name, "action": action, "last": event.last})
             case LogForked() | WritesRefused():
                 member = event.origin.node
                 self._limited(event.name, member, event.stream, {"name": self._name(member), **event.fields()})
 
-    def _limited(self, event: str, source: object, detail: str, fields: dict[str, object]) -> None:
+    def _limited(self, event: str, source: object, detail: str, fields: dict[str, object], count: int = 1) -> None:
         if self._flood.admits(self._context.clock(), event, str(source), detail):
             self._log.add(event, fields)
         else:
-            self._log.omit(event)
+            self._log.omit(event, count)
 
     def _name(self, key: NodeId) -> str | None:
         """The name in its invitation, which a member cannot choose."""

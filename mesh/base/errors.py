@@ -86,14 +86,11 @@ class TooManySpaces(MeshError):
 
 
 class AccessDenied(MeshError):
-    """``member`` lacks the right to ``access`` the thing ``name`` of this ``kind``. Nothing was changed or sent."""
+    """``caller`` lacks the right to ``action``. Nothing was changed. ``remedy`` names the missing grant or role."""
 
-    def __init__(self, member: str, kind: str, name: str, access: str = "write", is_revoked: bool = False) -> None:
-        remedy = f"it lacks the grant. An administrator can give it: gossamer grant {member} {kind} {name} --key FILE"
-        if is_revoked:
-            remedy = "it was revoked. Ask for a new invitation, and use a new data directory"
-        super().__init__(f"{member} may not {access} the {kind} {name!r}, so nothing was changed: {remedy}")
-        self.member, self.kind, self.name, self.access, self.is_revoked = member, kind, name, access, is_revoked
+    def __init__(self, caller: str, action: str, remedy: str) -> None:
+        super().__init__(f"{caller} may not {action}; nothing was done. {remedy}")
+        self.caller, self.action, self.remedy = caller, action, remedy
 
 
 class SpaceDropped(MeshError):

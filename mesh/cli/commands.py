@@ -7,6 +7,7 @@ import click
 from mesh.cli import agent_commands, blob_commands, message_commands, node_commands, state_commands, task_commands
 from mesh.cli.admin_commands import admin, invite, revoke
 from mesh.cli.audit_commands import audit
+from mesh.cli.grant_commands import grant
 from mesh.cli.group import Group, Lazy
 from mesh.cli.history_command import history
 from mesh.cli.kv_commands import kv
@@ -36,8 +37,8 @@ gossamer = Group(
     },
     sections={
         "A node": ("up", "leave", "retire", "id", "secret"),
-        "Trust": ("admin", "invite", "revoke"),
-        "What it sees": ("members", "status", "doctor", "web", "audit"),
+        "Trust": ("admin", "invite", "revoke", "grant", "audit"),
+        "What it sees": ("members", "status", "doctor", "web"),
         "Shared state": (
             "get", "put", "incr", "decr", "add", "remove", "edit", "delete", "dump", "digest", "watch", "drop-space"
         ),
@@ -81,7 +82,7 @@ for _module in (node_commands, state_commands, message_commands, agent_commands)
             gossamer.add_command(_each)
 gossamer.add_command(task_commands.task)  # groups: their commands are below them
 gossamer.add_command(blob_commands.blob)
-for _each in (audit, history, trace, voters, lock, leader, kv, admin, invite, revoke):
+for _each in (audit, history, trace, voters, lock, leader, kv, admin, invite, revoke, grant):
     gossamer.add_command(_each)
 for _name in ANY_MEMBER & gossamer.commands.keys():
     _each = gossamer.commands[_name]

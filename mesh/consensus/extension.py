@@ -125,7 +125,7 @@ class ConsensusExtension(Extension):
         group = self._group_for_message()
         if group is None or (self.url and group.replica is None):  # a user of etcd becomes no voter
             return b""
-        return await group.on_request(request.body)
+        return await group.on_request(request.sender, request.body)
 
     def _of_replica(self, read: Callable[[Replica], float]) -> Callable[[], dict[Labels, float]]:
         return lambda: {(): float(read(self._group.replica))} if self._group and self._group.replica else {}

@@ -11,13 +11,13 @@ from contextlib import asynccontextmanager
 from mesh.core.control_request import ControlRequest
 from mesh.core.extension import Context
 from mesh.messaging.content.guard import Who
-from mesh.trust.policy import VOTE, WRITE_BLOBS, WRITE_KEYS, Need
+from mesh.trust.policy import VOTE, WRITE_BLOBS, WRITE_KEYS, Need, space_need
 
 READS = frozenset({
     "status", "members", "explain", "topology", "findings", "readiness", "metrics", "metrics-history", "agent-metrics",
-    "agents", "pools", "watch-mesh", "trace", "traces", "history", "questions", "task-list", "client-list", "client-now",
+    "agents", "pools", "watch-mesh", "trace", "traces", "history", "questions", "task-list", "client-list",
     "spaces", "subscribe", "blob-get", "blob-list", "consensus.read", "consensus.watch", "voters.list", "voters.status",
-    "trust.statements", "trust.cut",
+    "client-now", "trust.statements", "trust.cut",
     "trust.publish",  # each statement carries the signature that authorizes it
 })  # fmt: skip
 SPACE_READS = frozenset({"get", "keys", "text", "dump", "digest", "watch", "space-content", "space-value"})
@@ -31,9 +31,8 @@ WRITES = {
 def _listed_need(request: ControlRequest) -> Need:
     tag = str(request.__struct_config__.tag)
     if tag in SPACE_READS and (space := getattr(request, "space", None)):
-        return Need("space", space, space.partition("/")[0] if "/" in space else None, "read")
-    is_read = tag in READS or tag in SPACE_READS
-    return WRITES.get(tag) or Need(None, f"send the request {tag!r}", role="reader" if is_read else "admin")
+        return space_need(space, "read")
+    return WRITES.get(tag) or Need(None, f"send the request {tag!r}", role="reader" if tag in READS else "admin")
 
 
 @asynccontextmanager

@@ -10,6 +10,7 @@ import msgspec
 from mesh.base.errors import Busy, Closed
 from mesh.base.loggers import escaping_logger
 from mesh.control import requests
+from mesh.control.authorization import authorized
 from mesh.control.error_values import EXPECTED, to_value
 from mesh.control.session import QUEUED_BYTES_MAX, Channel, Kind, Lost, Session
 from mesh.core.control_request import ControlRequest, ControlStream, ControlUpload, NotSo
@@ -78,7 +79,8 @@ class ClientServer:
             request = self._decode(raw)
             if request.delays_stop:
                 self._delaying[task] = None
-            _end(channel, Kind.END, await self._answer(request, channel))
+            async with authorized(self._context, request, self._context.principal(channel.session.link.peer)):
+                _end(channel, Kind.END, await self._answer(request, channel))
         except (Lost, Closed):
             channel.close()
         except (*EXPECTED, NotSo) as error:

@@ -47,8 +47,14 @@ def decode(raw: bytes, modules: tuple[str, ...]) -> ControlRequest:
         raise
 
 
+def caller_in(raw: bytes) -> str:
+    """For whom the page sends this request to the control socket, or ""."""
+    return msgspec.msgpack.decode(raw, type=_Named).acting_for
+
+
 class _Named(msgspec.Struct):
     do: str
+    acting_for: str = ""
 
 
 def _choices(types: Iterable[Any]) -> Iterator[str]:

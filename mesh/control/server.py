@@ -14,6 +14,7 @@ from typing import Any, NoReturn
 import msgspec
 
 from mesh.control import requests
+from mesh.control.authorization import authorized
 from mesh.control.connection import ANSWER_BYTES_MAX, LENGTH, REQUEST_BYTES_MAX, pack
 from mesh.control.data_directories import SOCKET, SOCKET_PATH_BYTES_MAX, refer
 from mesh.control.errors import ControlError
@@ -125,15 +126,18 @@ class ControlServer:
             await self._discard_input(reader, writer)
             return False
         try:
-            request = requests.decode(await reader.readexactly(size), Extension.control_of(self._node))
+            request = requests.decode(raw := await reader.readexactly(size), Extension.control_of(self._node))
+            caller = requests.caller_in(raw)
         except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, ValueError) as wrong:
             await self._send(writer, _error("Malformed", self._refusal(wrong)))
             return True
         try:
             if isinstance(request, ControlStream):
-                await self._stream(request.items(self._node), reader, writer)
+                await self._stream(
+                    self._items_for(caller, request) if caller else request.items(self._node), reader, writer
+                )
                 return False
-            answer = pack({"ok": await self._answer(request, reader)}, ANSWER_BYTES_MAX)
+            answer = pack({"ok": await self._answer(request, caller, reader)}, ANSWER_BYTES_MAX)
         except ConnectionError:
             raise  # the command disconnected during the answer
         except self._expected as failed:
@@ -164,9 +168,26 @@ class ControlServer:
             )
         return f"the request is not valid: {wrong}"
 
-    async def _answer(self, request: ControlRequest, reader: asyncio.StreamReader) -> Any:
+    async def _answer_for(self, caller: str, request: ControlRequest) -> Any:
+        async with authorized(Process.of(self._node).context, request, caller):
+            return await request.answer(self._node)
+
+    async def _items_for(self, caller: str, request: ControlStream) -> AsyncGenerator[Any, None]:
+        """Its first step runs in a task of its own, so each step is attributed to the caller separately."""
+        context = Process.of(self._node).context
+        async with authorized(context, request, caller):
+            items = request.items(self._node)
+        async with contextlib.aclosing(items):
+            while True:
+                with context.guard.acting_for(caller) if context.guard else contextlib.nullcontext():
+                    item = await anext(items, self)
+                if item is self:
+                    return
+                yield item
+
+    async def _answer(self, request: ControlRequest, caller: str, reader: asyncio.StreamReader) -> Any:
         """Return the node's answer. It is cancelled if the command disconnects, since a request may take a day."""
-        answering = asyncio.ensure_future(request.answer(self._node))
+        answering = asyncio.ensure_future(self._answer_for(caller, request) if caller else request.answer(self._node))
         try:
             while not (await asyncio.wait((answering,), timeout=DISCONNECT_POLL_S))[0]:
                 if reader.at_eof():

@@ -11,6 +11,7 @@ from msgspec import Meta
 
 from mesh.core.node import CoreNode
 from mesh.transport.identity import NodeId
+from mesh.trust.policy import Need
 
 Name: TypeAlias = Annotated[str, Meta(min_length=1, max_length=256)]
 Priority: TypeAlias = Literal["high", "normal", "low"]
@@ -30,6 +31,10 @@ class ControlRequest(msgspec.Struct, frozen=True, tag_field="do", kw_only=True):
 
     for_clients: ClassVar[bool] = False
     delays_stop: ClassVar[bool] = False
+
+    async def need(self, node: CoreNode) -> Need | None:
+        """The right that a client needs for it, if that depends on its fields. See ``control/authorization.py``."""
+        return None
 
     async def answer(self, node: CoreNode) -> Any:
         """The answer, as plain values. Raises the node's errors, and ``NotSo``."""

@@ -32,6 +32,7 @@ from mesh.state.spaces import Spaces
 from mesh.transport.base import Env, Lane, Storage
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
+from mesh.trust.policy import request_need
 
 
 class Delivery:
@@ -77,9 +78,11 @@ class Delivery:
         parts = (self.handlers, self.direct, self.streams, self.feeds, self.outbox, self.inbox)
         self.handles = join(*(each.handles for each in parts), {Note: self._on_note})
         self.listeners: dict[str, Callable[[NodeId, bytes], object]] = {}  # of extensions, by the name of a ``Note``
-        self._drop = drop
+        self._drop, self._guard = drop, registry.guard
 
     def _on_note(self, sender: NodeId, note: Note) -> None:
+        if self._guard is not None and self._guard.denial(sender, request_need(note.name)):
+            return
         if (listener := self.listeners.get(note.name)) is not None:
             listener(sender, note.body)
         elif self.begun.is_set():

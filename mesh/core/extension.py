@@ -21,6 +21,7 @@ from mesh.core.node_metrics import declare_metrics, declare_queues
 from mesh.core.runtime import Runtime
 from mesh.core.table import Table
 from mesh.messaging.calls.hooks import OWN
+from mesh.messaging.content.guard import Who
 from mesh.messaging.content.handler import RequestHandler
 from mesh.messaging.content.spans import Spans, outside_spans
 from mesh.protocol.effects import Announce
@@ -32,6 +33,7 @@ from mesh.state.store import Store
 from mesh.transport.base import MILLISECOND, SECOND, Hint, Link, Timer
 from mesh.transport.identity import Mesh, NodeId
 from mesh.transport.offload import offloaded
+from mesh.trust.policy import Need
 
 if TYPE_CHECKING:
     from mesh.core.admission import Admission
@@ -147,6 +149,7 @@ class Context:
         declare_queues(self.metrics, runtime, config)
         self.id, self.identity = runtime.identity.id, runtime.identity
         self.spawn: Spawn = outside_spans()(runtime.env.spawn)
+        self.guard = runtime.guard  # None without invitations: every member then has every right
         self.began = self.clock()
         self.joins = joins
         self._alone_at = self.began + (JOIN_S if joins else DISCOVERY_S if discovers or remembers else 0.0)
@@ -223,7 +226,8 @@ class Context:
         return name in self._runtime.spaces.names
 
     def serve(self, name: str, handler: RequestHandler, *, timeout: float | None = None) -> None:
-        """Answer requests, as ``node.on`` does. The name begins with "mesh/", so ``node.instrument`` skips them."""
+        """Answer requests, as ``node.on`` does. The name begins with "mesh/", so ``node.instrument`` skips them. In a
+        mesh by invitation the sender needs the role writer, unless ``OPEN_TO_READERS`` has the name."""
         self.node.on(_own(name, OWN), timeout=timeout)(handler)
 
     def request(self, to: NodeId, name: str, body: Any = None, *, timeout: float | None) -> Coroutine[Any, Any, Any]:
@@ -268,6 +272,15 @@ class Context:
     def admission(self) -> Admission | None:
         """What acts on ``trust``."""
         return self._runtime.admission
+
+    def require(self, need: Need, who: Who | None = None) -> None:
+        """Raise ``AccessDenied`` unless ``who`` has this right. The default is this node."""
+        if self.guard is not None:
+            self.guard.require(need, who)
+
+    def allows(self, who: Who, need: Need) -> bool:
+        """Whether ``who`` has this right."""
+        return self.guard is None or self.guard.allows(who, need)
 
     def principal(self, client: NodeId) -> NodeId:
         """The key whose rights a client has: its own, or this node's if it got its key from the control socket."""

@@ -31,6 +31,7 @@ from mesh.messaging.topics.subscription import Subscription
 from mesh.protocol.reasons import DropCounts, DropReason
 from mesh.state.space import Space
 from mesh.transport.identity import NodeId
+from mesh.trust.policy import MESSAGE, request_need
 
 ACK_S = 10.0  # how long a message may take to be acknowledged, as a question to be answered
 
@@ -157,6 +158,8 @@ class Messenger:
         its ``tracestate``. Inside a handler, the message that it handles is used by default.
         """
         runtime = self._running("node.send()")
+        if runtime.guard is not None:
+            runtime.guard.require(MESSAGE)
         _check_priority(priority)
         ttl = _checked_seconds("ttl", ttl)
         if durable and priority != "normal":
@@ -189,6 +192,8 @@ class Messenger:
         """Send a dead letter again as a new message, and return its new id. ``to``: send it to this member instead.
         Raises ``NoSuchLetter``, and what ``send(durable=True)`` raises; it then stays a dead letter."""
         runtime = self._running("node.redeliver()")
+        if runtime.guard is not None:
+            runtime.guard.require(MESSAGE)
         peer = None if to is None else self._resolve(runtime, to, may_be_unknown=True)
         return await runtime.delivery.outbox.redeliver(message_id, peer, to if isinstance(to, str) else "")
 
@@ -216,6 +221,8 @@ class Messenger:
         """
         runtime = self._running("node.stream()")
         check_name(name)
+        if runtime.guard is not None:
+            runtime.guard.require(request_need(name))
         peer, context = self._resolve(runtime, to), runtime.delivery.causes.of(cause)
         calling = self._registry.hooks.calling
         variables = copy_context()  # whoever reads goes in and out of this call
@@ -259,6 +266,8 @@ class Messenger:
         _check_priority(priority)
         timeout = _checked_seconds("timeout", timeout)
         check_name(name)
+        if runtime.guard is not None:
+            runtime.guard.require(request_need(name))
         peer, context = self._resolve(runtime, to), runtime.delivery.causes.of(cause, key)
         with self._registry.hooks.calling("request", name, peer, context, cause) as about:
             if isinstance(body, AsyncIterable):
@@ -320,6 +329,8 @@ class Messenger:
         """Send ``body`` to the ``on_message`` handlers of all other members. Each handles it at most once. This waits
         only until the message is queued. ``cause`` is as in ``publish``."""
         runtime = self._running("node.broadcast()")
+        if runtime.guard is not None:
+            runtime.guard.require(MESSAGE)
         context = runtime.delivery.causes.of_topic(cause)
         with self._registry.hooks.calling("broadcast", "", None, context, cause) as about:
             await runtime.topics.broadcast(body, about)

@@ -26,6 +26,7 @@ from mesh.core.serving import Serving
 from mesh.core.timers import Timers
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.content.drops import Drops
+from mesh.messaging.content.guard import Guard
 from mesh.messaging.topics.group import Groups
 from mesh.messaging.topics.topic import Topics
 from mesh.protocol import effects as do
@@ -86,7 +87,7 @@ class Runtime:
         "dropped", "early",
         "env",
         "event_counts",
-        "groups",
+        "groups", "guard",
         "identity",
         "mesh",
         "on_members",
@@ -118,6 +119,7 @@ class Runtime:
     ) -> None:
         self.env, self.identity, self.mesh, self.storage = env, identity, mesh, storage
         self.trust, self.admission = trust, None if trust is None else Admission(self, trust)
+        self.guard = registry.guard = None if trust is None else Guard(env, identity.id, trust, self.tell)
         self._tell_node = tell
         self.dropped = dropped
         self.early: deque[Fact] | None = deque(maxlen=config.events_max)  # until the extensions are open
@@ -162,7 +164,7 @@ class Runtime:
         self.topics = Topics(
             env, identity, mesh, config.messaging, config.state, feed=self.feed, tell=self.tell,
             on_fault=self._on_fault, send=self._send, outlets=self.dialer.links.values, is_asked=self._is_asked,
-            forget=self.stack.forget, on_broadcast=self.delivery.handlers.on_send_of, drop=drop,
+            forget=self.stack.forget, on_broadcast=self.delivery.handlers.on_send_of, drop=drop, guard=self.guard,
         )  # fmt: skip
         self.serving = Serving(
             env, links=self.dialer.links, spaces=self.spaces, topics=self.topics, feed=self.feed
@@ -215,6 +217,8 @@ class Runtime:
         self.serving.close()
         self.dialer.close()
         self._drop.close()
+        if self.guard is not None:
+            self.guard.flush()
 
     async def _drain(self) -> None:
         """Let the lanes take what was queued for them, for a moment: a program that publishes and ends is heard."""

@@ -25,6 +25,7 @@ from mesh.keepers.sources import Bytes, File, Readable, Source, Staged, Work, as
 from mesh.keepers.temporary import open_beside
 from mesh.keepers.upload import Upload
 from mesh.keepers.wire import DONE, Extend, Header
+from mesh.trust.policy import WRITE_BLOBS
 
 Data: TypeAlias = (
     "bytes | bytearray | memoryview | str | os.PathLike[str] | Readable | Iterable[bytes] | AsyncIterable[bytes]"
@@ -78,6 +79,7 @@ class Blobs:
         A node that has just started waits for the mesh first. Raises ``BlobsFull``, ``KeepersUnreachable``, and
         ``OSError`` for a file that cannot be read.
         """
+        self._context.require(WRITE_BLOBS)
         if not isinstance(copies, int) or not 0 < copies <= COPIES_MAX:
             raise ValueError(f"copies is a number from 1 to {COPIES_MAX}, not {copies!r}")
         if (keep := to_seconds(keep)) is not None and not keep > 0:
@@ -120,6 +122,7 @@ class Blobs:
         ``KeepersUnreachable`` and ``BlobNotDeleted``.
         """
         id = name_of(ref)
+        self._context.require(WRITE_BLOBS)
         await self._wait_for_mesh()
         shard, placement = self._shard, self._shard.placement
         placement.require_members(id)

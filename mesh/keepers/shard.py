@@ -23,6 +23,7 @@ from mesh.keepers.watches import Watches
 from mesh.keepers.wire import Answer, Changed, Header, Names, Question, Read, decode_questions, encode
 from mesh.messaging.content.received import Request
 from mesh.transport.identity import NodeId
+from mesh.trust.policy import WRITE_BLOBS, WRITE_RECORDS
 
 UPKEEP_EVERY_S = 2.0  # interval of the upkeep, which repairs copies and removes expired records
 SETTLED_S = 0.5  # members often join and leave together, so copies move only after this long without a change …
@@ -47,6 +48,7 @@ class Shard:
     ) -> None:
         names, clock = Names(name), context.now_ms
         self.context, self.placement = context, placement
+        self._need = WRITE_RECORDS if name == "records" else WRITE_BLOBS
         self._loaded, self._members_changed = asyncio.Event(), asyncio.Event()
         self.store = RecordStore(node.store(names.store), self._on_written, clock(), bytes_max)
         self.store.on_damage = self._on_damage
@@ -82,8 +84,11 @@ class Shard:
 
     async def answer(self, request: Request[bytes]) -> bytes:
         """Answer the questions of another node."""
+        questions = decode_questions(request.body)
+        if not all(isinstance(each, Read) for each in questions):
+            self.context.require(self._need, request.sender)
         try:
-            return encode_reply(await self._ask(decode_questions(request.body), request.sender))
+            return encode_reply(await self._ask(questions, request.sender))
         except StorageFault:
             if self.store.buffer.has_ended:
                 raise Closed("what is kept here") from None

@@ -177,6 +177,17 @@ class PeerRefused(Fact):
 
 
 @dataclass(frozen=True, slots=True)
+class RightDenied(Fact):
+    """``caller`` tried ``count`` times to do ``action``, and lacks the right. Repeats are reported together."""
+
+    name: ClassVar[str] = "access.denied"
+    level: ClassVar[str] = "warning"
+    caller: str
+    action: str
+    count: int
+
+
+@dataclass(frozen=True, slots=True)
 class PeerMisbehaved(Fact):
     """``peer`` violated the protocol rule ``rule``, and its link was closed."""
 
@@ -336,6 +347,7 @@ __all__ = [
     "PartitionSuspected",
     "PeerMisbehaved",
     "PeerRefused",
+    "RightDenied",
     "SpaceRemoved",
     "SpaceStalled",
     "StateDamaged",

@@ -43,12 +43,15 @@ from mesh.records.wire import (
     Note,
     Place,
     Question,
+    Read,
+    Time,
     Withdraw,
     decode_answers,
     decode_questions,
 )
 from mesh.records.writer import Writer
 from mesh.transport.identity import NodeId
+from mesh.trust.policy import WRITE_RECORDS
 
 CREATE_S = 15.0  # how long a creation is tried without progress
 PLACED_MS = 4000  # a client waits longer than this for a silent member before it turns to another
@@ -106,7 +109,10 @@ class Records:
 
     async def answer(self, request: Request[bytes]) -> bytes:
         """Answer another node. Raises ``Closed``."""
-        return encode_reply(await self._ask(decode_questions(request.body), request.sender))
+        questions = decode_questions(request.body)
+        if self._context.guard is not None and not all(isinstance(each, Read | Find | Time) for each in questions):
+            self._context.require(WRITE_RECORDS, request.sender)
+        return encode_reply(await self._ask(questions, request.sender))
 
     async def _ask(self, questions: list[Question], asker: NodeId) -> list[Answer]:
         try:
@@ -312,6 +318,7 @@ class Records:
     async def note(self, header: Header, name: str, body: bytes) -> bytes:
         """Leave a note in the header, and return what is under that name: an earlier one stays. This is no decision
         of a majority: in a cut each side may keep its own."""
+        self._context.require(WRITE_RECORDS)
         keepers = [*header.config.members]
         while keepers:
             answer = await self._client.ask(keepers.pop(0), Note(header.key, name, body))

@@ -7,6 +7,12 @@ from mesh.tasks.entries import Answered, Command, Ended, Requested
 from mesh.tasks.status import Status
 
 
+def caller_fields(audit: AuditExtension) -> dict[str, str]:
+    """The name that was authenticated. ``by`` is any text of the caller."""
+    caller = audit.log and audit.context.guard and audit.context.guard.caller
+    return {"caller": caller.name} if caller else {}
+
+
 def audit_command(audit: AuditExtension, status: Status, command: Command) -> None:
     if isinstance(command, Requested):
         event, fields = "task.requested", {"request": str(command.do)}
@@ -14,7 +20,7 @@ def audit_command(audit: AuditExtension, status: Status, command: Command) -> No
         event, fields = "task.answered", {"question": command.name}
     else:
         event, fields = "task.resolved", {"step": command.name}
-    audit.record(event, task=status.id, name=status.task.name, **fields, by=command.by)
+    audit.record(event, task=status.id, name=status.task.name, **fields, by=command.by, **caller_fields(audit))
 
 
 def audit_end(audit: AuditExtension, status: Status, end: Ended) -> None:

@@ -15,6 +15,7 @@ from msgspec import Raw
 from mesh.core.control_request import ControlRequest, ControlStream
 from mesh.core.node import CoreNode
 from mesh.tasks import values
+from mesh.tasks.control import task_need
 from mesh.tasks.engine import Engine
 from mesh.tasks.entries import Command, decode, encode
 from mesh.tasks.extension import TasksExtension
@@ -23,6 +24,7 @@ from mesh.tasks.handle import new_source
 from mesh.tasks.history import History
 from mesh.tasks.journal import Source
 from mesh.tasks.submission import Plan, Submission
+from mesh.trust.policy import Need
 
 READERS_MAX = 50_000  # of all clients of a member; the one that was used longest ago is dropped
 PART_BYTES = 1 << 20  # of a large value in one message
@@ -92,6 +94,9 @@ class TaskRequest(ControlRequest, frozen=True):
     id: str
     reader: str
 
+    async def need(self, node: CoreNode) -> Need:
+        return await task_need(node, self.id, "read" if isinstance(self, Read | Load) else "write", is_prefix=False)
+
 
 class PlanTask(ControlRequest, frozen=True, tag="client-plan"):
     """The first step of a submit: answered with a ``Plan`` or None. ``failed``: one that found no majority."""
@@ -101,8 +106,13 @@ class PlanTask(ControlRequest, frozen=True, tag="client-plan"):
     submission: Submission
     failed: Plan | None
 
+    async def need(self, node: CoreNode) -> Need:
+        return Need("task", self.submission.name, self.submission.namespace)
+
     async def answer(self, node: CoreNode) -> Any:
         engine = TasksExtension.of(node).engine
+        if engine.is_for_reader:  # a plan names a record, which could be that of any task
+            return msgspec.msgpack.encode(None)
         if self.failed is not None:
             await engine.store.records.withdraw(self.failed.place)
         return msgspec.msgpack.encode(await engine.plan(self.submission))
@@ -115,6 +125,9 @@ class Submit(ControlRequest, frozen=True, tag="client-submit"):
 
     submission: Submission
     is_first: bool
+
+    async def need(self, node: CoreNode) -> Need:
+        return Need("task", self.submission.name, self.submission.namespace)
 
     async def answer(self, node: CoreNode) -> Any:
         engine = TasksExtension.of(node).engine

@@ -30,6 +30,7 @@ from mesh.tasks.replay import Operation
 from mesh.tasks.status import Status
 from mesh.tasks.step_options import DEFAULT, Policy, StepOptions, policy_of
 from mesh.tasks.submission import Submission, encoded
+from mesh.trust.policy import Principal
 
 STEPS_WARNED = 10_000
 
@@ -52,6 +53,7 @@ class TaskContext(BaseTaskContext):
     ``id`` is the id of the task. ``attempt`` counts from 1. ``epoch`` increases with each new owner; with
     ``exclusive=True`` it is a fencing token.
     ``parent`` is the id of the task that submitted this one as its child, or None.
+    ``caller`` has the name and the role of its submitter in a mesh by invitation, and is None otherwise.
     """
 
     def __init__(
@@ -62,6 +64,7 @@ class TaskContext(BaseTaskContext):
         status = attempt.status
         self.id: str = status.id
         self.parent: str | None = status.task.parent
+        self.caller: Principal | None = status.task.caller
         self.attempt: int = len(status.attempts) + 1
         self.epoch: int = attempt.own.epoch
         self._restored, self._is_restored_read = restored, False

@@ -18,6 +18,8 @@ from mesh.tasks.errors import UnknownTask
 from mesh.tasks.extension import TasksExtension
 from mesh.tasks.handle import TaskHandle
 from mesh.tasks.status import State, TaskEvent
+from mesh.trust.policy import READ_TASKS, WRITE_RECORDS, Need
+from mesh.trust.statements import Access
 
 TaskId: TypeAlias = Annotated[str, Meta(min_length=1, max_length=256)]
 
@@ -38,6 +40,9 @@ class TaskSubmit(ControlRequest, frozen=True, tag="task-submit"):
     priority: Priority = "normal"
     ttl: Annotated[float, Meta(gt=0, le=10**9)] | None = None
     version: Name | None = None
+
+    async def need(self, node: CoreNode) -> Need:
+        return Need("task", self.name, self.namespace)
 
     async def answer(self, node: CoreNode) -> Any:
         task = await TasksExtension.of(node).engine.submit(
@@ -100,6 +105,9 @@ class TaskShow(ControlRequest, frozen=True, tag="task-show"):
     id: TaskId
     history: bool = False
 
+    async def need(self, node: CoreNode) -> Need:
+        return await task_need(node, self.id, "read")
+
     async def answer(self, node: CoreNode) -> Any:
         task = await _found(node, self.id)
         if not self.history:
@@ -117,6 +125,9 @@ class TaskCommand(ControlRequest, frozen=True, tag="task-wish"):
     want: Literal["pause", "resume", "cancel", "retry"]
     by: Annotated[str, Meta(max_length=256)] = ""
 
+    async def need(self, node: CoreNode) -> Need:
+        return await task_need(node, self.id, "write")
+
     async def answer(self, node: CoreNode) -> Any:
         task = await _found(node, self.id)
         await getattr(task, self.want)(self.by)
@@ -132,6 +143,9 @@ class TaskAnswer(ControlRequest, frozen=True, tag="task-answer"):
     value: Any
     question: str | None = None
     by: Annotated[str, Meta(max_length=256)] = ""
+
+    async def need(self, node: CoreNode) -> Need:
+        return await task_need(node, self.id, "write")
 
     async def answer(self, node: CoreNode) -> Any:
         task = await _found(node, self.id)
@@ -151,6 +165,9 @@ class TaskResolve(ControlRequest, frozen=True, tag="task-resolve"):
     run_again: bool = False
     by: Annotated[str, Meta(max_length=256)] = ""
 
+    async def need(self, node: CoreNode) -> Need:
+        return await task_need(node, self.id, "write")
+
     async def answer(self, node: CoreNode) -> Any:
         task = await _found(node, self.id)
         await task.resolve(self.step, self.result, run_again=self.run_again, by=self.by)
@@ -168,6 +185,9 @@ class TaskWatch(ControlStream, frozen=True, tag="task-watch"):
     id: TaskId
     after: Annotated[int, Meta(ge=0)] = 0
     reasons: bool = False
+
+    async def need(self, node: CoreNode) -> Need:
+        return await task_need(node, self.id, "read")
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         task = await _found(node, self.id)
@@ -239,6 +259,18 @@ async def _found(node: CoreNode, id: str) -> TaskHandle:
     task = TasksExtension.of(node).engine.task(id)
     await task.refresh()
     return task
+
+
+async def task_need(node: CoreNode, id: str, access: Access, *, is_prefix: bool = True) -> Need:
+    """The right to the task with this id. The task is read only if its name or namespace can matter."""
+    tasks = TasksExtension.of(node)
+    trust, guard = tasks.context.trust, tasks.context.guard
+    assert trust is not None
+    assert guard is not None
+    if not trust.private and guard.allows(guard.actor, by_role := READ_TASKS if access == "read" else WRITE_RECORDS):
+        return by_role
+    status = (await _found(node, id)).known if is_prefix else await tasks.engine.task(id).refresh()
+    return Need("task", status.task.name, status.task.namespace, access)
 
 
 def task_fields(node: CoreNode, task: TaskHandle) -> dict[str, Any]:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from msgspec import Raw
+from msgspec.structs import replace
 
 from mesh.agents.directory import Directory
 from mesh.agents.runner import Runner
@@ -18,8 +19,9 @@ from mesh.core.node import CoreNode
 from mesh.keepers.base import Records as Format2Records
 from mesh.records.records import Records
 from mesh.records.wire import Config
-from mesh.tasks import values
+from mesh.tasks import forwarding, values
 from mesh.tasks.assigner import Assigner
+from mesh.tasks.audit_entries import caller_fields
 from mesh.tasks.children import cancel_children
 from mesh.tasks.entries import Submitted
 from mesh.tasks.errors import KeyTaken
@@ -35,6 +37,7 @@ from mesh.tasks.store import TaskStore
 from mesh.tasks.submission import Plan, Submission, prepare
 from mesh.tasks.wire import id_of
 from mesh.tasks.worker import Worker
+from mesh.trust.policy import WRITE_RECORDS, Need
 
 if TYPE_CHECKING:
     from mesh.tasks.key_registry import KeyRegistry
@@ -105,6 +108,13 @@ class Engine(Reasons):
         """A task that a majority of its keepers has on disk. ``options``: those of ``submission.prepare``."""
         return await self.create(*prepare(name, arguments, **options))
 
+    @property
+    def is_for_reader(self) -> bool:
+        """Whether this node, or the caller for which it acts now, has no right to write records."""
+        if (guard := self._context.guard) is None:
+            return False
+        return not (guard.allows(self._context.id, WRITE_RECORDS) and guard.allows(guard.actor, WRITE_RECORDS))
+
     def admit(self, submission: Submission, id: str) -> None:
         """Count a task that is about to be created. Raises ``TasksFull``."""
         if submission.delay_ms or submission.start_ms is not None:
@@ -122,6 +132,12 @@ class Engine(Reasons):
         ``UnfitValue`` and ``KeepersUnreachable``.
         """
         name, namespace, key = submission.name, submission.namespace, submission.key
+        if (guard := self._context.guard) is not None:
+            guard.require(Need("task", name, namespace))
+            if not guard.allows(self._context.id, WRITE_RECORDS):
+                return await self._forward(submission, returns, is_first)
+            if self.is_for_reader:
+                submission = forwarding.confined(submission, str(guard.actor))
         id = (submission.id or self.new_id()) if key is None else id_of(namespace, name, key)
         if not is_admitted:
             self.admit(submission, id)
@@ -148,6 +164,7 @@ class Engine(Reasons):
             agent=submission.agent,
             parent=submission.parent,
             trace=submission.trace,
+            caller=guard and guard.caller,
         )
         source, copies, is_new = await self.store.create(
             id,
@@ -160,7 +177,14 @@ class Engine(Reasons):
         )
         if is_new or isinstance(source, Format2Source):  # that format does not report whether a record is new
             self.metrics.submitted.add()
-            self.store.audit.record("task.submitted", task=id, name=name, namespace=namespace, by=entry.by)
+            self.store.audit.record(
+                "task.submitted",
+                task=id,
+                name=name,
+                namespace=namespace,
+                by=entry.by,
+                **caller_fields(self.store.audit),
+            )
         handle: TaskHandle = TaskHandle(self, id, source, copies, returns)
         await handle.read_on()
         if key is not None and not is_new:
@@ -171,6 +195,13 @@ class Engine(Reasons):
                 != values.fingerprint(values.decode(await source.load(found.stored)))
             ):
                 raise KeyTaken(key, id)
+        return handle
+
+    async def _forward(self, submission: Submission, returns: Any, is_first: bool) -> TaskHandle:
+        named = replace(submission, id=submission.id or self.new_id(), by=submission.by or self.name)
+        id, copies = await forwarding.forward(self._context, forwarding.Submit(named, is_first or not submission.id))
+        handle: TaskHandle = TaskHandle(self, id, await self.store.find(id), copies, returns)
+        await handle.read_on()
         return handle
 
     def _registry_for(self, submission: Submission) -> KeyRegistry | None:

@@ -13,6 +13,7 @@ import msgspec
 from msgspec import Raw
 
 from mesh.tasks.failures import Failure
+from mesh.trust.policy import Principal
 
 PRIORITIES: dict[str, int] = {"high": 0, "normal": 1, "low": 2}
 Priority: TypeAlias = Literal["high", "normal", "low"]
@@ -76,6 +77,7 @@ class Submitted(Entry, frozen=True, tag="submitted"):
     agent: str | None = None
     parent: str | None = None
     trace: str = ""
+    caller: Principal | None = None  # in a mesh by invitation
 
     @property
     def arguments(self) -> Any:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from mesh.agents.extension import AgentsExtension
 from mesh.base.errors import Closed
 from mesh.core.extension import Context, Extension
 from mesh.keepers.extension import KeepersExtension
+from mesh.messaging.content.received import Request
 from mesh.records.extension import RecordsExtension
 from mesh.tasks.metrics import TaskMetrics
 
@@ -30,6 +32,15 @@ class TasksExtension(Extension):
         KeepersExtension.of(context.node).on_task = self._on_old_task
         RecordsExtension.of(context.node).on_change = self._on_task
         AgentsExtension.of(context.node).task_runner = lambda: self.engine
+        if context.guard is not None:
+            from mesh.tasks.wire import FORWARD
+
+            context.serve(FORWARD, self._on_forward)
+
+    async def _on_forward(self, request: Request[AsyncIterator[bytes]]) -> list[Any]:
+        from mesh.tasks.forwarding import answer
+
+        return await answer(self.context, self.engine, request.sender, request.body)
 
     @property
     def engine(self) -> Engine:

@@ -28,10 +28,12 @@ from mesh.tasks.audit_entries import audit_command
 from mesh.tasks.entries import Command, Ended, Migrated, Submitted, encode
 from mesh.tasks.failed_tasks import FailedTasks
 from mesh.tasks.format_2 import Format2Journal, Format2Source
+from mesh.tasks.forwarding import Steer, forward
 from mesh.tasks.journal import Source, Write, prepare
 from mesh.tasks.record_journal import Bodies, RecordJournal, RecordSource, add_lines
 from mesh.tasks.status import Head, Status, decode_head
 from mesh.transport.identity import NodeId
+from mesh.trust.policy import WRITE_RECORDS, Need
 
 if TYPE_CHECKING:
     from mesh.tasks.key_registry import KeyRegistry
@@ -280,6 +282,10 @@ class TaskStore:
 
     async def command(self, source: Source, status: Status, command: Command, what: str) -> None:
         """Return when a majority has ``command``, and it had its effect. Raises why it had none, or ``NoQuorum``."""
+        self._context.require(Need("task", status.task.name, status.task.namespace))
+        if not self._context.allows(self._context.id, WRITE_RECORDS):
+            await forward(self._context, Steer(status.id, command, what))
+            return
         await self._command(source, status, command, what)
         audit_command(self.audit, status, command)
 

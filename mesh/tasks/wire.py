@@ -13,6 +13,7 @@ import msgspec
 from msgspec import Meta
 
 OFFER, FREE, HELD = "mesh/tasks/offer", "mesh/tasks/free", "mesh/tasks/held"
+FORWARD = "mesh/tasks/forward"  # see ``forwarding``
 OFFERS_MAX = 96  # in one message: with the small records that go with them they have less than 256 KiB
 HELD_MAX = 4000  # ids in one message
 

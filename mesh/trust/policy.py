@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import NamedTuple
 
-from mesh.base.errors import ON_MESSAGE
+from mesh.base.errors import ON_MESSAGE, AccessDenied
 from mesh.trust.statements import Access, Kind, Role
+from mesh.trust.trust import Standing
 
 # The mesh's own requests that a reader may send. All others need the role writer.
 OPEN_TO_READERS = frozenset({
@@ -18,7 +19,7 @@ OPEN_TO_READERS = frozenset({
     "mesh/records/3/list", "mesh/records/list", "mesh/blobs/list", "mesh/tasks/pending", "mesh/tasks/delayed",
     "mesh/archive/find", "mesh/archive/stays", "mesh/audit/heads",
     # They concern only the sender.
-    "mesh/audit/witness", "mesh/stopping",
+    "mesh/audit/witness",
     # They carry reads and writes, and their handlers check each.
     "mesh/records/3", "mesh/records", "mesh/blobs", "mesh/voters", "mesh/voters/request", "mesh/tasks/forward",
 })  # fmt: skip
@@ -58,7 +59,14 @@ class Need(NamedTuple):
         is_inside = self.kind in ("capability", "task") and self.namespace not in (None, "default")
         return f"{verb} the {self.kind} {self.name!r}" + (f" of the namespace {self.namespace!r}" if is_inside else "")
 
-    def remedy(self, caller: str, private: Collection[str]) -> str:
+    def denial(self, who: object, found: Standing | None, private: Collection[str]) -> AccessDenied:
+        """The error for a caller that lacks it."""
+        if found is None:
+            return AccessDenied(str(who), self.action, "Its invitation is not known here")
+        revoked = "It was revoked: ask for a new invitation, and use a new data directory"
+        return AccessDenied(found.name, self.action, revoked if found.is_revoked else self._remedy(found.name, private))
+
+    def _remedy(self, caller: str, private: Collection[str]) -> str:
         """What an administrator has to give."""
         if self.kind is None:
             return f"It needs the role {self.role}: gossamer invite {shlex.quote(caller)} --role {self.role} --key FILE"
@@ -70,6 +78,7 @@ class Need(NamedTuple):
 
 MESSAGE = Need("capability", ON_MESSAGE)
 PROVIDE = Need(None, "run agents")
+READ_TASKS = Need(None, "read tasks", role="reader")
 WRITE_RECORDS = Need(None, "write the records of tasks")
 WRITE_BLOBS = Need(None, "store or delete blobs")
 WRITE_KEYS = Need(None, "take locks or write keys")
@@ -85,6 +94,10 @@ def request_need(name: str) -> Need:
         case [namespace, _agent, function]:
             return Need("capability", function, namespace)
     return Need("capability", name or ON_MESSAGE)
+
+
+def space_need(title: str, access: Access = "write") -> Need:
+    return Need("space", title, title.partition("/")[0] if "/" in title else None, access)
 
 
 def topic_need(topic: str, private: Collection[str]) -> Need:

@@ -125,8 +125,19 @@ class Trust:
         self, key: NodeId, kind: Kind, name: str, access: Access = "write", namespace: str | None = None
     ) -> bool:
         """Whether ``key`` now has ``access`` to the thing ``name``, which lies in ``namespace``."""
+        return self.permits(self.standings.get(key), kind, name, access, namespace)
+
+    def named(self, name: str) -> Standing:
+        """The standing of a caller that has only a name: that of the member so called, or else that of a reader."""
+        valid = (each for each in self.standings.values() if each.name == name and not each.is_revoked)
+        cuts = tuple(each.cut for each in self._revocations.get(name, ()))
+        unknown = Standing(self.root.signer, name, "reader", b"", cuts)
+        return max(valid, key=lambda each: (ROLES.index(each.role), each.key), default=unknown)
+
+    def permits(self, found: Standing | None, kind: Kind, name: str, access: Access, namespace: str | None) -> bool:
+        """``allows``, for a standing."""
         is_public = (name if kind == "namespace" else namespace) not in self.private
-        if (found := self.standings.get(key)) is None:
+        if found is None:
             return is_public and self.is_mixed
         if found.cuts:
             return False

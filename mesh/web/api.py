@@ -72,6 +72,7 @@ class Api:
             raise Refused(403, "this page is read-only: start it with --web-write")
         if "do" in fields:
             raise Refused(400, "the name of a request belongs in its path: leave out the field 'do'")
+        fields = {**fields, "acting_for": caller}
         if name in WITH_CALLER:
             fields = {**fields, "by": caller[:256] or UNNAMED}
         found = await (self._items(name, fields) if name == "call-stream" else self.ask(name, fields))

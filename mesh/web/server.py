@@ -98,6 +98,8 @@ class _Routes:
                 response.headers.update(refused.headers)
             except errors.ControlError as failed:
                 status = 503 if isinstance(failed, errors.NoNode | errors.Unanswered) else 422
+                if isinstance(failed, errors.Refused) and failed.kind == "AccessDenied":
+                    status = 403
                 response = _json({"error": failed.text, "remedy": failed.remedy}, status)
             response.headers.update(HEADERS)
             return response

@@ -13,6 +13,7 @@ import msgspec
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context
 from mesh.transport.identity import NodeId
+from mesh.trust.trust import Trust
 from mesh.web.topology import REPORTED_MAX, Report, picture
 
 ANSWER_S = 3.0  # a member that takes longer is shown as one that does not report
@@ -61,6 +62,7 @@ class Survey:
                 "status": peers[each.id].status,
                 "for_s": now - peers[each.id].since,
                 "is_retired": context.is_retired(each.id),
+                **({} if context.trust is None else _rights(context.trust, each.id)),
             }
             for each in context.node.members()
         ]
@@ -85,3 +87,9 @@ class Survey:
         finally:
             self._next_at = context.clock() + max(PAUSE_MIN_S, len(asked) / REQUESTS_PER_S)
             self._is_over.set()
+
+
+def _rights(trust: Trust, member: NodeId) -> dict[str, Any]:
+    grants = (each.grant for each in trust.grants(member) if not each.cuts)
+    shown = {f"{each.kind} {each.pattern}" + (" (read-only)" if each.access == "read" else "") for each in grants}
+    return {**trust.describe(member), "grants": sorted(shown)}

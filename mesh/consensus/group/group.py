@@ -31,6 +31,7 @@ from mesh.consensus.raft.wire import Config, Snapshot
 from mesh.core.extension import Context
 from mesh.protocol.facts import PeerMisbehaved
 from mesh.transport.identity import NodeId
+from mesh.trust.policy import VOTE, WRITE_KEYS
 
 T = TypeVar("T")
 TRANSFER_S = 2.0  # a node that stops waits at most this long for another leader
@@ -73,6 +74,7 @@ class Group:
     async def propose(self, command: bytes, *, what: str, timeout: float) -> bytes:
         """Apply ``command`` once, and return its result. Raises ``NoQuorum`` or ``OutcomeUnknown``."""
         self._check(what)
+        self._context.require(WRITE_KEYS)
         return await self.forwarder.call("write", command, what, timeout)
 
     async def read(self, query: bytes, *, what: str, timeout: float) -> bytes:
@@ -152,7 +154,10 @@ class Group:
         except DecodeError as wrong:
             self._context.emit(PeerMisbehaved(sender, f"a message to voters must be well formed ({wrong})"))
         else:
-            self._handle(sender, note)
+            is_call, guard = isinstance(note, wire.Batch), self._context.guard
+            is_read = isinstance(note, wire.Probe) or (isinstance(note, wire.Batch) and note.kind == "read")
+            if guard is None or is_read or not guard.denial(sender, WRITE_KEYS if is_call else VOTE):
+                self._handle(sender, note)
 
     def _handle(self, sender: NodeId, note: Note) -> None:
         match note:
@@ -203,9 +208,11 @@ class Group:
                 return msgpack.decode(raw, type=kind)
         return None
 
-    async def on_request(self, raw: bytes) -> bytes:
+    async def on_request(self, sender: NodeId, raw: bytes) -> bytes:
         """Answer a request of another member."""
-        return _encode(await self._answer(_decode_request(raw)))
+        if not isinstance(request := _decode_request(raw), wire.Inspect | wire.Peek):
+            self._context.require(VOTE, sender)
+        return _encode(await self._answer(request))
 
     async def _answer(self, request: wire.Request) -> Any:
         replica = self._replica_of(request.group)

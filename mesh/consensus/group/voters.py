@@ -19,6 +19,7 @@ from mesh.consensus.group.status import Voter, VoterGroup
 from mesh.consensus.group.wire import Report, Roster, node_of
 from mesh.core.extension import Context
 from mesh.transport.identity import NodeId
+from mesh.trust.policy import VOTE
 
 T = TypeVar("T")
 VOTERS_MAX = 9  # each further voter makes every write dearer
@@ -193,6 +194,8 @@ class Voters:
     # -- looking
 
     def _deadline(self, timeout: float | timedelta) -> float:
+        """Each change begins with this. Raises ``AccessDenied``."""
+        self._context.require(VOTE)
         return self._context.clock() + to_seconds(timeout)
 
     def _group(self) -> str:
@@ -248,6 +251,7 @@ class Voters:
         for is_unfit, why in (
             (not peer.is_present, "it is not online. Start it first"),
             (peer.version < FIRST_VERSION, "it runs an older release. Upgrade it first"),
+            (not self._context.allows(peer.id, VOTE), "it is a reader. Invite it as a writer"),
             (not peer.has_disk, "it has no disk. Start it with a data directory"),
         ):
             if is_unfit:

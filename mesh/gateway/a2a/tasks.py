@@ -119,6 +119,8 @@ class Tasks:
         """Cancel a task, wherever it runs, and return its state afterwards."""
         info = info_of(context)
         task = await self.named(info, params.id)
+        with a2a_errors(TaskNotCancelableError):
+            as_caller = info.access.authorized("task", task.known.task.name)
         if _has_executor(task) and not task.known.is_over:
             if (await self.now(task)).is_over:  # its executor has reported that, and has not returned yet
                 raise TaskNotCancelableError(f"the task {task.id} has ended")
@@ -126,7 +128,7 @@ class Tasks:
                 await task.note(ENVELOPE, envelope_of(params, context))
             except MeshError as failed:
                 log.warning("the executor of the task %s gets a cancel without its metadata: %s", task.id, failed)
-        with a2a_errors(TaskNotCancelableError):
+        with a2a_errors(TaskNotCancelableError), as_caller:
             await task.cancel(by=info.caller.name)
         with suppress(TimeoutError, MeshError):
             async with asyncio.timeout(CANCEL_S):
@@ -142,7 +144,7 @@ class Tasks:
         if message.context_id and message.context_id != context_of(task):
             raise InvalidParamsError(f"the task {task.id} belongs to another context than {message.context_id!r}")
         command, before = from_value(message.metadata).get(CONTROL), task.known.seq
-        with a2a_errors(UnsupportedOperationError):
+        with a2a_errors(UnsupportedOperationError), info.access.authorized("task", task.known.task.name):
             if isinstance(command, dict) and command.get("do") in COMMANDS:
                 await getattr(task, command["do"])(by=info.caller.name)
                 return lambda view: view.seq > before

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import AbstractContextManager, aclosing, nullcontext
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
@@ -21,6 +21,8 @@ from mesh.gateway.base.values import is_raw, to_arguments, with_parts
 from mesh.messaging.content.part import Part
 from mesh.tasks.errors import UnknownTask
 from mesh.tasks.extension import TasksExtension
+from mesh.trust.policy import Need
+from mesh.trust.statements import Kind
 
 if TYPE_CHECKING:
     from mesh.tasks.engine import Engine
@@ -156,6 +158,22 @@ class NodeAccess:
     def _engine(self) -> Engine:
         return TasksExtension.of(self._node).engine
 
+    @property
+    def _named(self) -> str | None:
+        """The caller whose own rights count. One that is not authenticated has those of this node."""
+        return self.scope.caller if self.scope.is_known else None
+
+    def authorized(self, kind: Kind, name: str) -> AbstractContextManager[None]:
+        """The block in which this caller uses a capability or task. Raises ``AccessDenied``."""
+        if (caller := self._named) is None or (guard := AgentsExtension.of(self._node).context.guard) is None:
+            return nullcontext()
+        guard.require(Need(kind, name, self.scope.namespace), caller)
+        return guard.acting_for(caller)
+
+    def _may_read(self, namespace: str) -> bool:
+        need = Need("namespace", namespace, access="read")
+        return (caller := self._named) is None or AgentsExtension.of(self._node).context.allows(caller, need)
+
     async def offers(self) -> dict[str, Offer]:
         agents = self._available()
         admitting = filter(self.admits, agents)
@@ -164,6 +182,8 @@ class NodeAccess:
 
     def agents(self, skill: str = "") -> list[AgentRecord]:
         """Return the known agents that are meant, also those that take no calls. With ``skill``, those that have it."""
+        if not self._may_read(self.scope.namespace):
+            return []
         return [
             each
             for each in AgentsExtension.of(self._node).list(namespace=self.scope.namespace)
@@ -195,10 +215,11 @@ class NodeAccess:
                 yield item
 
     def _call(self, offer: Offer, arguments: Any, **options: Any) -> Any:
-        return AgentsExtension.of(self._node).call(
-            offer.name, arguments, version=offer.only_version, namespace=self.scope.namespace,
-            agent=self.scope.agent or None, returns=Marked, **options,
-        )  # fmt: skip
+        with self.authorized("capability", offer.name):
+            return AgentsExtension.of(self._node).call(
+                offer.name, arguments, version=offer.only_version, namespace=self.scope.namespace,
+                agent=self.scope.agent or None, returns=Marked, **options,
+            )  # fmt: skip
 
     async def submit(self, offer: Offer, arguments: Any) -> str:
         return (await self.create(offer, arguments)).id
@@ -213,10 +234,11 @@ class NodeAccess:
             stored = result if len(msgspec.msgpack.encode(result)) <= SCHEMA_BYTES_MAX else None
             origin = Origin(scope.caller, scope.namespace, context, message, scope.agent, not scope.is_known, stored)
             about = msgspec.to_builtins(origin, builtin_types=(bytes,))
-        return await self._engine.submit(
-            name, arguments, key=key, namespace=scope.namespace, about=about, by=scope.by, agent=self._agent_for(name),
-            version=offer.only_version,
-        )  # fmt: skip
+        with self.authorized("task", name):
+            return await self._engine.submit(
+                name, arguments, key=key, namespace=scope.namespace, about=about, by=scope.by,
+                agent=self._agent_for(name), version=offer.only_version,
+            )  # fmt: skip
 
     async def result_schema(self, task: TaskHandle) -> dict[str, Any]:
         """Return the schema of a task's result, or an empty one if it is not known."""
@@ -245,7 +267,8 @@ class NodeAccess:
         """Return a task with its current status. Raises ``UnknownTask``, also if this caller may not see it."""
         task = self._engine.task(id[: ID_CHARS_MAX + 1])
         submitted = (await task.refresh()).task
-        if not self.scope.may_see(submitted.namespace, submitted.agent, origin_in(submitted.about)):
+        is_own = self.scope.may_see(submitted.namespace, submitted.agent, origin_in(submitted.about))
+        if not is_own or not self._may_read(submitted.namespace):
             raise UnknownTask(id)
         return task
 
@@ -270,10 +293,14 @@ class NodeAccess:
         return [each.name for each in (await self.task(id)).known.open_questions]
 
     async def answer(self, id: str, value: Any, question: str | None = None) -> None:
-        await (await self.task(id)).answer(value, self.scope.caller or "", question=question)
+        task = await self.task(id)
+        with self.authorized("task", task.known.task.name):
+            await task.answer(value, self.scope.caller or "", question=question)
 
     async def cancel(self, id: str) -> None:
-        await (await self.task(id)).cancel(self.scope.caller or "")
+        task = await self.task(id)
+        with self.authorized("task", task.known.task.name):
+            await task.cancel(self.scope.caller or "")
 
     def changes(self) -> AsyncIterator[Any]:
         return aiter(self._node.space(SPACE).watch())

@@ -14,10 +14,11 @@ from functools import partial
 from math import inf
 
 from mesh.base.dispatch import Handled
-from mesh.base.errors import MeshError
+from mesh.base.errors import AccessDenied, MeshError
 from mesh.base.messages import Abandon, Reply, Send, StreamOpen
 from mesh.base.messages import Request as RequestMessage
 from mesh.messaging.calls.answers import Answers
+from mesh.messaging.calls.hooks import OWN
 from mesh.messaging.calls.idempotency import Slot
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.stream_reader import ItemsOf
@@ -25,6 +26,7 @@ from mesh.messaging.content.body import BodyRefused, encode_body
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.failures import (
     BUSY,
+    DENIED,
     DISK,
     DROPPED,
     FAILED,
@@ -33,6 +35,7 @@ from mesh.messaging.content.failures import (
     MANY,
     NO_HANDLER,
     Fault,
+    denial_body,
     fault_of,
     shortened,
 )
@@ -98,7 +101,9 @@ class Handlers:
 
     def on_send_of(self, sender: NodeId, body: bytes, about: bytes = b"") -> None:
         """A message of ``sender`` that nobody waits for."""
-        if not self._registry.on_message:
+        if self._registry.denial(sender, ""):
+            self._drop(DropReason.DENIED)
+        elif not self._registry.on_message:
             self._drop(DropReason.NO_HANDLER)
         elif self._is_full(sender, size := len(body) + len(about)):
             self._drop(DropReason.HANDLERS_BUSY)
@@ -109,6 +114,9 @@ class Handlers:
         number = message.number
         if self._called_off.pop((peer, number), self) is None or (peer, number) in self._running:
             return  # nobody waits for it, or it came before
+        if denial := self._registry.denial(peer, message.name):
+            self._tell(peer, Reply(number, DENIED, denial_body(denial)))
+            return
         handler = self._registry.by_name.get(message.name)
         try:
             context = read_about(message.about)
@@ -214,6 +222,8 @@ class Handlers:
     async def take(self, peer: NodeId, body: bytes, about: bytes, letter: str = "") -> Fault | None:
         """Have the message handlers take one message; return None when they did, or had under the same key. What went
         wrong otherwise: it is logged."""
+        if letter and (denial := self._registry.denial(peer, "")):
+            return Fault(DENIED, str(denial))
         if not self._registry.on_message:
             return Fault(NO_HANDLER, "")
         try:
@@ -256,7 +266,7 @@ class Handlers:
                 continue
             span = None
             try:
-                message = Message(handler.wanted.read(body), peer, letter, context)
+                message = Message(handler.wanted.read(body), peer, letter, context, self._registry.caller(peer))
                 limit = handler.timeout or self.handler_s
                 if until < inf:
                     limit = min(limit, until - asyncio.get_running_loop().time())
@@ -336,7 +346,7 @@ class Handlers:
         span = None
         try:
             body = self._items_of(peer, message, handler) if message.items else handler.wanted.read(message.body)
-            request = Request(body, peer, deadline, context)
+            request = Request(body, peer, deadline, context, self._registry.caller(peer))
             with self._registry.hooks.handling("request", message.name, request) as span:
                 try:
                     answer = await handler.run(request, limit if context.key else min(limit, budget))
@@ -350,6 +360,8 @@ class Handlers:
         except OutOfTime as late:
             return None if limit >= budget and not context.key else Reply(number, FAILED, encode_value(str(late)))
         except Exception as wrong:  # noqa: BLE001 - a user's handler may raise anything; it is logged, and told
+            if isinstance(wrong, AccessDenied) and message.name.startswith(OWN):  # a program's may have done part of it
+                return Reply(number, DENIED, denial_body(wrong))
             fault = fault_of(wrong, f"the question {message.name!r} of {peer.short}", context, span)
             return Reply(number, fault.error, encode_value(fault.words))
 

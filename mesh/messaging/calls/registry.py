@@ -10,8 +10,12 @@ from types import FunctionType
 from typing import Any
 
 from mesh.base.callbacks import write
+from mesh.base.errors import AccessDenied
 from mesh.messaging.calls.hooks import OWN, Hooks
+from mesh.messaging.content.guard import Guard
 from mesh.messaging.content.handler import Handler
+from mesh.transport.identity import NodeId
+from mesh.trust.policy import Principal, request_need
 
 log = logging.getLogger("gossamer")
 
@@ -26,6 +30,14 @@ class Registry:
         self.by_name: dict[str, Handler] = {}
         self.on_message: tuple[Handler, ...] = ()
         self.hooks = Hooks()
+        self.guard: Guard | None = None  # of the current run
+
+    def denial(self, sender: NodeId, name: str) -> AccessDenied | None:
+        """Why ``sender`` may not call the handler ``name``, or with "" those for messages. It is reported."""
+        return self.guard and self.guard.denial(sender, request_need(name))
+
+    def caller(self, sender: NodeId) -> Principal | None:
+        return self.guard and self.guard.principal(sender)
 
     def answer(self, name: str, handler: Handler) -> None:
         """Let ``handler`` answer questions called ``name``. Another one that did no longer does, as the log says."""

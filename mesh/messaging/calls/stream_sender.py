@@ -19,7 +19,18 @@ from mesh.messaging.calls.stream_reader import BEAT_S, ITEM_EXTRA, SILENCE_S, It
 from mesh.messaging.calls.upload import UploadStream
 from mesh.messaging.content.body import encode_body
 from mesh.messaging.content.drops import Drops
-from mesh.messaging.content.failures import BUSY, FAILED, LOST, NO_HANDLER, ONE, Fault, fault_of, shortened
+from mesh.messaging.content.failures import (
+    BUSY,
+    DENIED,
+    FAILED,
+    LOST,
+    NO_HANDLER,
+    ONE,
+    Fault,
+    denial_body,
+    fault_of,
+    shortened,
+)
 from mesh.messaging.content.handler import Handler, HandlerScope
 from mesh.messaging.content.metadata import NOTHING, read_about
 from mesh.messaging.content.received import Request
@@ -101,6 +112,8 @@ class StreamSenders:
         is_crowded = len(self._feeds) >= FEEDS_MAX or self._of_peer[peer] >= OF_ONE_PEER_MAX
         if key in self._feeds:
             self._on_fault(peer, "a stream has a number of its own")
+        elif message.name and (denial := self._registry.denial(peer, message.name)):
+            self._out.send_soon(peer, StreamEnd(message.number, DENIED, denial_body(denial)))
         elif self._is_over or is_crowded or not self._held.has_room(peer, size):
             self._out.send_soon(peer, StreamEnd(message.number, BUSY, b"\xc0"))
         elif handler is None:
@@ -167,7 +180,7 @@ class StreamSenders:
             context = read_about(message.about)
             is_streamed = bool(message.name and message.items)
             body = self._items_of(peer, message, handler) if is_streamed else handler.wanted.read(message.body)
-            request = Request(body, peer, inf, context)
+            request = Request(body, peer, inf, context, self._registry.caller(peer))
             hooks = self._registry.hooks.handling("stream", message.name, request) if message.name else nullcontext()
             with hooks as span:  # the items of a call of ours are a part of that
                 async with HandlerScope(request, handler.timeout or inf), aclosing(handler.call(request)) as values:

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from mesh.base.callbacks import write
 from mesh.base.error_texts import summary
 from mesh.base.errors import (
+    AccessDenied,
     AnswerLost,
     BacklogFull,
     BodyInvalid,
@@ -25,18 +26,19 @@ from mesh.messaging.content.handler import OutOfTime
 from mesh.messaging.content.metadata import Context
 from mesh.messaging.content.spans import Span
 from mesh.protocol.reasons import DropReason
-from mesh.transport.codec import decode_value
+from mesh.transport.codec import decode_value, encode_value
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
 
 log = logging.getLogger("gossamer")
 
 NO_HANDLER, FAILED, BUSY, INVALID, BODY = "no-handler", "failed", "busy", "invalid", "body"
-LATE, DISK, LOST = "late", "disk", "lost"
+LATE, DISK, LOST, DENIED = "late", "disk", "lost", "denied"
 ONE, MANY = "one", "many"  # there is such a handler, but it gives one answer, or a stream of them
 DROPPED = {  # how ``node.dropped`` counts a message that was not handled
     NO_HANDLER: DropReason.NO_HANDLER, FAILED: DropReason.HANDLER_FAILED, INVALID: DropReason.INVALID_VALUE,
     BODY: DropReason.INVALID_BODY, LATE: DropReason.HANDLER_TIMEOUT, DISK: DropReason.DISK_REFUSED,
+    DENIED: DropReason.DENIED,
 }  # fmt: skip
 WORDS_MAX = 1000
 
@@ -78,6 +80,11 @@ def shortened(words: str) -> str:
     return words[: WORDS_MAX // 2 - 2] + " … " + words[-(WORDS_MAX // 2 - 2) :]
 
 
+def denial_body(denial: AccessDenied) -> bytes:
+    """The body of an answer with the error ``DENIED``."""
+    return encode_value([denial.caller, denial.action, denial.remedy])
+
+
 def failure(peer: NodeId, name: str, error: str, body: bytes) -> MeshError:
     """The error that ``peer`` answered with when it was asked for ``name``; ``body`` is its text as a value."""
     match error:
@@ -92,7 +99,10 @@ def failure(peer: NodeId, name: str, error: str, body: bytes) -> MeshError:
         case "lost":
             return AnswerLost(peer, name)
     try:
-        words = _harmless(str(decode_value(body)))
+        value = decode_value(body)
+        if error == DENIED and isinstance(value, list) and len(value) == 3:
+            return AccessDenied(*(_harmless(str(each)) for each in value))
+        words = _harmless(str(value))
     except ValueRefused as wrong:
         words = f"in words that are no value: {wrong}"
     return BodyInvalid(peer, name, words) if error == BODY else HandlerFailed(peer, name, words)

@@ -63,12 +63,9 @@ class Guard:
         """None if ``who`` has this right. Otherwise the denial is reported."""
         if self._decided(who, need, self._trust.version):
             return None
-        found = self._standing(who)
-        name = str(who) if found is None else found.name
-        self._report(name, need.action)
-        if found is None or found.is_revoked:
-            return AccessDenied(name, need.action, "It was revoked" if found else "Its invitation is not known here")
-        return AccessDenied(name, need.action, need.remedy(name, self._trust.private))
+        denial = need.denial(who, self._standing(who), self._trust.private)
+        self._report(denial.caller, denial.action)
+        return denial
 
     def require(self, need: Need, who: Who | None = None) -> None:
         """Raise ``AccessDenied`` unless ``who`` has this right. The default is this node."""
@@ -100,7 +97,7 @@ class Guard:
         try:
             yield
         finally:
-            with suppress(ValueError):  # another task has continued the generator that contains the block
+            with suppress(ValueError):  # the garbage collector closes its coroutine, in another context
                 _acting.reset(token)
 
     @property

@@ -9,6 +9,7 @@ from typing import Any, Generic, TypeVar
 
 from mesh.messaging.content.metadata import NOTHING, Accompanied, Context, Trace
 from mesh.transport.identity import NodeId
+from mesh.trust.policy import Principal
 
 T = TypeVar("T")
 
@@ -30,12 +31,15 @@ class Message(Called, Generic[T]):
 
     Only durable messages have an ``id``. It stays the same when the message is delivered again. That happens until a
     handler has succeeded, and if this node crashes before it has recorded the success.
+
+    ``caller`` has the name and the role of the sender in a mesh by invitation.
     """
 
     body: T
     sender: NodeId
     id: str = ""
     context: Context = NOTHING
+    caller: Principal | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,12 +49,15 @@ class Request(Called, Generic[T]):
     ``deadline`` is the event loop time at which it times out, as ``asyncio.timeout_at`` expects it. It is infinite for
     a stream. Annotate ``Request[AsyncIterator[Order]]`` to read a streamed body with
     ``async for order in request.body``.
+
+    ``caller`` has the name and the role of the sender in a mesh by invitation.
     """
 
     body: T
     sender: NodeId
     deadline: float
     context: Context = NOTHING
+    caller: Principal | None = None
 
 
 handling: ContextVar[Message[Any] | Request[Any] | None] = ContextVar("gossamer.handling", default=None)

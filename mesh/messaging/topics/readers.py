@@ -11,6 +11,7 @@ from msgspec import Meta
 
 from mesh.base.messages import ABOUT
 from mesh.messaging.content.drops import Drops
+from mesh.messaging.content.guard import Guard
 from mesh.messaging.topics.pattern import TOPIC_BYTES_MAX
 from mesh.messaging.topics.subscription import Subscription
 from mesh.protocol.reasons import DropReason
@@ -57,12 +58,13 @@ class Readers:
 
     def __init__(
         self, bytes_max: int, *, on_broadcast: Callable[[NodeId, bytes, bytes], None], drop: Drops,
-        check: Callable[[], None],
+        check: Callable[[], None], guard: Guard | None = None,
     ) -> None:  # fmt: skip
         self._bytes_max, self._on_broadcast, self._drop, self._check = bytes_max, on_broadcast, drop, check
         self._readers: dict[Subscription, None] = {}
         self._routes: dict[str, tuple[Subscription, ...]] = {}
         self._is_over = False
+        self._guard = guard
 
     @property
     def is_any(self) -> bool:
@@ -107,7 +109,13 @@ class Readers:
             return
         origin = frame.origin
         topics = dict.fromkeys([topic for topic, _ in items])
-        readers = {self._route(topic): None for topic in topics}
+        if (guard := self._guard) is not None:  # broadcasts are checked with the other messages to handlers
+            denied = {each for each in topics if each and guard.denial(origin.node, guard.topic(each))}
+        else:
+            denied = set()
+        if denied:
+            self._drop(DropReason.DENIED, sum(topic in denied for topic, _ in items))
+        readers = {() if topic in denied else self._route(topic): None for topic in topics}
         if len(readers) == 1:  # nearly always: one topic, or the same readers for all of them
             for reader in next(iter(readers)):
                 reader.put(
@@ -118,7 +126,7 @@ class Readers:
                 mine = [
                     (item, origin, at)
                     for at, item in enumerate(items, frame.first)
-                    if reader in self._route(item[0])
+                    if item[0] not in denied and reader in self._route(item[0])
                 ]  # fmt: skip
                 reader.put(iter(mine), len(mine), sum([len(item[1]) for item, _, _ in mine]), abouts)
         if not is_own and "" in topics:

@@ -25,6 +25,7 @@ from mesh.base.wire import encode
 from mesh.messaging.config import MessagingConfig
 from mesh.messaging.content.body import encode_body
 from mesh.messaging.content.drops import Drops
+from mesh.messaging.content.guard import Guard
 from mesh.messaging.topics.pattern import check_topic
 from mesh.messaging.topics.publisher import OnFull, Outlet, Publisher
 from mesh.messaging.topics.readers import ROUTES_MAX, Readers
@@ -62,14 +63,14 @@ class Topics:
         feed: Callable[[Event], None], tell: Callable[[Fact], None], on_fault: Callable[[NodeId, str], None],
         send: Callable[[NodeId, IHave | Past | Want | Evidence], object], outlets: Callable[[], Iterable[Outlet]],
         is_asked: Callable[[NodeId | None, Slot], bool], forget: Callable[[Slot], None],
-        on_broadcast: Callable[[NodeId, bytes, bytes], None], drop: Drops,
+        on_broadcast: Callable[[NodeId, bytes, bytes], None], drop: Drops, guard: Guard | None = None,
     ) -> None:  # fmt: skip
         self._env, self._identity, self._mesh = env, identity, mesh
         self._feed, self._tell, self._on_fault, self._send, self._outlets = feed, tell, on_fault, send, outlets
-        self._is_asked, self._drop = is_asked, drop
+        self._is_asked, self._drop, self._guard = is_asked, drop, guard
         self._readers = Readers(
             config.subscription_bytes_max, on_broadcast=on_broadcast, drop=drop,
-            check=partial(check_home, env, "a subscription"),
+            check=partial(check_home, env, "a subscription"), guard=guard,
         )  # fmt: skip
         self._verifier = Verifier(env, mesh, state, accept=self._accept, is_ready=lambda frame: True)
         self._publisher = Publisher(
@@ -112,6 +113,8 @@ class Topics:
             if len(self._checked) >= ROUTES_MAX:
                 self._checked.clear()
             self._checked[topic] = None
+        if self._guard is not None:
+            self._guard.require(self._guard.topic(topic))
         item = (topic, encode_body(body), about) if about else (topic, encode_body(body))
         return self._publisher.publish(_item(item), on_full, urgent)
 

@@ -18,6 +18,7 @@ from mesh.base.errors import AccessDenied
 from mesh.protocol.generations import read_stream
 from mesh.transport.identity import LOG_BEGINS, NodeId, Origin
 from mesh.trust.cut import position
+from mesh.trust.policy import space_need
 from mesh.trust.trust import Right, Trust
 
 UNLIMITED = 1 << 62
@@ -98,8 +99,7 @@ class WriteRights:
 
     def denial(self, key: NodeId, title: str) -> AccessDenied:
         """The error for a write of ``key`` that it has no right to."""
-        name = key.short if (standing := self.trust.standing(key)) is None else standing.name
-        return AccessDenied(name, "space", title, is_revoked=self.trust.is_revoked(key))
+        return space_need(title).denial(key, self.trust.standing(key), self.trust.private)
 
     def vouches(self, key: NodeId, title: str) -> bool:
         """Whether the word of ``key`` counts for the state of a space, as in a snapshot: it could write that anyway."""

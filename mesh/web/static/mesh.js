@@ -16,6 +16,15 @@ const LEVELS = ["bad", "note", "ok"];
 const linksOf = (topology, id) => topology.links.filter((each) => each.ends.includes(id));
 const latest = (history, id, name) => history?.members.find((each) => each.id === id)?.series[name]?.at(-1);
 
+// Only the members of a mesh by invitation have `grants`.
+const role = (member) => (member.revoked ? html`<span class="badge bad">revoked</span>` : (member.role ?? "not invited"));
+
+function ends({ role, revoked, ends_ms }) {
+  if (ends_ms == null) return role && !revoked ? "never" : "–";
+  const text = new Date(ends_ms).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short" });
+  return ends_ms < Date.now() ? html`<span class="badge bad">ended ${text}</span>` : text;
+}
+
 function Summary({ topology, history }) {
   const members = topology.members.filter((each) => !["left", "retired"].includes(each.condition));
   const alive = members.filter((each) => each.condition === "alive").length;
@@ -93,6 +102,11 @@ function Member({ topology, member }) {
   return html`<${Card} title=${member.name} id="member" aside=${html`<a href=${link("mesh")}>Close</a>`}>
     <${Facts} items=${[
       ["State", html`<${Badge} state=${member.condition} /> for ${roughly(1000 * member.for_s)}`],
+      ...(member.grants ? [
+        ["Role", role(member)],
+        ["Certificate ends", ends(member)],
+        ["Grants", member.grants.length ? member.grants.map((each) => html`<div><code>${each}</code></div>`) : "none"],
+      ] : []),
       ["Disk", member.status === "full" ? "full" : member.has_disk ? "yes" : "none: its state ends with it"],
       ["Addresses", html`<code>${member.addresses.join(" ")}</code>`],
       ["Id", html`<code>${member.id}</code>`],
@@ -108,7 +122,7 @@ function Member({ topology, member }) {
 function Members({ topology, history }) {
   const [search, setSearch] = useState("");
   const rows = topology.members
-    .filter((each) => `${each.name} ${each.condition} ${each.addresses}`.toLowerCase().includes(search.toLowerCase()))
+    .filter((each) => `${each.name} ${each.condition} ${each.role ?? ""} ${each.addresses}`.toLowerCase().includes(search.toLowerCase()))
     .sort((one, other) => URGENCY.indexOf(one.condition) - URGENCY.indexOf(other.condition));
   const links = (each) =>
     each.reports ? linksOf(topology, each.id).length : each.condition === "alive" ? "does not report" : "–";
@@ -117,6 +131,7 @@ function Members({ topology, history }) {
     <${LongTable} rows=${rows} keyOf=${(each) => each.id} columns=${[
       ["Name", (each) => html`<a href=${link("mesh", { node: each.id })} onClick=${() => scrollTo(0, 0)}>${each.name}</a>`],
       ["State", (each) => html`<${Badge} state=${(each.condition === "alive" && each.status) || each.condition} />`],
+      ...(topology.members[0].grants ? [["Role", role], ["Certificate ends", ends, "wide tight"]] : []),
       ["For", (each) => roughly(1000 * each.for_s), "wide tight"],
       ["Address", (each) => html`<code>${each.addresses[0]}</code>`, "wide"],
       ["Links", links, "wide number"],

@@ -261,7 +261,9 @@ def test_a_grant_for_a_task_reaches_no_other_task(office: Office) -> None:
 
 def test_a_flood_of_denials_is_counted_in_few_events(office: Office) -> None:
     office.alter()
-    office.run(lambda node: asyncio.gather(*(node.request("hall", f"n{n}") for n in range(300)), return_exceptions=True))
+    office.run(
+        lambda node: asyncio.gather(*(node.request("hall", f"n{n}") for n in range(300)), return_exceptions=True)
+    )
     office.world.run_for(11)
     entries = logged(office.world, office.hall, "access.denied")
     assert (sum(each["count"] for each in entries), len(entries)) == (300, 34)
