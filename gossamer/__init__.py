@@ -139,6 +139,7 @@ __all__ = [
     "NoHandler",
     "NoProvider",
     "NoQuorum",
+    "NotPrivate",
     "NoSuchLetter",
     "Node",
     "NodeConfig",
@@ -164,6 +165,7 @@ __all__ = [
     "PendingLetter",
     "PlumtreeConfig",
     "Pool",
+    "Principal",
     "ProberConfig",
     "ProvidersBusy",
     "PublishFull",
@@ -182,6 +184,7 @@ __all__ = [
     "Reply",
     "Request",
     "RequestTimeout",
+    "RightDenied",
     "Route",
     "RouteCounts",
     "RouteEnded",
@@ -304,7 +307,7 @@ if TYPE_CHECKING:
     from mesh.agents.call import Call
     from mesh.agents.caller import Answers
     from mesh.agents.conversation import Conversation
-    from mesh.agents.errors import NoProvider, ProvidersBusy, QuotaExceeded, UnexpectedResult
+    from mesh.agents.errors import NoProvider, NotPrivate, ProvidersBusy, QuotaExceeded, UnexpectedResult
     from mesh.agents.events import QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
     from mesh.agents.namespace import Namespace
     from mesh.agents.pools import Pool
@@ -422,6 +425,7 @@ if TYPE_CHECKING:
         PartitionSuspected,
         PeerMisbehaved,
         PeerRefused,
+        RightDenied,
         SpaceRemoved,
         SpaceStalled,
         StateDamaged,
@@ -477,6 +481,7 @@ if TYPE_CHECKING:
     from mesh.transport.errors import Misuse
     from mesh.transport.identity import NodeId, Origin
     from mesh.transport.lanes import LanesConfig
+    from mesh.trust.policy import Principal
 
     __version__: str
 else:
@@ -599,6 +604,8 @@ else:
         "MemoryArchive": "mesh.adapters.archive.memory.MemoryArchive",
         "register_archive": "mesh.adapters.archive.drivers.register_archive",
         "ArchiveConfig": "mesh.base.archive_config.ArchiveConfig",
+        "Principal": "mesh.trust.policy.Principal",
+        "RightDenied": "mesh.protocol.facts.RightDenied",
         "AuditLogAltered": "mesh.audit.events.AuditLogAltered",
         "AuditConfig": "mesh.base.audit_config.AuditConfig",
         "MemoryRegistry": "mesh.adapters.registries.memory.MemoryRegistry",

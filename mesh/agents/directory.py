@@ -50,9 +50,11 @@ class Section:
     def listed(self, node: NodeId, entries: list[Entry]) -> list[Entry]:
         """Those agents of ``node`` that belong here. So an outsider cannot attract the calls of a private namespace."""
         context = self.context
+        if not context.may_write(node):
+            return []
         if context.namespace is None:
             return [each for each in entries if not context.is_private(each.namespace)]
-        return [each for each in entries if each.namespace == context.namespace and context.may_write(node)]
+        return [each for each in entries if each.namespace == context.namespace]
 
     def publish(self, entries: list[Entry]) -> None:
         if (own := self.listed(self._me, entries)) != self._own:

@@ -25,7 +25,9 @@ from mesh.agents.wire import DRAIN, LOAD, handler_name
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context
 from mesh.messaging.content.received import Request
-from mesh.trust.policy import Need
+from mesh.transport.identity import NodeId
+from mesh.trust.policy import PROVIDE, Need
+from mesh.trust.statements import Certificate, Signed
 
 DRAIN_S = 86_400.0  # in effect no limit: the caller decides how long to wait
 RESERVE_BYTES = 32 << 10  # of a node's record in the directory, which imported tools leave to agents that come later
@@ -66,12 +68,11 @@ class Host:
         """Start ``agent`` on this node, and publish it in the directory."""
         if agent in self.runners:
             return
+        self._context.require(PROVIDE)
+        self._context.require(Need("namespace", agent.namespace))
         if any((each.namespace, each.name) == (agent.namespace, agent.name) for each in self.runners):
             raise ValueError(f"this node has an agent {agent.name!r} in the namespace {agent.namespace!r} already")
-        if self._context.is_private(agent.namespace):
-            assert self._context.guard is not None
-            self._context.guard.require(Need("namespace", agent.namespace))
-        elif agent.private:
+        if agent.private and not self._context.is_private(agent.namespace):
             raise NotPrivate(agent.namespace)
         check_listable(agent.entry(), [each.entry() for each in self.runners])
         runner = self.runners[agent] = Runner(

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from datetime import timedelta
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from mesh.agents.extension import AgentsExtension
 from mesh.agents.pools import Pool, pools
@@ -13,8 +13,12 @@ from mesh.agents.quota_service import QuotaExtension
 from mesh.agents.records import AgentRecord, check_word
 from mesh.base.durations import to_seconds
 from mesh.core.node import CoreNode
+from mesh.keepers.extension import KeepersExtension
 from mesh.messaging.topics.subscription import Subscription
 from mesh.state.space import Space
+
+if TYPE_CHECKING:
+    from mesh.keepers.blobs import Blobs
 
 
 class Namespace:
@@ -50,6 +54,11 @@ class Namespace:
     def subscribe(self, pattern: str) -> Subscription:
         """Like ``Node.subscribe``, for the topics of this namespace. ``message.topic`` begins with its name."""
         return self._node.subscribe(f"{self.name}.{pattern}")
+
+    @property
+    def blobs(self) -> Blobs:
+        """Like ``Node.blobs``. A private namespace has blobs of its own; any other shares those of the mesh."""
+        return KeepersExtension.of(self._node).within(self.name).shards.blobs
 
     def quota(self, name: str, *, per: float | timedelta | None = None) -> Quota:
         """Return the quota ``name``: a limit that all nodes share. With ``per`` seconds, it is a rate limit."""

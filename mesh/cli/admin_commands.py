@@ -56,7 +56,7 @@ def administer(key: AdminKey, data: Path | None) -> Iterator[tuple[Any, Trust]]:
             raise ControlError(f"nothing was changed: {wrong}") from None
 
 
-def _absent(client: Any) -> list[str]:
+def absent_members(client: Any) -> list[str]:
     return [each["name"] for each in client.ask("members") if each["state"] in ("suspect", "down")]
 
 
@@ -108,7 +108,7 @@ def replace(key_file: Path, spare: Path, force: bool, data: Path | None, mesh: s
 
     spare_key = read_key(spare, mesh, is_spare=True)
     with administer(spare_key, data) as (client, trust):
-        if (absent := _absent(client)) and not force:
+        if (absent := absent_members(client)) and not force:
             why = f"unreachable: {', '.join(absent)}. Invitations and revocations that only they know would end"
             raise ControlError(why, "reconnect them, or add --force")
         key, statements = spare_key.replace_admins(trust, os.urandom)
@@ -131,7 +131,7 @@ def close(key_file: Path, force: bool, data: Path | None, mesh: str | None, as_j
     with administer(key, data) as (client, trust):
         if trust.is_mixed:
             others = [each["name"] for each in client.ask("members") if not each["role"] and each["state"] != "left"]
-            if (late := sorted({*others, *_absent(client)})) and not force:
+            if (late := sorted({*others, *absent_members(client)})) and not force:
                 why = f"not invited yet, or unreachable: {', '.join(late)}"
                 raise ControlError(why, "start each with --invite and --secret-file, or add --force")
             client.ask("trust.publish", statements=[*key.chain, key.sign(Closure(client.ask("trust.cut")))])
@@ -201,7 +201,7 @@ def revoke(member: str, key_file: Path, unused: bool, data: Path | None, mesh: s
 
     key = read_key(key_file, mesh)
     with administer(key, data) as (client, trust):
-        meant, absent = member if unused else _resolve(member, trust), _absent(client)
+        meant, absent = member if unused else _resolve(member, trust), absent_members(client)
         revocation = key.revoke(meant, trust, now_ms(), lambda keys: client.ask("trust.cut", keys=[*map(bytes, keys)]))
         client.ask("trust.publish", statements=[*key.chain, revocation])
     Output(json=as_json).value(True, f"revoked {escape(member)}")

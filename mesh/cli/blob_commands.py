@@ -26,10 +26,11 @@ STDIN = Path("-")
 @click.option("--copies", type=click.IntRange(1, 16), default=2, show_default=True, help="put: on how many members.")
 @click.option("--keep", type=click.FloatRange(min=1), default=None, help="put: seconds after which it may go.")
 @click.option("-o", "--output", type=PathName(dir_okay=False), default=None, help="get: write it to this file.")
+@click.option("--namespace", default="default", help="A private namespace, which has blobs of its own.")
 @node_options
 def blob(
     action: str, what: str, copies: int, keep: float | None, output: Path | None, data: Path | None, mesh: str | None,
-    as_json: bool,
+    namespace: str, as_json: bool,
 ) -> None:  # fmt: skip
     """Keep a file on some members, get it on any, or delete it.
 
@@ -38,14 +39,14 @@ def blob(
     """
     with client_of(data, mesh) as client:
         if action == "get":
-            _get(client, what, output)
+            _get(client, namespace, what, output)
         elif action == "delete":
-            _delete(client, what, Output(json=as_json))
+            _delete(client, namespace, what, Output(json=as_json))
         else:
-            _put(client, Path(what), copies, keep, Output(json=as_json))
+            _put(client, namespace, Path(what), copies, keep, Output(json=as_json))
 
 
-def _put(client: Client, file: Path, copies: int, keep: float | None, out: Output) -> None:
+def _put(client: Client, namespace: str, file: Path, copies: int, keep: float | None, out: Output) -> None:
     import shutil
     import tempfile
 
@@ -57,7 +58,7 @@ def _put(client: Client, file: Path, copies: int, keep: float | None, out: Outpu
             with os.fdopen(handle, "wb") as target:
                 shutil.copyfileobj(sys.stdin.buffer, target)
         path = str(file.expanduser().absolute())
-        stored = client.ask("blob-put", wait=PUT_WAIT_S, path=path, copies=copies, keep=keep)
+        stored = client.ask("blob-put", wait=PUT_WAIT_S, path=path, copies=copies, keep=keep, namespace=namespace)
     finally:
         if spool is not None:
             spool.unlink(missing_ok=True)
@@ -66,8 +67,8 @@ def _put(client: Client, file: Path, copies: int, keep: float | None, out: Outpu
         click.echo(f"on {stored['copies']} of {copies} members: no more with a disk and room are reached", err=True)
 
 
-def _get(client: Client, ref: str, output: Path | None) -> None:
-    parts = client.stream("blob-get", ref=ref)
+def _get(client: Client, namespace: str, ref: str, output: Path | None) -> None:
+    parts = client.stream("blob-get", ref=ref, namespace=namespace)
     if output is None:
         for part in parts:
             sys.stdout.buffer.write(part)
@@ -86,6 +87,6 @@ def _get(client: Client, ref: str, output: Path | None) -> None:
         raise
 
 
-def _delete(client: Client, ref: str, out: Output) -> None:
-    was_there = client.ask("blob-delete", wait=DELETE_WAIT_S, ref=ref)
+def _delete(client: Client, namespace: str, ref: str, out: Output) -> None:
+    was_there = client.ask("blob-delete", wait=DELETE_WAIT_S, ref=ref, namespace=namespace)
     out.value({"ref": ref, "deleted": was_there}, "deleted" if was_there else "no member has it")

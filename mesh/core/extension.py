@@ -13,7 +13,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeAlias, TypeVar
 
 from mesh.base.callbacks import Callbacks
-from mesh.base.errors import Closed, RequestTimeout
+from mesh.base.errors import Closed, MeshError, RequestTimeout
 from mesh.base.messages import Note
 from mesh.core.config import NodeConfig
 from mesh.core.handles import OWN_SPACES
@@ -22,6 +22,7 @@ from mesh.core.node_metrics import declare_metrics, declare_queues
 from mesh.core.runtime import Runtime
 from mesh.core.table import Table
 from mesh.messaging.calls.hooks import OWN
+from mesh.messaging.content.guard import Who
 from mesh.messaging.content.handler import RequestHandler
 from mesh.messaging.content.spans import Spans, outside_spans
 from mesh.protocol.effects import Announce
@@ -157,6 +158,7 @@ class Context:
         declare_queues(self.metrics, runtime, config)
         self.id, self.identity = runtime.identity.id, runtime.identity
         self.spawn: Spawn = outside_spans()(runtime.env.spawn)
+        self.guard = runtime.guard  # None without invitations: every member then has every right
         self.began = self.clock()
         self.joins = joins
         self.root = self
@@ -241,7 +243,8 @@ class Context:
         return name if self.namespace is None else f"{self.namespace}/{name}"
 
     def serve(self, name: str, handler: RequestHandler, *, timeout: float | None = None) -> None:
-        """Answer requests, as ``node.on`` does. The name begins with "mesh/", so ``node.instrument`` skips them."""
+        """Answer requests, as ``node.on`` does. The name begins with "mesh/", so ``node.instrument`` skips them. In a
+        mesh by invitation the sender needs the role writer, unless ``OPEN_TO_READERS`` has the name."""
         self.node.on(_own(name, OWN), timeout=timeout)(handler)
 
     def request(self, to: NodeId, name: str, body: Any = None, *, timeout: float | None) -> Coroutine[Any, Any, Any]:
@@ -291,6 +294,15 @@ class Context:
         """What acts on ``trust``."""
         return self._runtime.admission
 
+    def require(self, need: Need, who: Who | None = None) -> None:
+        """Raise ``AccessDenied`` unless ``who`` has this right. The default is this node."""
+        if self.guard is not None:
+            self.guard.require(need, who)
+
+    def allows(self, who: Who, need: Need) -> bool:
+        """Whether ``who`` has this right."""
+        return self.guard is None or self.guard.allows(who, need)
+
     def principal(self, client: NodeId) -> NodeId:
         """The key whose rights a client has: its own, or this node's if it got its key from the control socket."""
         admission = self._runtime.admission
@@ -316,13 +328,18 @@ class Context:
             raise Closed(f"the namespace {namespace!r}")
         return self.private[namespace]
 
-    def may_see(self, namespace: str, who: NodeId | None = None) -> bool:
+    def may_see(self, namespace: str, who: Who | None = None) -> bool:
         """Whether data of ``namespace`` may go to ``who``: by default the caller for which this node acts."""
         if self.guard is None or not self.is_private(namespace):
             return True
         return self.guard.allows(who or self.guard.actor, Need("namespace", namespace, access="read"))
 
-    def require_clearance(self, who: NodeId | None = None) -> None:
+    def require_still_inside(self, namespace: str | None, who: Who) -> None:
+        """Before an answer goes to ``who``, which had the right when it asked. Raises ``MeshError``."""
+        if namespace is not None and not self.may_see(namespace, who):
+            raise MeshError(f"the caller has lost its right to the private namespace {namespace!r} during the request")
+
+    def require_clearance(self, who: Who | None = None) -> None:
         """Before data goes out that mixes all namespaces of this node, such as spans. Raises ``AccessDenied``."""
         if self.guard is not None and (asker := who or self.guard.actor) != self.id:
             for each in sorted(self.entered):

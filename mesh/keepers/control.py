@@ -4,16 +4,34 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 from msgspec import Meta
 
-from mesh.core.control_request import ControlRequest, ControlStream, ControlUpload, Name
+from mesh.core.control_request import ControlRequest, ControlStream, ControlUpload, Name, NotSo
 from mesh.core.node import CoreNode
 from mesh.keepers.extension import KeepersExtension
+from mesh.trust.policy import WRITE_BLOBS
+
+if TYPE_CHECKING:
+    from mesh.keepers.blobs import Blobs
 
 
-class BlobPut(ControlRequest, frozen=True, tag="blob-put"):
+class BlobRequest(ControlRequest, frozen=True, kw_only=True):
+    """The base class of these requests."""
+
+    namespace: Name = "default"
+
+    def blobs(self, node: CoreNode) -> Blobs:
+        keepers = KeepersExtension.of(node).within(self.namespace)
+        if (guard := keepers.context.guard) is not None and not isinstance(self, ControlStream):
+            keepers.context.require(WRITE_BLOBS, guard.actor)
+        if self.namespace != "default" and keepers.context.namespace is None:
+            raise NotSo(f"the namespace {self.namespace!r} is not private, so it has no blobs of its own")
+        return keepers.shards.blobs
+
+
+class BlobPut(BlobRequest, frozen=True, tag="blob-put"):
     """Store a file that the node can read; answered with its reference."""
 
     path: Annotated[str, Meta(min_length=1, max_length=4096)]
@@ -21,11 +39,11 @@ class BlobPut(ControlRequest, frozen=True, tag="blob-put"):
     keep: Annotated[float, Meta(gt=0)] | None = None
 
     async def answer(self, node: CoreNode) -> Any:
-        ref = await KeepersExtension.of(node).shards.blobs.put(Path(self.path), self.copies, keep=self.keep)
+        ref = await self.blobs(node).put(Path(self.path), self.copies, keep=self.keep)
         return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
 
 
-class BlobGet(ControlStream, frozen=True, tag="blob-get"):
+class BlobGet(BlobRequest, ControlStream, frozen=True, tag="blob-get"):
     """The content of a blob: a stream of bytes."""
 
     for_clients = True
@@ -33,10 +51,10 @@ class BlobGet(ControlStream, frozen=True, tag="blob-get"):
     ref: Name
 
     def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        return KeepersExtension.of(node).shards.blobs.read(self.ref)
+        return self.blobs(node).read(self.ref)
 
 
-class BlobDelete(ControlRequest, frozen=True, tag="blob-delete"):
+class BlobDelete(BlobRequest, frozen=True, tag="blob-delete"):
     """Remove a blob from all members; answered with whether there was one."""
 
     for_clients = True
@@ -44,10 +62,10 @@ class BlobDelete(ControlRequest, frozen=True, tag="blob-delete"):
     ref: Name
 
     async def answer(self, node: CoreNode) -> Any:
-        return await KeepersExtension.of(node).shards.blobs.delete(self.ref)
+        return await self.blobs(node).delete(self.ref)
 
 
-class BlobUpload(ControlUpload, frozen=True, tag="blob-upload"):
+class BlobUpload(BlobRequest, ControlUpload, frozen=True, tag="blob-upload"):
     """Store the bytes that follow; answered as ``BlobPut`` is."""
 
     for_clients = delays_stop = True
@@ -56,15 +74,15 @@ class BlobUpload(ControlUpload, frozen=True, tag="blob-upload"):
     keep: float | None = None
 
     async def receive(self, node: CoreNode, items: AsyncIterator[Any]) -> Any:
-        ref = await KeepersExtension.of(node).shards.blobs.put(items, self.copies, keep=self.keep)
+        ref = await self.blobs(node).put(items, self.copies, keep=self.keep)
         return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
 
 
-class BlobList(ControlStream, frozen=True, tag="blob-list"):
+class BlobList(BlobRequest, ControlStream, frozen=True, tag="blob-list"):
     """The name and the size of each blob."""
 
     for_clients = True
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        async for each in KeepersExtension.of(node).shards.blobs:
+        async for each in self.blobs(node):
             yield each.name, each.size

@@ -55,7 +55,7 @@ class MetricsExtension(Extension):
         """See ``Node.metrics``."""
         from mesh.metrics.exposition import prometheus_text
 
-        return prometheus_text(self.context.metrics)
+        return prometheus_text(self.context.metrics, self.context.may_see)
 
     def _info(self) -> dict[Labels, int]:
         node, self._version = self.context.node, self._version or own_version()

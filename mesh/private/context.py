@@ -12,9 +12,10 @@ from mesh.base.callbacks import Callbacks
 from mesh.base.errors import NotReached
 from mesh.core.extension import Context, E, Extension, Peer
 from mesh.core.metrics import Metrics
+from mesh.messaging.content.guard import Who
 from mesh.messaging.content.handler import RequestHandler
 from mesh.transport.identity import NodeId
-from mesh.trust.policy import private_name
+from mesh.trust.policy import Need, private_name
 from mesh.trust.privacy import may_read, was_removed
 from mesh.trust.trust import Trust
 
@@ -62,6 +63,17 @@ class PrivateContext(Context):
 
     def rng(self, stream: str) -> Random:
         return super().rng(f"{self.namespace}/{stream}")
+
+    def require(self, need: Need, who: Who | None = None) -> None:
+        super().require(need, who)
+        super().require(self._implied(need), who)
+
+    def allows(self, who: Who, need: Need) -> bool:
+        return super().allows(who, need) and super().allows(who, self._implied(need))
+
+    def _implied(self, need: Need) -> Need:
+        """A role alone gives no right here."""
+        return Need("namespace", self.namespace, access="write" if need.kind is None else "read")
 
     # -- requests ----------------------------------------------------------------------------------------------------
 

@@ -18,12 +18,12 @@ from mesh.transport.offload import offloaded
 class RemoteBlobs(Blobs):
     """If its member fails, a transfer continues at another one; an iterator or a file object is not sent again."""
 
-    def __init__(self, connection: Callable[[], Connection]) -> None:
-        self._connection = connection
+    def __init__(self, connection: Callable[[], Connection], namespace: str = "default") -> None:
+        self._connection, self._namespace = connection, namespace
         self._offload = lambda work: offloaded(connection().env, work)
 
     async def _put(self, data: Data, copies: int, keep: float | None) -> BlobRef:
-        connection = self._connection()
+        connection, request = self._connection(), BlobUpload(copies, keep, namespace=self._namespace)
         attempt = Attempt()
         while True:
             with attempt:
@@ -33,7 +33,7 @@ class RemoteBlobs(Blobs):
                     parts = (File(data, self._offload) if isinstance(data, str | os.PathLike) else Bytes(data)).parts()
                 has_read = False
                 try:
-                    async with connection.open(BlobUpload(copies, keep)) as channel, aclosing(parts):
+                    async with connection.open(request) as channel, aclosing(parts):
                         await anext(channel)  # the member is ready for them
                         async for part in parts:
                             has_read = True
@@ -48,10 +48,10 @@ class RemoteBlobs(Blobs):
                 return BlobRef(stored["ref"], stored["bytes"], stored["copies"])
 
     async def delete(self, ref: BlobRef | str) -> bool:
-        return bool(await self._connection().ask(BlobDelete(name_of(ref))))
+        return bool(await self._connection().ask(BlobDelete(name_of(ref), namespace=self._namespace)))
 
     async def read(self, ref: BlobRef | str) -> AsyncGenerator[bytes, None]:
-        connection, request, done = self._connection(), BlobGet(name_of(ref)), 0
+        connection, request, done = self._connection(), BlobGet(name_of(ref), namespace=self._namespace), 0
         attempt = Attempt()
         while True:
             with attempt:
@@ -68,7 +68,7 @@ class RemoteBlobs(Blobs):
         attempt = Attempt()
         while True:
             with attempt:
-                async with connection.open(BlobList()) as channel:
+                async with connection.open(BlobList(namespace=self._namespace)) as channel:
                     async for name, size in channel:
                         if name not in seen:
                             seen.add(name)

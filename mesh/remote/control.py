@@ -58,7 +58,8 @@ class RemoteControl(Client):
 
     async def _answer(self, do: str, fields: dict[str, Any]) -> Any:
         if do == "blob-put":  # the member cannot read the files of this machine
-            ref = await RemoteBlobs(lambda: self._connection).put(fields["path"], fields["copies"], keep=fields["keep"])
+            blobs = RemoteBlobs(lambda: self._connection, fields.get("namespace", "default"))
+            ref = await blobs.put(fields["path"], fields["copies"], keep=fields["keep"])
             return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
         attempt = Attempt()
         while True:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from mesh.agents.extension import AgentsExtension
 from mesh.base.errors import Closed
 from mesh.core.extension import Context, Extension
 from mesh.keepers.extension import KeepersExtension
+from mesh.messaging.content.received import Request
 from mesh.records.extension import RecordsExtension
 from mesh.tasks.metrics import TaskMetrics
 
@@ -34,6 +36,15 @@ class TasksExtension(Extension):
             self._runners: dict[Runner, None] = {}
             AgentsExtension.of(context.node).task_runner = self
             context.on_rights.add(self._on_rights)
+        if context.guard is not None:
+            from mesh.tasks.wire import FORWARD
+
+            context.serve(FORWARD, self._on_forward)
+
+    async def _on_forward(self, request: Request[AsyncIterator[bytes]]) -> list[Any]:
+        from mesh.tasks.forwarding import answer
+
+        return await answer(self.context, self.engine, request.sender, request.body)
 
     def _engines(self) -> list[Engine]:
         private = self._context.private.values() if self._context else ()

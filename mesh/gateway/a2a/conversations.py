@@ -19,7 +19,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from mesh.agents.conversation import Conversation
 from mesh.base.errors import MeshError
 from mesh.base.loggers import escaping_logger
-from mesh.core.node import CoreNode
+from mesh.core.extension import Context
 from mesh.gateway.a2a.task_origins import SPACE
 from mesh.gateway.base.mesh_access import CALL_S, NodeAccess, Offer
 
@@ -38,8 +38,8 @@ class TurnsOverlap(MeshError):
 class Conversations:
     """The conversations of all gateways, in their shared space. One that saves no value costs nothing."""
 
-    def __init__(self, node: CoreNode) -> None:
-        self._space = node.space(SPACE)
+    def __init__(self, context: Context) -> None:
+        self._space = context.space(SPACE)
         self._count = 0  # of values that were written
         self._locks = WeakValueDictionary[tuple[str, str], asyncio.Lock]()  # bounded by the open requests
 

@@ -140,6 +140,8 @@ class StreamsExtension(Extension):
         return Task.FromString(found.task)
 
     async def _on_request(self, request: Request[Wanted]) -> Any:
+        if not self.context.may_see(request.body.scope.namespace, request.sender):
+            return None
         return msgspec.to_builtins(self._find(request.body), builtin_types=(bytes,))
 
     def _find(self, wanted: Wanted) -> Found | None:

@@ -25,6 +25,8 @@ from mesh.base.wire import encode
 from mesh.messaging.config import MessagingConfig
 from mesh.messaging.content.body import encode_body
 from mesh.messaging.content.drops import Drops
+from mesh.messaging.content.guard import Guard
+from mesh.messaging.topics.envelopes import Envelopes
 from mesh.messaging.topics.pattern import check_topic
 from mesh.messaging.topics.publisher import OnFull, Outlet, Publisher
 from mesh.messaging.topics.readers import ROUTES_MAX, Readers
@@ -62,14 +64,15 @@ class Topics:
         feed: Callable[[Event], None], tell: Callable[[Fact], None], on_fault: Callable[[NodeId, str], None],
         send: Callable[[NodeId, IHave | Past | Want | Evidence], object], outlets: Callable[[], Iterable[Outlet]],
         is_asked: Callable[[NodeId | None, Slot], bool], forget: Callable[[Slot], None],
-        on_broadcast: Callable[[NodeId, bytes, bytes], None], drop: Drops,
+        on_broadcast: Callable[[NodeId, bytes, bytes], None], drop: Drops, guard: Guard | None = None,
+        envelopes: Envelopes | None = None,
     ) -> None:  # fmt: skip
         self._env, self._identity, self._mesh = env, identity, mesh
         self._feed, self._tell, self._on_fault, self._send, self._outlets = feed, tell, on_fault, send, outlets
-        self._is_asked, self._drop = is_asked, drop
+        self._is_asked, self._drop, self._guard, self._envelopes = is_asked, drop, guard, envelopes
         self._readers = Readers(
             config.subscription_bytes_max, on_broadcast=on_broadcast, drop=drop,
-            check=partial(check_home, env, "a subscription"),
+            check=partial(check_home, env, "a subscription"), guard=guard, envelopes=envelopes,
         )  # fmt: skip
         self._verifier = Verifier(env, mesh, state, accept=self._accept, is_ready=lambda frame: True)
         self._publisher = Publisher(
@@ -112,8 +115,13 @@ class Topics:
             if len(self._checked) >= ROUTES_MAX:
                 self._checked.clear()
             self._checked[topic] = None
+        if self._guard is not None:
+            self._guard.require(self._guard.topic(topic))
         item = (topic, encode_body(body), about) if about else (topic, encode_body(body))
-        return self._publisher.publish(_item(item), on_full, urgent)
+        raw = _item(item)
+        if self._envelopes is not None and (cover := self._envelopes.cover(topic)):
+            raw = _item((cover, b"", b"", self._envelopes.seal(cover, raw)))
+        return self._publisher.publish(raw, on_full, urgent)
 
     def broadcast(self, body: Any, about: bytes) -> Coroutine[Any, Any, None]:
         """Queue ``body`` for the message handlers of all other members."""
@@ -122,7 +130,10 @@ class Topics:
 
     def subscribe(self, pattern: str) -> Subscription:
         """A reader of what matches ``pattern``, from when it is entered."""
-        return self._readers.subscribe(pattern)
+        subscription = self._readers.subscribe(pattern)
+        if self._guard is not None and self._envelopes is not None and self._envelopes.cover(pattern):
+            self._guard.require(self._guard.topic(pattern)._replace(access="read"))
+        return subscription
 
     def finish(self) -> None:
         """Sign and push what waits; take no more of it."""
