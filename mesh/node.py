@@ -278,7 +278,9 @@ class Node(CoreNode, Work):
         Raises ``AccessDenied`` if it is private, and this node has no grant for it. With ``private``, raises
         ``NotPrivate`` unless this node knows that an administrator has made it private.
         """
-        return self._use(AgentsExtension, "node.namespace()").namespace(name, private=private)
+        return self._use(AgentsExtension, "node.namespace()").namespace(
+            name, lambda: self._use(KeepersExtension, "namespace.blobs").within(name).shards.blobs, private=private
+        )
 
     def explain_call(
         self, capability: str, *, version: str | None = None, tags: Sequence[str] = (), namespace: str = "default"

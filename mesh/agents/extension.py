@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Coroutine, Iterable
 from typing import TYPE_CHECKING, Any
 
 from mesh.agents.errors import NotPrivate
@@ -101,10 +101,10 @@ class AgentsExtension(Extension):
         self.context.within(selected.get("namespace", "default"))
         return self.host.caller.explain(_selector(capability, **selected))
 
-    def namespace(self, name: str, *, private: bool = False) -> Namespace:
+    def namespace(self, name: str, blobs: Callable[[], Any], *, private: bool) -> Namespace:
         from mesh.agents.namespace import Namespace
 
-        namespace = Namespace(self.context.node, name)
+        namespace = Namespace(self.context.node, name, blobs)
         if private and not self.context.is_private(name):
             raise NotPrivate(name)
         _ = QuotaExtension.of(self.context.node).within(name).quotas  # from now on it settles their ledgers

@@ -25,9 +25,7 @@ from mesh.agents.wire import DRAIN, LOAD, handler_name
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context
 from mesh.messaging.content.received import Request
-from mesh.transport.identity import NodeId
 from mesh.trust.policy import PROVIDE, Need
-from mesh.trust.statements import Certificate, Signed
 
 DRAIN_S = 86_400.0  # in effect no limit: the caller decides how long to wait
 RESERVE_BYTES = 32 << 10  # of a node's record in the directory, which imported tools leave to agents that come later
@@ -46,9 +44,7 @@ class TaskRunner(Protocol):
 class Host:
     """The agents of one node, created at first use. ``tasks`` runs their tasks."""
 
-    def __init__(
-        self, context: Context, tasks: TaskRunner, metrics: AgentMetrics, on_answered: Observers
-    ) -> None:
+    def __init__(self, context: Context, tasks: TaskRunner, metrics: AgentMetrics, on_answered: Observers) -> None:
         self._context, self._on_answered = context, on_answered
         spawn = self._spawn = context.spawn
         node = self._node = context.node

@@ -13,7 +13,6 @@ from mesh.agents.quota_service import QuotaExtension
 from mesh.agents.records import AgentRecord, check_word
 from mesh.base.durations import to_seconds
 from mesh.core.node import CoreNode
-from mesh.keepers.extension import KeepersExtension
 from mesh.messaging.topics.subscription import Subscription
 from mesh.state.space import Space
 
@@ -27,9 +26,9 @@ class Namespace:
     Namespaces prevent name clashes. Every member can read them, unless an administrator has made them private.
     """
 
-    def __init__(self, node: CoreNode, name: str) -> None:
+    def __init__(self, node: CoreNode, name: str, blobs: Callable[[], Blobs]) -> None:
         self.name = check_word("namespace", name)
-        self._node = node
+        self._node, self._blobs = node, blobs
 
     def agents(self, capability: str | None = None) -> list[AgentRecord]:
         """Return the agents of this namespace on all nodes; with ``capability``, only those that offer it."""
@@ -58,7 +57,7 @@ class Namespace:
     @property
     def blobs(self) -> Blobs:
         """Like ``Node.blobs``. A private namespace has blobs of its own; any other shares those of the mesh."""
-        return KeepersExtension.of(self._node).within(self.name).shards.blobs
+        return self._blobs()
 
     def quota(self, name: str, *, per: float | timedelta | None = None) -> Quota:
         """Return the quota ``name``: a limit that all nodes share. With ``per`` seconds, it is a rate limit."""

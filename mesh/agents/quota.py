@@ -171,9 +171,7 @@ class Quota:
             changes = space.watch(self.key)
             with suppress(MeshError, TimeoutError):
                 async with asyncio.timeout(ASK_S):
-                    given = await context.request(
-                        node, SHARE, [self.key, missing, space.actor], timeout=ASK_S
-                    )
+                    given = await context.request(node, SHARE, [self.key, missing, space.actor], timeout=ASK_S)
                     while given and self.free < units:
                         await anext(changes)
             await changes.aclose()

@@ -8,11 +8,11 @@ from mesh.cli import agent_commands, blob_commands, message_commands, node_comma
 from mesh.cli.admin_commands import admin, invite, revoke
 from mesh.cli.audit_commands import audit
 from mesh.cli.grant_commands import grant
-from mesh.cli.namespace_commands import namespace
 from mesh.cli.group import Group, Lazy
 from mesh.cli.history_command import history
 from mesh.cli.kv_commands import kv
 from mesh.cli.lock_commands import leader, lock
+from mesh.cli.namespace_commands import namespace
 from mesh.cli.options import ANY_MEMBER, join_options
 from mesh.cli.output import Output
 from mesh.cli.trace_command import trace

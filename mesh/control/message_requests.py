@@ -73,7 +73,12 @@ class Subscribe(ControlStream, frozen=True, tag="subscribe"):
                     yield {"dropped": messages.dropped - reported}
                     reported = messages.dropped
                 if guard is None or guard.allows(guard.actor, guard.topic(message.topic)._replace(access="read")):
-                    yield {"topic": message.topic, "body": message.body, "sender": str(message.sender), "id": message.id}
+                    yield {
+                        "topic": message.topic,
+                        "body": message.body,
+                        "sender": str(message.sender),
+                        "id": message.id,
+                    }
 
 
 class DeadLetters(ControlRequest, frozen=True, tag="dead-letters"):

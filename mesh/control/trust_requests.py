@@ -12,6 +12,7 @@ from mesh.core.admission import Admission
 from mesh.core.control_request import ControlRequest, NotSo
 from mesh.core.node import CoreNode
 from mesh.transport.identity import NodeId
+from mesh.trust.privacy import may_read
 from mesh.trust.statements import parse
 
 
@@ -32,13 +33,25 @@ class Statements(ControlRequest, frozen=True, tag="trust.statements"):
 
 
 class Cut(ControlRequest, frozen=True, tag="trust.cut"):
-    """How far this node has the logs of ``keys``; without any, those of all authors that are not invited to write."""
+    """How far this node has the logs of ``keys``; without any, those of all authors that are not invited to write.
+    With ``namespace``, those of all authors in its spaces."""
 
     for_clients = True
 
     keys: list[KEY] | None = None
+    namespace: str | None = None
 
     async def answer(self, node: CoreNode) -> Any:
+        if self.namespace is not None:
+            return _admission(node).cut_of_namespace(self.namespace)
+        trust = _admission(node).trust
+        for namespace in sorted(trust.private):
+            authors = (each for each in self.keys or () if may_read(trust, NodeId(each), namespace))
+            if any(authors) and not may_read(trust, node.id, namespace):
+                raise NotSo(
+                    f"{node.name} is not in the private namespace {namespace!r}, so all writes of that member there "
+                    "would be undone. Choose a node that is, such as one with the role admin, with --data or --join"
+                )
         return _admission(node).cut(None if self.keys is None else [*map(NodeId, self.keys)])
 
 

@@ -178,6 +178,10 @@ class Admission:
             keys = sorted(spaces.authors() - writers)
         return spaces.cut(keys)
 
+    def cut_of_namespace(self, namespace: str) -> bytes:
+        """How far this node has the logs of the spaces of ``namespace``."""
+        return self._runtime.spaces.cut_of_namespace(namespace)
+
     def _send(self, links: Sequence[EstablishedLink], statements: Sequence[bytes]) -> None:
         size = sum(len(each.raw) for each in self.trust.held.values()) if statements else 0
         for link in links:

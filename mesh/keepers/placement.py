@@ -62,7 +62,9 @@ class Placement:
     def _refresh(self) -> None:
         if self._is_current:
             return
-        present = [each for each in self._context.peers.values() if each.is_present and self._context.may_write(each.id)]
+        present = [
+            each for each in self._context.peers.values() if each.is_present and self._context.may_write(each.id)
+        ]
         self._probe_all([each for each in present if each.version == 1])
         here, now = {each.id: each for each in present if each.id not in self._too_old}, self._context.clock()
         self._joined_at = {id: at for id, at in self._joined_at.items() if id in here}

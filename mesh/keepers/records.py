@@ -13,8 +13,8 @@ import msgspec
 
 from mesh.base.callbacks import Callbacks
 from mesh.base.errors import MeshError, ValueRefused
-from mesh.core.membership import Member
 from mesh.core.extension import Context
+from mesh.core.membership import Member
 from mesh.keepers.base import COPIES, UNOWNED, Entry, Epoch, Record
 from mesh.keepers.copies import TRIES, Copies, Copy
 from mesh.keepers.errors import KeepersUnreachable, RecordFenced

@@ -125,9 +125,7 @@ class Members:
 
     def ended_keepers(self, id: str) -> list[bytes]:
         """The members that would keep ``id``, if the processes of all of them have crashed; else none."""
-        ended = [
-            each.id for each in self._writers() if each.has_disk and (each.state, each.cause) == CRASHED
-        ]
+        ended = [each.id for each in self._writers() if each.has_disk and (each.state, each.cause) == CRASHED]
         if len(ended) < COPIES or len(ended := [*{*ended}.intersection(self._context.voters())]) < COPIES:
             return []
         keepers = ranked(id, [(each, True) for each in (*self.usable, *ended)], COPIES)

@@ -306,6 +306,13 @@ class Spaces:
         logs = (log for each in self._replicas.values() for log in each.logs.values())
         return cut.pack(keys, ((*log.slot, log.head.seq) for log in logs))
 
+    def cut_of_namespace(self, namespace: str) -> bytes:
+        """How far this node holds all logs of the spaces of a namespace, for the statement that makes it private."""
+        self._seal_all()
+        replicas = [each for name, each in self._replicas.items() if name.startswith(f"{namespace}/")]
+        heads = [(*log.slot, log.head.seq) for each in replicas for log in each.logs.values()]
+        return cut.pack({origin.node for _, origin, _ in heads}, heads)
+
     def _on_statements(self, added: list[Signed]) -> None:
         assert self._authorization is not None
         if self.journal.is_closed or all(isinstance(each.statement, Certificate) for each in added):

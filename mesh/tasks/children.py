@@ -19,9 +19,8 @@ from msgspec.structs import replace
 
 from mesh.agents.errors import UnexpectedResult
 from mesh.agents.results import as_type
-from mesh.base.errors import Closed
+from mesh.base.errors import Closed, ValueRefused
 from mesh.base.loggers import escaping_logger
-from mesh.base.errors import ValueRefused
 from mesh.core.extension import Context
 from mesh.keepers.errors import KeepersUnreachable
 from mesh.records.log import is_majority

@@ -81,7 +81,9 @@ class TasksExtension(Extension):
             context, node = self.context, self.context.node
             directory, records = AgentsExtension.of(node).host.directory, context.extension(RecordsExtension).records
             keepers, metrics = context.extension(KeepersExtension), TasksExtension.of(node)._metrics
-            self._engine = Engine(node, context, records, directory, lambda: keepers.shards.records, metrics, _engine_of)
+            self._engine = Engine(
+                node, context, records, directory, lambda: keepers.shards.records, metrics, _engine_of
+            )
         return self._engine
 
     def _on_task(self, key: str) -> None:

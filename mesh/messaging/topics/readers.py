@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import count, repeat
 from contextlib import suppress
+from itertools import count, repeat
 from typing import Annotated
 
 import msgspec
@@ -42,7 +42,9 @@ _plain: msgspec.msgpack.Decoder[list[tuple[str, bytes]]] = msgspec.msgpack.Decod
 _whole: msgspec.msgpack.Decoder[list[_Item]] = msgspec.msgpack.Decoder(list[_Item])
 
 
-def _read(body: bytes, first: int, unseal: Callable[[_Item], _Item]) -> tuple[list[tuple[str, bytes]], dict[int, bytes]]:
+def _read(
+    body: bytes, first: int, unseal: Callable[[_Item], _Item]
+) -> tuple[list[tuple[str, bytes]], dict[int, bytes]]:
     """Topics and bodies of a frame, and what travels beside some of them, by sequence. Nothing:
     it is not well formed."""
     try:
@@ -116,7 +118,9 @@ class Readers:
         origin = frame.origin
         topics = dict.fromkeys([topic for topic, _ in items])
         if (guard := self._guard) is not None:  # broadcasts are checked with the other messages to handlers
-            denied = {each for each in topics if each not in ("", UNREAD) and guard.denial(origin.node, guard.topic(each))}
+            denied = {
+                each for each in topics if each not in ("", UNREAD) and guard.denial(origin.node, guard.topic(each))
+            }
         else:
             denied = set()
         if denied:

@@ -1,0 +1,384 @@
+"""Private namespaces: each promise of docs/private-namespaces.md and docs/security.md."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from inspect import isawaitable
+from typing import Any
+
+import pytest
+
+from gossamer import (
+    AccessDenied,
+    Agent,
+    Client,
+    MeshError,
+    NotPrivate,
+    TaskContext,
+    TaskFailed,
+    UnknownBlob,
+    UnknownTask,
+)
+from mesh.agents.directory import SPACE as DIRECTORY
+from mesh.agents.extension import AgentsExtension
+from mesh.agents.records import encode
+from mesh.control.authorization import READS, authorized
+from mesh.control.requests import CORE, requests_in
+from mesh.control.trust_requests import Cut
+from mesh.core.control_request import ControlStream, NotSo
+from mesh.core.extension import Extension
+from mesh.trust.statements import Grant, Privacy
+from sim import World
+from sim.checkers.wiretap import Wiretap, mark
+from sim.node import SimNode
+from sim.scenarios.private import CAPABILITY, TASK, Office, clerk, grant, pry, sign, withdraw
+
+HR = "hr"
+ORDER = {"number": 1, "text": mark("argument", 1)}
+
+
+class Team:
+    """ann and ben have a grant for the namespace, and out has none."""
+
+    def __init__(self, world: World, *, is_private: bool = True, **options: Any) -> None:
+        self.world, self.tap = world, Wiretap(world)
+        self.ann, self.ben, self.out = world.spawn(names=["ann", "ben", "out"], **options)
+        world.run_for(2.0)
+        self.sign(grant("ann"), grant("ben"), *[Privacy(HR)] * is_private)
+
+    def sign(self, *statements: Any) -> None:
+        sign(self.world, self.ann, *statements)
+        self.world.run_for(1.0)
+
+    def on(self, node: SimNode, act: Callable[[Any], Awaitable[Any] | Any], then_s: float = 0.5) -> Any:
+        async def run() -> Any:
+            return await done if isawaitable(done := act(node.node)) else done
+
+        result = self.world.run_in(node, run(), within=120.0)
+        self.world.run_for(then_s)
+        return result
+
+    def work(self) -> tuple[str, str]:
+        """The id of a finished task, and a blob."""
+        self.on(self.ann, lambda it: it.add(clerk()))
+        self.on(self.ann, lambda it: it.namespace(HR).space(mark("space")).register("a").set(mark("value", 1)))
+        self.on(self.ben, lambda it: it.call(CAPABILITY, ORDER, namespace=HR))
+        task = self.on(self.ben, lambda it: it.submit(TASK, ORDER, namespace=HR))
+        assert self.on(self.ben, lambda _: task.result()) == mark("result", 1)
+        return task.id, str(self.on(self.ann, lambda it: it.namespace(HR).blobs.put(mark("blob", 1).encode(), 3)))
+
+    def client(self, name: str, member: SimNode) -> SimNode:
+        def program(name: str, env: Any, data: Any, invite: str) -> Client:
+            return Client(member.node.addresses, invite=invite, env=env)
+
+        return self.world.spawn(names=[name], program=program)[0]
+
+    def listen(self, node: SimNode, pattern: str) -> list[Any]:
+        bodies: list[Any] = []
+
+        async def read() -> None:
+            async with node.node.subscribe(pattern) as messages:
+                async for each in messages:
+                    bodies.append(each.body)  # noqa: PERF401 - it never ends
+
+        self.world.start_in(node, read())
+        self.world.run_for(1.0)
+        return bodies
+
+
+@pytest.fixture
+def world() -> Iterator[World]:
+    with World(seed=1, invited=True) as made:
+        yield made
+
+
+@pytest.fixture
+def team(world: World) -> Team:
+    return Team(world)
+
+
+@pytest.mark.slow
+def test_the_search_finds_the_values_of_a_namespace_that_is_not_private() -> None:
+    with World(seed=0) as world:
+        office = Office(world, is_private=False)
+        office.round(0)
+        everything = set().union(*(office.tap.kinds(each.name) for each in office.inside))
+        assert {"agent", "value", "message", "blob", "argument", "step", "result", "quota", "schedule"} < everything
+        assert office.tap.kinds("spy") >= everything - {"call", "answer"}, "only these never reach a third member"
+
+
+def test_an_outsider_cannot_list_call_or_read(team: Team) -> None:
+    id, ref = team.work()
+    out = team.out
+    assert (out.node.agents(), out.node.spaces(), team.on(out, lambda it: it.tasks())) == ([], [], [])
+    for act in (
+        lambda it: it.namespace(HR),
+        lambda it: it.space("hr/main"),
+        lambda it: it.subscribe("hr.*"),
+        lambda it: it.publish("hr.news", 1),
+        lambda it: it.call("any", namespace=HR),
+        lambda it: it.submit("any", namespace=HR),
+        lambda it: it.tasks(namespace=HR),
+        lambda it: it.add(Agent("any", namespace=HR)),
+    ):
+        with pytest.raises(AccessDenied, match="gossamer grant give out --namespace hr"):
+            team.on(out, act)
+    with pytest.raises(UnknownTask):
+        team.on(out, lambda it: it.task(id).refresh())
+    with pytest.raises(UnknownBlob):
+        team.on(out, lambda it: it.blobs.get(ref))
+    assert not team.tap.kinds("out")
+    assert team.ben.node.spaces() == [f"hr/{mark('space')}"]
+    assert id in [each.id for each in team.on(team.ann, lambda it: it.tasks())]
+
+
+def test_a_pattern_for_spaces_or_tasks_does_not_reach_inside(team: Team) -> None:
+    team.sign(Grant("out", "space", "*", "write", 0), Grant("out", "capability", "*", "write", 0))
+    team.work()
+    with pytest.raises(AccessDenied):
+        team.on(team.out, lambda it: it.request("ann", f"hr/{mark('agent')}/{CAPABILITY}", [ORDER]))
+
+
+def test_a_client_has_its_own_rights_and_not_those_of_its_member(team: Team) -> None:
+    id, _ = team.work()
+    guest = team.client("guest", team.ann)
+    assert (guest.node.agents(), team.on(guest, lambda it: it.tasks())) == ([], [])
+    with pytest.raises(UnknownTask):
+        team.on(guest, lambda it: it.task(id).refresh())
+    with pytest.raises(AccessDenied):
+        team.on(guest, lambda it: it.submit(TASK, ORDER, namespace=HR))
+    team.sign(grant("guest"))
+    assert len(guest.node.agents()) == 1
+    task = team.on(guest, lambda it: it.submit(TASK, ORDER, namespace=HR))
+    assert team.on(guest, lambda _: task.result()) == mark("result", 1)
+    assert not team.tap.kinds("out")
+
+
+def test_no_request_of_the_page_or_a_client_shows_private_data(world: World) -> None:
+    team = Team(world, archive=True, archive_calls="bodies")
+    id, ref = team.work()
+    known = {"id": id, "ref": ref, "pattern": "**", "filters": {}, "since_ms": 0, "key": "a", "reader": ""}
+    known |= {"space": f"hr/{mark('space')}", "what": "page"}
+
+    async def ask(caller: str, request: Any) -> None:
+        node = team.ann.node
+        try:
+            async with asyncio.timeout(4.0), authorized(AgentsExtension.of(node).context, request, caller):
+                if isinstance(request, ControlStream):
+                    async for each in request.items(node):
+                        team.tap.search(caller, repr(each).encode())
+                else:
+                    team.tap.search(caller, repr(await request.answer(node)).encode())
+        except (MeshError, NotSo, TimeoutError) as refused:
+            team.tap.search(caller, str(refused).replace(known["space"], "").encode())
+
+    async def ask_all(caller: str) -> None:
+        requests = []
+        for tag, kind in requests_in((*CORE, *Extension.control_of(team.ann.node))).items():
+            is_read = tag in {*READS, "dump", "get", "task-show", "task-watch", "client-read", "space-content"}
+            if is_read and not tag.startswith(("consensus.", "trust.", "voters.")):
+                fields = {name: known[name] for name in kind.__struct_fields__ if name in known}
+                requests.append(kind(**fields))
+                if "namespace" in kind.__struct_fields__:
+                    requests.append(kind(**fields, namespace=HR))
+        await asyncio.gather(*(ask(caller, each) for each in requests), publish())
+
+    async def publish() -> None:
+        await asyncio.sleep(1.0)
+        await team.ann.node.publish("hr.news", mark("message"))
+
+    team.sign(grant("friend", "read"))
+    for caller in ("friend", "stranger"):
+        team.on(team.ann, lambda _, caller=caller: ask_all(caller))
+    assert team.tap.kinds("friend") >= {"agent", "value", "message", "blob", "result", "space"}
+    assert not team.tap.kinds("stranger")
+    assert not team.on(team.out, lambda it: it.history(kind="call"))
+
+
+def test_a_read_only_grant_reads_all_and_writes_nothing(team: Team) -> None:
+    id, ref = team.work()
+    team.sign(grant("out", "read"))
+    out = team.out
+    assert team.on(out, lambda it: it.task(id).result()) == mark("result", 1)
+    assert team.on(out, lambda it: it.namespace(HR).blobs.get(ref)) == mark("blob", 1).encode()
+    assert team.on(out, lambda it: it.namespace(HR).space(mark("space")).value) == {"a": mark("value", 1)}
+    with pytest.raises(AccessDenied):
+        team.on(out, lambda it: it.submit(TASK, ORDER, namespace=HR))
+    team.sign(Grant("out", "task", TASK, "write", 0))
+    task = team.on(out, lambda it: it.submit(TASK, ORDER, namespace=HR))
+    assert (task.copies, team.on(out, lambda _: task.result())) == (2, mark("result", 1))
+    pry(team.world, out)
+    team.on(out, lambda it: asyncio.gather(it.namespace(HR).blobs.delete(ref), return_exceptions=True), then_s=10.0)
+    assert team.on(team.ben, lambda it: it.namespace(HR).blobs.get(ref))
+
+
+def test_an_outsider_cannot_attract_calls(team: Team) -> None:
+    entries = encode([clerk().entry()])
+    team.on(team.out, lambda it: it.space(DIRECTORY).register(str(it.id)).set(entries))
+    assert team.ann.node.space(DIRECTORY).live_keys()
+    assert team.on(team.ann, lambda it: it.agents()) == []
+
+
+def test_private_and_public_messages_stay_in_order(team: Team) -> None:
+    inside, outside = team.listen(team.ben, "**"), team.listen(team.out, "**")
+
+    async def publish(node: Any) -> None:
+        for number in range(6):
+            await node.publish("hr.news" if number % 2 else "news", number)
+
+    team.on(team.ann, publish)
+    assert (inside, outside) == ([0, 1, 2, 3, 4, 5], [0, 2, 4])
+    assert not team.out.node.dropped
+
+
+def test_an_envelope_opens_only_for_its_members_and_under_its_author(team: Team) -> None:
+    ann, ben, out = (each.inside.topics._envelopes for each in (team.ann, team.ben, team.out))
+    author, raw = team.ann.node.id, ann.seal("hr.sealed", b"item")
+    assert ben.open(author, "hr.sealed", raw) == b"item"
+    assert out.open(author, "hr.sealed", raw) is ben.open(team.out.node.id, "hr.sealed", raw) is None
+    for at in range(len(raw)):
+        assert ben.open(author, "hr.sealed", raw[:at]) is None
+        assert ben.open(author, "hr.sealed", raw[:at] + bytes([raw[at] ^ 1]) + raw[at + 1 :]) in (None, b"item")
+    known = ann._key("hr.sealed").secret
+    withdraw(team.world, team.ann, "ben")
+    assert ben.open(author, "hr.sealed", ann.seal("hr.sealed", b"item")) is None
+    assert ann._key("hr.sealed").secret != known
+
+
+@pytest.mark.parametrize("is_client", [False, True])
+def test_an_open_stream_ends_with_the_grant(team: Team, is_client: bool) -> None:
+    agent, seen = Agent("clock", namespace=HR), list[float]()
+
+    @agent.capability("ticks")
+    async def ticks() -> AsyncIterator[float]:
+        while True:
+            await asyncio.sleep(0.3)
+            yield team.world.now
+
+    async def read(node: Any) -> None:
+        async for each in node.call("ticks", namespace=HR, stream=True):
+            seen.append(each)  # noqa: PERF401 - it ends with an error
+
+    async def fail(node: Any) -> None:
+        with pytest.raises(MeshError, match="has lost its right"):
+            await read(node)
+
+    team.sign(grant("guest"))
+    team.on(team.ann, lambda it: it.add(agent))
+    reader = team.client("guest", team.ann) if is_client else team.ben
+    reading = team.world.start_in(reader, fail(reader.node))
+    team.world.run_until(lambda: len(seen) > 2)
+    withdraw(team.world, team.ann, reader.name)
+    ended = team.world.now
+    team.world.run_until(reading.done)
+    assert max(seen) <= ended
+
+
+def test_a_task_continues_when_its_node_is_removed_and_that_node_can_return(team: Team) -> None:
+    def asker() -> Agent:
+        agent = Agent("asker", namespace=HR)
+
+        @agent.task("ask")
+        async def ask(ctx: TaskContext) -> Any:
+            return await ctx.ask("which?")
+
+        return agent
+
+    team.on(team.ben, lambda it: it.add(asker()))
+    task = team.on(team.ann, lambda it: it.submit("ask", namespace=HR))
+    withdraw(team.world, team.ann, "ben")
+    team.on(team.ann, lambda it: it.add(asker()), then_s=15.0)
+    team.on(team.ann, lambda it: it.task(task.id).answer(mark("answer")))
+    assert team.on(team.ann, lambda _: task.result()) == mark("answer")
+    assert (team.tap.kinds("ben"), team.ben.node.agents()) == (set(), [])
+    team.sign(grant("ben", at_ms=1))
+    assert team.on(team.ben, lambda it: it.task(task.id).result(), then_s=5.0) == mark("answer")
+    assert len(team.ann.node.agents()) == len(team.ben.node.agents()) == 2
+
+
+def test_a_namespace_in_use_becomes_private(world: World) -> None:
+    team = Team(world, is_private=False)
+    team.on(team.ben, lambda it: it.add(clerk()))
+    team.on(team.out, lambda it: it.space("hr/main").register("old").set(1))
+    waiting = team.on(team.ann, lambda it: it.submit("part", {"number": 2}, namespace=HR, delay=3600))
+    running = team.on(team.ann, lambda it: it.submit(TASK, {"number": 2, "text": ""}, namespace=HR), then_s=0.1)
+    team.sign(Privacy(HR, team.on(team.ann, Cut(namespace=HR).answer, then_s=0.0)))
+    for task in (waiting, running):
+        with pytest.raises(TaskFailed, match="has become private"):
+            team.on(team.ann, lambda _, task=task: task.result())
+    team.on(team.ann, lambda it: it.space("hr/main").register("new").set(mark("value", 1)))
+    team.work()
+    assert team.ben.node.space("hr/main").value == {"old": 1, "new": mark("value", 1)}
+    assert len(team.ann.node.agents()) == 2
+    assert (team.tap.kinds("out", since=1), team.out.node.agents(), team.out.node.spaces()) == (set(), [], [])
+
+
+def test_a_node_that_has_not_heard_of_it_gets_and_leaks_nothing(world: World) -> None:
+    team = Team(world, is_private=False)
+    add, team.ben.inside.trust.add = team.ben.inside.trust.add, lambda statements: []
+    team.sign(Privacy(HR))
+    team.on(team.ann, lambda it: it.add(clerk()))
+    team.on(team.ann, lambda it: it.space("hr/main").register("a").set(mark("value")))
+    team.on(team.ann, lambda it: it.publish("hr.news", mark("message")))
+    team.on(team.ann, lambda it: it.namespace(HR).blobs.put(mark("blob").encode(), 3))
+    team.on(team.ann, lambda it: asyncio.gather(it.submit(TASK, ORDER, namespace=HR), return_exceptions=True))
+    for act in (lambda it: it.namespace(HR, private=True), lambda it: it.add(Agent("a", namespace=HR, private=True))):
+        with pytest.raises(NotPrivate):
+            team.on(team.ben, act)
+    assert not team.tap.kinds("out")
+    team.on(team.ben, lambda _: add(team.ann.inside.trust.statements()))
+    world.run_until(lambda: team.ben.node.namespace(HR, private=True).space().value, within=60.0)
+
+
+@pytest.mark.parametrize("is_new", [False, True])
+def test_a_node_hears_of_it_before_its_agents_start(world: World, is_new: bool) -> None:
+    def program(name: str, **options: Any) -> Any:
+        node = type(team.ann.node)(name, **options)
+        if HR in team.ann.inside.trust.private:
+            node.add(clerk())
+        return node
+
+    team = Team(world, is_private=False)
+    if not is_new:
+        (late,) = world.spawn(names=["late"], program=program)
+        world.run_for(1.0)
+        late.stop()
+    team.sign(Privacy(HR), grant("late"))
+    world.spawn(names=["late"], program=program) if is_new else late.restart()
+    world.run_for(2.0)
+    assert len(team.on(team.ann, lambda it: it.agents())) == 1
+    assert not team.tap.kinds("out")
+
+
+def test_a_child_cannot_cross_the_border(team: Team) -> None:
+    agent = Agent("public")
+
+    @agent.task("parent", retries=0)
+    async def parent(ctx: TaskContext) -> Any:
+        return await (await ctx.submit(TASK, ORDER, namespace=HR))
+
+    team.on(team.ann, lambda it: [it.add(agent), it.add(clerk())])
+    task = team.on(team.ann, lambda it: it.submit("parent"))
+    with pytest.raises(TaskFailed, match="one of them is private"):
+        team.on(team.ann, lambda _: task.result())
+    assert not team.tap.kinds("out", since=1)
+
+
+def test_a_member_inside_is_not_removed_through_a_node_outside(team: Team) -> None:
+    request = Cut([bytes(team.ben.node.id)])
+    with pytest.raises(NotSo, match="would be undone"):
+        team.on(team.out, request.answer)
+    assert team.on(team.ann, request.answer)
+
+
+def test_readers_and_revoked_members_keep_nothing(world: World) -> None:
+    team = Team(world, is_private=False)
+    world.spawn(names=["reader"], role="reader")
+    world.revoke("out", at=team.ann)
+    world.run_for(3.0)
+    assert team.on(team.ann, lambda it: it.submit("any", mark("argument"))).copies == 2
+    assert team.on(team.ann, lambda it: it.blobs.put(mark("blob").encode(), 4)).copies == 2
+    team.ben.stop()
+    world.run_for(70.0)
+    assert team.tap.kinds("reader") == team.tap.kinds("out") == set()
