@@ -35,7 +35,7 @@ from mesh.base.errors import (
 from mesh.core.extension import Context
 from mesh.messaging.content.part import is_parts
 from mesh.messaging.content.received import Encoded
-from mesh.transport.identity import NodeId
+from mesh.transport.identity import NodeId, fingerprint
 from mesh.trust.policy import Need
 
 ASKED_MAX = 8  # providers that one call asks, refusals included
@@ -101,7 +101,10 @@ class Caller:
         """
         self._metrics.calls_made.add()
         call = self._call_in_span if self._spans.wants_call() else self._call
-        return call(self._attributed(selector), arguments, timeout, retries, key, returns)
+        selector = self._attributed(selector)
+        if key and selector.acting_for:  # one caller must not get the stored answer of another
+            key = fingerprint(selector.acting_for.encode(), str(key).encode()).hex()
+        return call(selector, arguments, timeout, retries, key, returns)
 
     def _attributed(self, selector: Selector) -> Selector:
         if (guard := self._context.guard) is None:

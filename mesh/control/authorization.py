@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 
 from mesh.core.control_request import ControlRequest
 from mesh.core.extension import Context
-from mesh.messaging.content.guard import Who
+from mesh.transport.identity import NodeId
 from mesh.trust.policy import VOTE, WRITE_BLOBS, WRITE_KEYS, Need, space_need
 
 READS = frozenset({
@@ -36,7 +36,7 @@ def _listed_need(request: ControlRequest) -> Need:
 
 
 @asynccontextmanager
-async def authorized(context: Context, request: ControlRequest, who: Who) -> AsyncIterator[None]:
+async def authorized(context: Context, request: ControlRequest, who: NodeId | str) -> AsyncIterator[None]:
     """The block in which ``request`` is answered for ``who``. Raises ``AccessDenied``."""
     if (guard := context.guard) is None or who == context.id:
         yield

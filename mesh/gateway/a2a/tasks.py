@@ -17,7 +17,7 @@ from a2a.utils.errors import (
     UnsupportedOperationError,
 )
 
-from mesh.base.errors import BodyInvalid, MeshError, ValueRefused
+from mesh.base.errors import AccessDenied, BodyInvalid, MeshError, ValueRefused
 from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
 from mesh.gateway.a2a.parts import doubtful_in, from_value, parts_of
@@ -209,6 +209,8 @@ def a2a_errors(refused: type[A2AError] = InternalError) -> Iterator[None]:
         raise refused(str(failed)) from None
     except (BodyInvalid, Rounded, ValueRefused) as failed:
         raise InvalidParamsError(str(failed)) from None
+    except AccessDenied as failed:  # A2A has no error for it, and a client may retry an internal one
+        raise UnsupportedOperationError(str(failed), data={"cause": "ACCESS_DENIED"}) from None
     except UnknownTask as failed:
         raise TaskNotFoundError(f"there is no task {failed.task!r:.80}") from None
     except MeshError as failed:
