@@ -96,6 +96,8 @@ nav:
       - Events and hooks: observing.md
       - A cluster on a LAN: lan-cluster.md
       - Invitations: invitations.md
+      - Roles and grants: rights.md
+      - The audit log: audit.md
       - Containers and Kubernetes: containers.md
       - Registries: registries.md
       - Bridges: bridges.md

@@ -47,22 +47,24 @@ def _from_node(data: Path | None, mesh: str | None) -> Iterator[bytes]:
     try:
         with client_of(data, mesh) as client:
             yield from chain.from_iterable(client.stream("audit.read"))
-    except NoNode:
-        from mesh.state.disk.sqlite import FILE
+    except NoNode as absent:
+        from mesh.control.data_directories import data_directory
 
-        if data is None or not (data / FILE).is_file():
+        if data is None:
             raise
-        yield from _from_directory(data)
+        yield from _from_directory(data if data.is_dir() else data_directory(mesh or "default", str(data)), absent)
 
 
-def _from_directory(data: Path) -> Iterator[bytes]:
+def _from_directory(data: Path, absent: NoNode) -> Iterator[bytes]:
     from mesh.audit import log
     from mesh.audit.chain import encode
-    from mesh.state.disk.memory import open_storage
+    from mesh.core.table import open_directory
     from mesh.transport.base import StorageFault
 
     try:
-        with closing(open_storage(str(data))) as storage:
+        if (storage := open_directory(data)) is None:
+            raise absent
+        with closing(storage):
             if (state := log.read_state(storage.get(log.TABLE, log.STATE))) is None:
                 raise ControlError(f"{data} has no audit log, or its head is damaged", "start the node with --audit")
             yield encode(state[0])

@@ -149,11 +149,13 @@ class Runtime:
             is_served=self.stack.overlay.serves, gate=self.admission.gate if self.admission else None,
         )  # fmt: skip
         self.spaces = Spaces(
-            Services(
+            services := Services(
                 env=env, identity=identity, mesh=mesh, storage=storage, config=config.state, tell=self.tell,
                 feed=self.feed, send=self._send, reach=self._report, on_fault=self._on_fault, trust=trust,
             )
         )  # fmt: skip
+        if services.rights is not None and self.guard is not None:
+            services.rights.on_denied = self.guard.report
         self.delivery = Delivery(
             env, identity, mesh, storage, config.messaging, durable=durable, links=self.dialer.links,
             spaces=self.spaces, registry=registry, is_present=self.stack.is_present, called=self.stack.called,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from pathlib import Path
 
 from mesh.state.disk.journal import Journal
 from mesh.transport.base import Storage, StorageFault
@@ -42,3 +43,11 @@ class Table:
         """
         name = self._name
         self._journal.append([(name, *each) for each in puts], [(name, *each) for each in cuts], saved=saved)
+
+
+def open_directory(data: Path) -> Storage | None:
+    """The tables of a node that is not running, or None if no node has used ``data``. Raises ``StorageFault``."""
+    from mesh.state.disk.memory import open_storage
+    from mesh.state.disk.sqlite import FILE
+
+    return open_storage(str(data)) if (data / FILE).is_file() else None

@@ -79,7 +79,6 @@ class Blobs:
         A node that has just started waits for the mesh first. Raises ``BlobsFull``, ``KeepersUnreachable``, and
         ``OSError`` for a file that cannot be read.
         """
-        self._context.require(WRITE_BLOBS)
         if not isinstance(copies, int) or not 0 < copies <= COPIES_MAX:
             raise ValueError(f"copies is a number from 1 to {COPIES_MAX}, not {copies!r}")
         if (keep := to_seconds(keep)) is not None and not keep > 0:
@@ -87,6 +86,7 @@ class Blobs:
         return await self._put(as_stream(data), copies, keep)
 
     async def _put(self, data: Data, copies: int, keep: float | None) -> BlobRef:
+        self._context.require(WRITE_BLOBS)
         keep_ms = FOREVER_MS if keep is None else round(min(keep * 1000, FOREVER_MS))
         if isinstance(data, AsyncIterable):
             return await self._put_staged(data, copies, keep_ms)

@@ -64,7 +64,7 @@ class Guard:
         if self._decided(who, need, self._trust.version):
             return None
         denial = need.denial(who, self._standing(who), self._trust.private)
-        self._report(denial.caller, denial.action)
+        self.report(denial.caller, denial.action)
         return denial
 
     def require(self, need: Need, who: Who | None = None) -> None:
@@ -113,7 +113,8 @@ class Guard:
 
     # -- reports -----------------------------------------------------------------------------------------------------
 
-    def _report(self, name: str, action: str) -> None:
+    def report(self, name: str, action: str) -> None:
+        """Report a denial, or count it if it is a repeat."""
         key = name, action
         if key not in self._repeats and len(self._repeats) >= REPORTED_MAX:
             key = name if len(self._repeats) < 2 * REPORTED_MAX else "(others)", "(various)"

@@ -45,6 +45,7 @@ class WriteRights:
 
     def __init__(self, trust: Trust) -> None:
         self.trust = trust
+        self.on_denied: Callable[[str, str], object] = lambda caller, action: None
         self._limits: dict[tuple[str, Origin], int] = {}
         self._version = trust.version
 
@@ -99,7 +100,9 @@ class WriteRights:
 
     def denial(self, key: NodeId, title: str) -> AccessDenied:
         """The error for a write of ``key`` that it has no right to."""
-        return space_need(title).denial(key, self.trust.standing(key), self.trust.private)
+        denial = space_need(title).denial(key, self.trust.standing(key), self.trust.private)
+        self.on_denied(denial.caller, denial.action)
+        return denial
 
     def vouches(self, key: NodeId, title: str) -> bool:
         """Whether the word of ``key`` counts for the state of a space, as in a snapshot: it could write that anyway."""
