@@ -604,6 +604,7 @@ else:
         "MemoryArchive": "mesh.adapters.archive.memory.MemoryArchive",
         "register_archive": "mesh.adapters.archive.drivers.register_archive",
         "ArchiveConfig": "mesh.base.archive_config.ArchiveConfig",
+        "NotPrivate": "mesh.agents.errors.NotPrivate",
         "Principal": "mesh.trust.policy.Principal",
         "RightDenied": "mesh.protocol.facts.RightDenied",
         "AuditLogAltered": "mesh.audit.events.AuditLogAltered",

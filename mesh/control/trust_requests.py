@@ -34,7 +34,7 @@ class Statements(ControlRequest, frozen=True, tag="trust.statements"):
 
 class Cut(ControlRequest, frozen=True, tag="trust.cut"):
     """How far this node has the logs of ``keys``; without any, those of all authors that are not invited to write.
-    With ``namespace``, those of all authors in its spaces."""
+    With ``namespace``, the further fields of its ``Privacy``."""
 
     for_clients = True
 

@@ -178,8 +178,8 @@ class Admission:
             keys = sorted(spaces.authors() - writers)
         return spaces.cut(keys)
 
-    def cut_of_namespace(self, namespace: str) -> bytes:
-        """How far this node has the logs of the spaces of ``namespace``."""
+    def cut_of_namespace(self, namespace: str) -> tuple[bytes, list[tuple[str, int]]]:
+        """See ``Spaces.cut_of_namespace``."""
         return self._runtime.spaces.cut_of_namespace(namespace)
 
     def _send(self, links: Sequence[EstablishedLink], statements: Sequence[bytes]) -> None:

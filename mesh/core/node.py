@@ -240,10 +240,15 @@ class CoreNode(SharedState, Messenger, Membership):
         if runtime.admission is not None:
             wait_s = ADMISSION_S if self._bootstrap else DISCOVERY_S if known or len(self._sources) > 1 else 0.0
             await runtime.admission.join(wait_s, may_restart=not learned_id)
-        if runtime.spaces.has_own_log and (known or self._bootstrap):
+        if (runtime.spaces.has_own_log or runtime.trust) and (known or self._bootstrap):
             # A restored backup that wrote at once would sign a second history of its log, and lose both.
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._config.startup_peer_wait_s):
+                    await runtime.compared.wait()
+        if runtime.trust is not None and runtime.dialer.links:
+            # The statements come first on a link. Agents must not start before they tell which namespaces are private.
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(ADMISSION_S):
                     await runtime.compared.wait()
         opened.callback(env.spawn(self._watch_addresses(env, listener, runtime), "addresses").cancel)
         exits = await opened.enter_async_context(contextlib.AsyncExitStack())

@@ -54,7 +54,11 @@ class Spaces:
         self.floor_of, self.last_of, self.snapshot = held.floor_of, held.last_of, held.snapshot
         self._ahead: dict[str, Replica] = {}  # read, and not in use yet
         self._decisions = Decisions(
-            services.identity.id, self._decided, on_retired=self._on_retired, on_dropped=self._on_dropped
+            services.identity.id,
+            self._decided,
+            on_retired=self._on_retired,
+            on_dropped=self._on_dropped,
+            trust=services.trust,
         )
         self._is_over = self._decisions.generations.is_over
         self._quorum = Quorum(services, is_retired=self._is_removed, recount=self._recount)
@@ -306,12 +310,13 @@ class Spaces:
         logs = (log for each in self._replicas.values() for log in each.logs.values())
         return cut.pack(keys, ((*log.slot, log.head.seq) for log in logs))
 
-    def cut_of_namespace(self, namespace: str) -> bytes:
-        """How far this node holds all logs of the spaces of a namespace, for the statement that makes it private."""
+    def cut_of_namespace(self, namespace: str) -> tuple[bytes, list[tuple[str, int]]]:
+        """For ``Privacy``: how far this node holds all logs in a namespace, and how often its spaces were dropped."""
         self._seal_all()
         replicas = [each for name, each in self._replicas.items() if name.startswith(f"{namespace}/")]
         heads = [(*log.slot, log.head.seq) for each in replicas for log in each.logs.values()]
-        return cut.pack({origin.node for _, origin, _ in heads}, heads)
+        dropped = sorted(each for each in self._decisions.generations.items() if each[0].startswith(f"{namespace}/"))
+        return cut.pack({origin.node for _, origin, _ in heads}, heads), dropped
 
     def _on_statements(self, added: list[Signed]) -> None:
         assert self._authorization is not None

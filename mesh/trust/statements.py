@@ -122,10 +122,14 @@ class Withdrawal(_Statement, frozen=True, tag=9):
 
 
 class Privacy(_Statement, frozen=True, tag=10):
-    """Only administrators and members with a grant may use ``namespace``."""
+    """Only administrators and members with a grant may use ``namespace``.
+
+    ``dropped``: how often its spaces were dropped before. Later drops do not count, since outsiders can write them.
+    """
 
     namespace: _NAME
     cut: bytes = b""
+    dropped: tuple[tuple[_NAME, int], ...] = ()
 
 
 class Closure(_Statement, frozen=True, tag=11):

@@ -87,6 +87,7 @@ class Trust:
         self.standings: dict[NodeId, Standing] = {}
         self.issuers: set[NodeId] = set()
         self.private: set[str] = set()
+        self.private_drops: dict[str, int] = {}  # by space: see ``Privacy``
         self.privacy_cuts: dict[str, list[bytes]] = {}  # by namespace
         self.closures: list[bytes] = []
         self._admins: dict[bytes, Signed] = {self.charter.admin: self.root}
@@ -289,7 +290,9 @@ class Trust:
                 self._grants.setdefault(statement.name, {})[signed.id] = statement
             case Withdrawal(grant, cut):
                 self._withdrawals[grant] = tuple(sorted((*self._withdrawals.get(grant, ()), cut)))
-            case Privacy(namespace, cut):
+            case Privacy(namespace, cut, dropped):
+                for space, count in dropped:
+                    self.private_drops[space] = max(count, self.private_drops.get(space, 0))
                 self.privacy_cuts.setdefault(namespace, []).append(cut)
                 self.private.add(namespace)
             case Closure(cut):

@@ -21,6 +21,8 @@ from mesh.state.replica.replica import Replica
 from mesh.state.replica.watch import Watch
 from mesh.transport.frame import STREAM_BYTES_MAX
 from mesh.transport.identity import NodeId
+from mesh.trust.privacy import of_space
+from mesh.trust.trust import Trust
 
 SPACE = "gossamer.decisions"
 MEMBER, DROPPED = "member ", "space "
@@ -33,8 +35,9 @@ class Decisions:
 
     def __init__(
         self, me: NodeId, open_space: Callable[[], Replica], *, on_retired: Callable[[], None],
-        on_dropped: Callable[[str, int], None],
+        on_dropped: Callable[[str, int], None], trust: Trust | None = None,
     ) -> None:  # fmt: skip
+        self._trust = trust
         self._me, self._open, self._on_retired, self._on_dropped = me, open_space, on_retired, on_dropped
         self._retired: set[NodeId] = set()
         self._changes: Watch | None = None
@@ -66,16 +69,22 @@ class Decisions:
                     node = NodeId.parse(key.removeprefix(MEMBER))
                     (self._retired.add if value is True else self._retired.discard)(node)
             elif key.startswith(DROPPED):
-                name, generation = key.removeprefix(DROPPED), _generation(value)
+                generation = min(_generation(value), self._limit(name := key.removeprefix(DROPPED)))
                 if name != SPACE and self.generations.raise_to(name, generation):
                     self._on_dropped(name, generation)
         if self._retired != were_retired:
             self._on_retired()
 
+    def _limit(self, name: str) -> int:
+        """The last generation that counts."""
+        if self._trust is None or of_space(self._trust, name) is None:
+            return GENERATION_MAX
+        return self._trust.private_drops.get(name, 0)
+
     def undecided(self) -> list[tuple[str, int]]:
         """The spaces that were dropped here more often than the decisions say, and what these say."""
         values = {} if self._changes is None else self._doc.value
-        decided = ((name, _generation(values.get(DROPPED + name))) for name in self.generations)
+        decided = ((name, min(_generation(values.get(DROPPED + name)), self._limit(name))) for name in self.generations)
         return [(name, generation) for name, generation in decided if generation < self.generations[name]]
 
     def retire(self, node: NodeId) -> None:
@@ -93,6 +102,8 @@ class Decisions:
     async def drop(self, name: str) -> None:
         """Begin the next generation of ``name``. When this returns it is on disk here, and was acted upon. Raises what
         a write raises, and ``ValueError`` for a name that has no room for the number."""
+        if self._limit(name) < GENERATION_MAX:
+            raise ValueError(f"space {name!r} is private, and cannot be dropped: delete its keys instead")
         generation = self.generations[name] + 1
         if generation > GENERATION_MAX or len(name.encode()) > STREAM_BYTES_MAX - MARK_BYTES_MAX:
             raise ValueError(f"space {name!r} cannot be dropped: that takes a name of at most 121 bytes")

@@ -220,6 +220,15 @@ def test_an_outsider_cannot_attract_calls(team: Team) -> None:
     assert team.on(team.ann, lambda it: it.agents()) == []
 
 
+def test_an_outsider_cannot_drop_a_private_space(team: Team) -> None:
+    team.on(team.ann, lambda it: it.space("hr/main").register("a").set(1))
+    team.on(team.out, lambda _: team.out.inside.spaces._decided().doc.multi_value("space hr/main").set(1))
+    assert team.ben.inside.spaces._decided().doc.value == {"space hr/main": [1]}
+    assert team.ben.node.space("hr/main").value == {"a": 1}
+    with pytest.raises(ValueError, match="delete its keys"):
+        team.on(team.ann, lambda it: it.drop_space("hr/main"))
+
+
 def test_private_and_public_messages_stay_in_order(team: Team) -> None:
     inside, outside = team.listen(team.ben, "**"), team.listen(team.out, "**")
 
@@ -300,10 +309,11 @@ def test_a_task_continues_when_its_node_is_removed_and_that_node_can_return(team
 def test_a_namespace_in_use_becomes_private(world: World) -> None:
     team = Team(world, is_private=False)
     team.on(team.ben, lambda it: it.add(clerk()))
+    team.on(team.out, lambda it: it.drop_space(it.space("hr/main").name))
     team.on(team.out, lambda it: it.space("hr/main").register("old").set(1))
     waiting = team.on(team.ann, lambda it: it.submit("part", {"number": 2}, namespace=HR, delay=3600))
     running = team.on(team.ann, lambda it: it.submit(TASK, {"number": 2, "text": ""}, namespace=HR), then_s=0.1)
-    team.sign(Privacy(HR, team.on(team.ann, Cut(namespace=HR).answer, then_s=0.0)))
+    team.sign(Privacy(HR, *team.on(team.ann, Cut(namespace=HR).answer, then_s=0.0)))
     for task in (waiting, running):
         with pytest.raises(TaskFailed, match="has become private"):
             team.on(team.ann, lambda _, task=task: task.result())
