@@ -10,7 +10,8 @@ from typing import Annotated, Any, ClassVar
 from msgspec import Meta
 
 from mesh.agents.extension import AgentsExtension
-from mesh.agents.records import AgentRecord, Capability
+from mesh.agents.pools import pools
+from mesh.agents.records import AgentRecord, Capability, check_word
 from mesh.agents.results import Marked
 from mesh.agents.wire import DRAIN
 from mesh.core.control_request import ControlRequest, ControlStream, Name, Seconds, member
@@ -47,7 +48,8 @@ class Pools(ControlRequest, frozen=True, tag="pools"):
     namespace: Name = "default"
 
     async def answer(self, node: CoreNode) -> Any:
-        return [asdict(each) for each in await AgentsExtension.of(node).namespace(self.namespace).pools()]
+        agents = AgentsExtension.of(node).list(namespace=check_word("namespace", self.namespace))
+        return [asdict(each) for each in await pools(node, agents)]
 
 
 class Wanted(ControlRequest, frozen=True):

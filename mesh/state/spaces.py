@@ -315,7 +315,8 @@ class Spaces:
         self._seal_all()
         replicas = [each for name, each in self._replicas.items() if name.startswith(f"{namespace}/")]
         heads = [(*log.slot, log.head.seq) for each in replicas for log in each.logs.values()]
-        dropped = sorted(each for each in self._decisions.generations.items() if each[0].startswith(f"{namespace}/"))
+        generations = self._decisions.generations
+        dropped = sorted((each, generations[each]) for each in generations if each.startswith(f"{namespace}/"))
         return cut.pack({origin.node for _, origin, _ in heads}, heads), dropped
 
     def _on_statements(self, added: list[Signed]) -> None:

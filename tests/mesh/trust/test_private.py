@@ -80,7 +80,7 @@ class Team:
         async def read() -> None:
             async with node.node.subscribe(pattern) as messages:
                 async for each in messages:
-                    bodies.append(each.body)  # noqa: PERF401 - it never ends
+                    bodies.append(each.body)
 
         self.world.start_in(node, read())
         self.world.run_for(1.0)
@@ -143,13 +143,13 @@ def test_a_pattern_for_spaces_or_tasks_does_not_reach_inside(team: Team) -> None
 def test_a_client_has_its_own_rights_and_not_those_of_its_member(team: Team) -> None:
     id, _ = team.work()
     guest = team.client("guest", team.ann)
-    assert (guest.node.agents(), team.on(guest, lambda it: it.tasks())) == ([], [])
+    assert (team.on(guest, lambda it: it.agents()), team.on(guest, lambda it: it.tasks())) == ([], [])
     with pytest.raises(UnknownTask):
         team.on(guest, lambda it: it.task(id).refresh())
     with pytest.raises(AccessDenied):
         team.on(guest, lambda it: it.submit(TASK, ORDER, namespace=HR))
     team.sign(grant("guest"))
-    assert len(guest.node.agents()) == 1
+    assert len(team.on(guest, lambda it: it.agents())) == 1
     task = team.on(guest, lambda it: it.submit(TASK, ORDER, namespace=HR))
     assert team.on(guest, lambda _: task.result()) == mark("result", 1)
     assert not team.tap.kinds("out")
@@ -267,7 +267,7 @@ def test_an_open_stream_ends_with_the_grant(team: Team, is_client: bool) -> None
 
     async def read(node: Any) -> None:
         async for each in node.call("ticks", namespace=HR, stream=True):
-            seen.append(each)  # noqa: PERF401 - it ends with an error
+            seen.append(each)
 
     async def fail(node: Any) -> None:
         with pytest.raises(MeshError, match="has lost its right"):
