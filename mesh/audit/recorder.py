@@ -43,6 +43,7 @@ class Recorder:
         self._log.add("node.stopped", {})
 
     def _on_event(self, event: Fact) -> None:
+        fields: dict[str, object]
         match event:
             case MemberUp(member, name) if member not in self._present:
                 self._present.add(member)
@@ -58,9 +59,11 @@ class Recorder:
                 self._limited(event.name, host_of(address), f"{reason} {peer}", fields)
             case PeerMisbehaved(member) | AuditLogAltered(member):
                 self._limited(event.name, member, "", {"name": self._name(member), **event.fields()})
-            case WritesRefused(stream, origin) if name := self._name(origin.node):
+            case WritesRefused(stream, origin) if author := self._name(origin.node):
                 action = f"write the space {stream!r}"
-                self._limited(RightDenied.name, name, action, {"caller": name, "action": action, "last": event.last})
+                self._limited(
+                    RightDenied.name, author, action, {"caller": author, "action": action, "last": event.last}
+                )
             case LogForked() | WritesRefused():
                 member = event.origin.node
                 self._limited(event.name, member, event.stream, {"name": self._name(member), **event.fields()})

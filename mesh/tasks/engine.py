@@ -164,7 +164,7 @@ class Engine(Reasons):
             agent=submission.agent,
             parent=submission.parent,
             trace=submission.trace,
-            caller=guard and guard.caller,
+            caller=None if guard is None else guard.caller,
         )
         source, copies, is_new = await self.store.create(
             id,

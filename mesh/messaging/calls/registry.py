@@ -34,10 +34,10 @@ class Registry:
 
     def denial(self, sender: NodeId, name: str) -> AccessDenied | None:
         """Why ``sender`` may not call the handler ``name``, or with "" those for messages. It is reported."""
-        return self.guard and self.guard.denial(sender, request_need(name))
+        return None if self.guard is None else self.guard.denial(sender, request_need(name))
 
     def caller(self, sender: NodeId) -> Principal | None:
-        return self.guard and self.guard.principal(sender)
+        return None if self.guard is None else self.guard.principal(sender)
 
     def answer(self, name: str, handler: Handler) -> None:
         """Let ``handler`` answer questions called ``name``. Another one that did no longer does, as the log says."""

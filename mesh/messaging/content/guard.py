@@ -87,8 +87,9 @@ class Guard:
             return None
         if acting_for in ("", member) or own.role == "reader":
             return Principal(own.name, own.role)
-        other = self._standing(acting_for)
-        return other and Principal(other.name, min(other.role, own.role, key=ROLES.index), own.name)
+        if (other := self._standing(acting_for)) is None:
+            return None
+        return Principal(other.name, min(other.role, own.role, key=ROLES.index), own.name)
 
     @contextmanager
     def acting_for(self, who: Who) -> Iterator[None]:
