@@ -138,12 +138,9 @@ def verify(file: Path | None, as_json: bool, **node: Any) -> int:
     from mesh.audit.chain import problems, read_entry
     from mesh.transport.identity import ED25519
 
-    if file is None:  # the witnesses first, since the log may grow meanwhile
-        heads, silent = _witnessed(None, **node)
-        head, lines = _open(None, **node)
-    else:
-        head, lines = _open(file, **node)
-        heads, silent = _witnessed(head.node, **node)
+    before = None if file else _witnessed(None, **node)  # first, since the log of a running node may grow meanwhile
+    head, lines = _open(file, **node)
+    heads, silent = before or _witnessed(head.node, node["data"] if file else None, node["mesh"]) or ([], [])
     latest = max((each.last for _, each in heads), default=0)
     heads = [each for each in heads if head.first <= each[1].last and (file is None or each[1].last <= head.last)]
     found = [*islice(problems(ED25519, head, map(read_entry, lines), heads), PROBLEMS_MAX)]
@@ -163,7 +160,8 @@ def verify(file: Path | None, as_json: bool, **node: Any) -> int:
     return 1 if found else 0
 
 
-def _witnessed(of: str | None, data: Path | None, mesh: str | None) -> tuple[list[tuple[str, Head]], list[str]]:
+def _witnessed(of: str | None, data: Path | None, mesh: str | None) -> tuple[list[tuple[str, Head]], list[str]] | None:
+    """The heads that members hold, and the silent members. None if no running node can collect them."""
     import msgspec
 
     from mesh.audit.chain import Head
@@ -173,7 +171,7 @@ def _witnessed(of: str | None, data: Path | None, mesh: str | None) -> tuple[lis
         with client_of(data, mesh, is_any=of is not None) as client:
             answer = client.ask("audit.heads", wait=WITNESSES_S, of=of)
     except (NoNode, Refused):
-        return [], []
+        return None
     return msgspec.convert(answer["heads"], list[tuple[str, Head]]), answer["silent"]
 
 

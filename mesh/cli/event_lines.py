@@ -36,6 +36,7 @@ from mesh.protocol.facts import (
     PartitionHealed,
     PartitionSuspected,
     PeerRefused,
+    RightDenied,
     StateLost,
 )
 from mesh.transport.identity import NodeId, Origin
@@ -155,6 +156,9 @@ class EventPrinter:
                 return f"this node was revoked — {OUTCOMES['revoked'][1]}"
             case MemberRevoked():
                 return f"revoked: {escape(fact.member_name)} ({fact.member.short})"
+            case RightDenied():
+                repeats = f" ({fact.count} times)" if fact.count > 1 else ""
+                return escape(f"denied: {fact.caller} may not {fact.action}{repeats}")
             case InvitationReused():
                 return escape(f"the invitation of {fact.member_name} was used twice — revoke it, and invite it again")
             case CertificateExpiring():

@@ -36,6 +36,7 @@ class Guard:
 
     def __init__(self, env: Env, me: NodeId, trust: Trust, tell: Callable[[Fact], None]) -> None:
         self._env, self._me, self._trust, self._tell = env, me, trust, tell
+        self.on_change = trust.on_change
         self._decided = lru_cache(CACHED_MAX)(self._decide)  # these three take the version of ``trust`` as a key
         self._principals = lru_cache(CACHED_MAX)(self._principal)
         self._topics = lru_cache(CACHED_MAX)(lambda topic, version: topic_need(topic, trust.private))

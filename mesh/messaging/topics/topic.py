@@ -88,6 +88,8 @@ class Topics:
             self._window, tell=tell, feed=feed, ask=send, spread=self._spread, forked=self._on_forked
         )
         self._checked: dict[str, None] = {}  # topics published on before, so that checking them is rare
+        if guard is not None:
+            guard.on_change.add(lambda added: self._checked.clear())
         self._joined: int | None = None  # monotonic ns of the first link
         self._is_closed = False
         self.publish_fill, self.subscription_fill = self._publisher.fill, self._readers.fill
@@ -110,11 +112,11 @@ class Topics:
         """Queue ``body`` for all who subscribed, here too. Raises ``ValueError``, ``ValueRefused``, ``PublishFull``."""
         if topic not in self._checked:
             check_topic(topic)
+            if self._guard is not None:
+                self._guard.require(self._guard.topic(topic))
             if len(self._checked) >= ROUTES_MAX:
                 self._checked.clear()
             self._checked[topic] = None
-        if self._guard is not None:
-            self._guard.require(self._guard.topic(topic))
         item = (topic, encode_body(body), about) if about else (topic, encode_body(body))
         return self._publisher.publish(_item(item), on_full, urgent)
 

@@ -144,6 +144,8 @@ def test_a_local_call_names_the_grant_that_makes_it_work(office: Office) -> None
         office.world.run_for(1)
         assert office.seen.pop().name == "guest"
         office.publish(Withdrawal(grant, b""))
+        with pytest.raises(AccessDenied):
+            office.run(action)
     assert not office.denied()
 
 

@@ -32,6 +32,7 @@ def test_a_denial_a_grant_and_their_proof(nodes: Nodes) -> None:
     until(lambda: nodes.json("audit", "verify", *here)["witnesses"].get("office"))
 
     nodes.run("leave", *here)
+    assert [*nodes.json("audit", "verify", *here)["witnesses"]] == ["office"]
     text, file = nodes.run("audit", "export", *here).stdout, nodes.folder / "export"
     for entry in map(json.loads, text.splitlines()[1:]):  # as the manual describes it
         content = [entry[each] for each in ("seq", "at_ms", "event", "fields")]
