@@ -23,11 +23,12 @@ class ActorTable:
     """Name to number and back. Numbers follow order of arrival, so they differ between replicas: **never order by
     them**; order by the name's bytes."""
 
-    __slots__ = ("indices", "names")
+    __slots__ = ("indices", "names", "unasked")
 
     def __init__(self) -> None:
         self.names: list[str] = []
         self.indices: dict[str, int] = {}
+        self.unasked: set[str] = set()  # actors that have purged elements which still showed
 
     def __len__(self) -> int:
         return len(self.names)

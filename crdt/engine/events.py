@@ -79,7 +79,7 @@ def events_at(
 
 
 def touched(root: MapStore, changes: Iterable[Change]) -> Iterator[tuple[Path | Route, str]]:
-    """Where these wrote, and who. Forgetting counts only where it put elements in another place."""
+    """Where these wrote, and who. Forgetting counts only where it may have changed what shows."""
     for change in changes:
         for op in change.ops:
             if op.shows or isinstance(op, Purge):
@@ -87,7 +87,8 @@ def touched(root: MapStore, changes: Iterable[Change]) -> Iterator[tuple[Path | 
                 if path.__class__ is tuple and is_deep(path):
                     path = resolved(as_keys(path), [change.actor, *change.names])
                 purged = None if op.shows or op.store is None else find(root, as_keys(path), op.store)
-                if op.shows or (purged is not None and change.seq <= purged.displaced <= change.last):
+                is_displaced = purged is not None and change.seq <= purged.displaced <= change.last
+                if op.shows or is_displaced or change.actor in root.names.unasked:
                     yield path, change.actor
 
 

@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
-from crdt.core.causal import Clock, Names, Needs
+from crdt.core.causal import Clock, Names, Needs, Thaw
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
 from crdt.core.errors import InvalidBytes
 from crdt.core.path import OFFSET_MAX
@@ -52,21 +52,23 @@ class MovableStore(SequenceStore):
 
     Law    an element shows in one place: where it was put in, or in the slot of its last move. Of concurrent moves the
            one with the greatest (turn, actor's name in bytes, number) counts; turns rise along causality, so that a
-           move beats those it saw. A removal beats them all.
+           move beats those it saw. A removal beats them all. If the slot of the move that counts is forgotten, the
+           element is *homeless*: it shows where it was put in, and that move still beats the same others.
     Source Kleppmann 2020, "Moving Elements in List CRDTs" (PaPoC), doi:10.1145/3380787.3393677.
     """
 
-    __slots__ = ("moved", "slots")
+    __slots__ = ("homeless", "moved", "slots")
 
     def __init__(self) -> None:
         super().__init__()
         self.slots: dict[Element, Element] = {}  # slot: the element that was put in there
         self.moved: dict[Element, tuple[int, Element]] = {}  # element: turn and slot of the move that counts
+        self.homeless: dict[Element, Dot] = {}  # element that is its own slot in ``moved``: the move that counts
 
     def move(self, dot: Dot, hook: Hook, element: Element, turn: int) -> None:
         """Operation ``dot`` puts a slot in at ``hook``, for ``element`` if there is such a one."""
         actor = dot & INDEX_MASK
-        what = self.slots.get(element, element)
+        what = 0 if element in self.slots else element  # a slot may be forgotten, so it cannot stand for its value
         author = self.authors.setdefault(actor, Author())
         slot = author.begin(dot >> INDEX_BITS, 1) << INDEX_BITS | actor
         held, raw = None, None
@@ -82,7 +84,12 @@ class MovableStore(SequenceStore):
 
     def _order(self, move: tuple[int, Element]) -> tuple[int, bytes, int]:
         turn, slot = move
-        return turn, self.names.names[slot & INDEX_MASK].encode(), slot >> INDEX_BITS
+        dot = self.homeless.get(slot) or self._dot(slot)
+        return turn, self.names.names[dot & INDEX_MASK].encode(), dot >> INDEX_BITS
+
+    def _dot(self, slot: Element) -> Dot:
+        actor, seq, _ = self.outside(slot)
+        return seq << INDEX_BITS | actor
 
     def raw(self, element: Element) -> bytes | None:
         """What shows in this very place."""
@@ -132,14 +139,19 @@ class MovableStore(SequenceStore):
         if not (self._agrees(other) and other._agrees(self)):
             return False
         fates: dict[Element, tuple[bytes | None, tuple[int, Element], list[Element]]] = {}
+        homeless: dict[Element, Dot] = {}
         for what in {**self.moved, **other.moved}:
             here, there = self._fate(what), other._fate(what)
             raw = here[1] if here[0] and (here[1] is None or not there[0]) else there[1]
-            moves = [store.moved[what] for store in (self, other) if what in store.moved]
-            fates[what] = raw, max(moves, key=self._order), [what, *(slot for _, slot in moves)]
+            sides = {store._order(store.moved[what]): store for store in (other, self) if what in store.moved}
+            last = sides[max(sides)]
+            fates[what] = raw, last.moved[what], [what, self.where(what), other.where(what)]
+            if last.where(what) == what:
+                homeless[what] = last.homeless[what]
         if not super().unite(other):
             return False
         self.slots.update(other.slots)
+        self.homeless = homeless
         for what, (raw, move, places) in fates.items():
             for each in places:
                 self.conceal(each)
@@ -150,6 +162,7 @@ class MovableStore(SequenceStore):
         return True
 
     def join(self, other: Any, mine: Clock, theirs: Clock) -> None:
+        other.names = self.names  # it lacks them if it is empty
         level(self, other, mine, theirs)
         for one, two in ((self, other), (other, self)):
             one._settle_slots(two)
@@ -166,6 +179,10 @@ class MovableStore(SequenceStore):
                 self.conceal(self.where(what))
                 self.moved.pop(what, None)
                 del self.slots[slot]
+        for what in self.homeless:
+            if self.where(what) == what and other._fate(what) == (True, None) and what not in other.moved:
+                self.moved.pop(what, None)
+        self.slots = {slot: what for slot, what in self.slots.items() if what in self.moved}
 
     def referred(self, actor: int, low: int, high: int) -> Iterable[int]:
         moved = [each for each in self._special(actor, low, high) if each in self.moved] if self.moved else ()
@@ -173,25 +190,32 @@ class MovableStore(SequenceStore):
 
     def forget_moves(self, gone: Iterable[tuple[int, int, int]]) -> None:
         count = len(self.moved)
-        for each in [each for among in gone for each in self._special(*among)] if self.slots else ():
+        for each in [each for among in gone for each in self._special(*among)] if self.moved else ():
             what = self.slots.pop(each, each)
             if what == each or self.where(what) == each:
                 self.moved.pop(what, None)
         if len(self.moved) < count:
+            self.homeless = {what: dot for what, dot in self.homeless.items() if what in self.moved}
             self.slots = {slot: what for slot, what in self.slots.items() if what in self.moved}
 
-    def withdraw(self, actor: int, low: int, high: int) -> None:
-        for slot in [each for each in self._special(actor, low, high) if each in self.slots]:
+    def withdraw(self, actor: int, low: int, high: int) -> bool:
+        slots = [each for each in self._special(actor, low, high) if each in self.slots] if self.slots else []
+        shown = [(slot, raw) for slot in slots if (raw := self.raw(slot)) is not None]
+        for slot, raw in shown:
             what = self.slots[slot]
-            raw = self.raw(slot)
-            if raw is not None:  # moved on where it was forgotten: the value itself stays
-                self.conceal(slot)
-                del self.moved[what]
-                number = what >> INDEX_BITS
-                self.show(what & INDEX_MASK, number, number, [raw])
-        self.erase(actor, low, high)
+            self.conceal(slot)
+            self.moved[what], self.homeless[what] = (self.moved[what][0], what), self._dot(slot)
+            self.show(what & INDEX_MASK, what >> INDEX_BITS, what >> INDEX_BITS, [raw])
+        return super().withdraw(actor, low, high) or bool(shown)
+
+    def exchange(self, other: Any) -> None:
+        super().exchange(other)
+        self.slots, other.slots = other.slots, self.slots
+        self.moved, other.moved = other.moved, self.moved
+        self.homeless, other.homeless = other.homeless, self.homeless
 
     def renamed(self, name: Callable[[Element], Element]) -> None:
+        self.homeless = {name(what): self.homeless[what] for what, (_, slot) in self.moved.items() if slot == what}
         self.moved = {name(what): (turn, name(slot)) for what, (turn, slot) in self.moved.items()}
         self.slots = {name(slot): name(what) for slot, what in self.slots.items()}
 
@@ -213,7 +237,7 @@ class MovableStore(SequenceStore):
 
     def copy(self) -> Any:
         twin = super().copy()
-        twin.slots, twin.moved = dict(self.slots), dict(self.moved)
+        twin.slots, twin.moved, twin.homeless = dict(self.slots), dict(self.moved), dict(self.homeless)
         return twin
 
     def coder(self, names: Names) -> Callable[[Element], int]:
@@ -234,25 +258,36 @@ class MovableStore(SequenceStore):
 
         return known
 
-    def freeze_moves(self, code: Callable[[Element], int]) -> list[tuple[int, int, int]]:
-        """What was moved, for a snapshot: slot, element, and the turn of the move that counts."""
+    def freeze_moves(self, code: Callable[[Element], int], names: Names) -> list[tuple[int, int, int]]:
+        """What was moved, for a snapshot: slot, element, and the turn of the move that counts. For a homeless element
+        the complement of that move's dot stands in place of the slot."""
         moves = []
+        for what, (turn, slot) in self.moved.items() if self.homeless else ():
+            if slot == what:
+                dot = self.homeless[what]
+                moves.append((~(dot & ~INDEX_MASK | names.ranks[dot & INDEX_MASK]), code(what), turn))
         for slot, what in self.slots.items():
             turn, winner = self.moved[what]
             moves.append((code(slot), code(what), turn if winner == slot else 0))
         return sorted(moves)
 
-    def thaw_moves(self, plain: Iterable[tuple[int, int, int]], known: Callable[[int], Element]) -> None:
+    def thaw_moves(self, plain: Iterable[tuple[int, int, int]], known: Callable[[int], Element], names: Thaw) -> None:
         """Back from ``freeze_moves``. Raises ``InvalidBytes``."""
         for slot_code, code, turn in plain:
-            slot, what = known(slot_code), known(code)
+            what = known(code)
+            slot = known(slot_code) if slot_code >= 0 else what
             if slot in self.slots or not 0 <= turn <= TURN_MAX or (turn and what in self.moved):
                 raise InvalidBytes("a move that is there twice")
-            self.slots[slot] = what
+            if slot_code >= 0:
+                self.slots[slot] = what
+            else:
+                self.homeless[what] = names.dot(~slot_code & INDEX_MASK, ~slot_code >> INDEX_BITS)
             if turn:
                 self.moved[what] = turn, slot
         for slot, what in self.slots.items():
-            if what in self.slots or what not in self.moved or self.raw(what) is not None:
+            if what in self.slots or slot in self.homeless or what not in self.moved:
+                raise InvalidBytes("a value that shows twice")
+            if self.where(what) != what and self.raw(what) is not None:
                 raise InvalidBytes("a value that shows twice")
             if self.moved[what][1] != slot and self.raw(slot) is not None:
                 raise InvalidBytes("a value that shows twice")
@@ -262,7 +297,7 @@ class MovableStore(SequenceStore):
         if not isinstance(op, Move):
             return below
         what = op.what(self, dot, refs)
-        what = self.slots.get(what, what)
+        what = 0 if what in self.slots else what
         where = self.where(what)
         raw = self.raw(where) if what else None
         return below, what, self.moved.get(what), where, raw

@@ -253,7 +253,7 @@ class ListStore(MovableStore):
             for name, store in self.inside()
         ]
         every.sort(key=_place)
-        return [*columns.freeze(self, names), self.freeze_moves(code), every]
+        return [*columns.freeze(self, names), self.freeze_moves(code, names), every]
 
     def thaw(self, plain: bytes, names: Thaw, depth: int) -> None:
         decoded = columns.decode(plain, self.kind)
@@ -266,7 +266,7 @@ class ListStore(MovableStore):
                 if not raw or raw[0] != OBJECT:
                     raise
                 left += self._check_mark(raw)
-        self.thaw_moves(decoded[5], known)
+        self.thaw_moves(decoded[5], known, names)
         if decoded[6] and depth <= 0:
             raise InvalidBytes("objects nested too deep")
         for code, kind, payload in decoded[6]:
@@ -307,16 +307,10 @@ class ListStore(MovableStore):
             names.append((self.names.names[actor], seq, offset))
         return [name for name in names if name in self.objects.children]
 
-    def abandon(self, actor: int, low: int, high: int) -> None:
-        for name in self.among(actor, low, high):
-            if self.held(name) in (None, LEFT):
-                self.table().children.pop(name)
-                self.settle(name, False)
-
-    def withdraw(self, actor: int, low: int, high: int) -> None:
+    def withdraw(self, actor: int, low: int, high: int) -> bool:
         for name in self.among(actor, low, high):
             self.table().children.pop(name)
-        super().withdraw(actor, low, high)
+        return super().withdraw(actor, low, high)
 
 
 def _place(entry: tuple[Any, ...]) -> tuple[int, str]:

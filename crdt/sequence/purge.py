@@ -15,6 +15,9 @@ it (``renumbering``), so that they are the same whether a later operation came b
 One writer may not have seen it: who had never been heard of, with an old copy of the state. What it hangs on a
 forgotten element is read as if put into an empty sequence, whichever came first: misplaced, but the same for all. So
 an operation that forgets names the actors that have something hanging there, and up to where it has seen them.
+
+A dishonest author may not have asked at all. So the result never depends on what else has arrived: what a purge names
+goes even if it still shows, and all that its author had not seen there is such a stray.
 """
 
 from __future__ import annotations
@@ -36,6 +39,7 @@ if TYPE_CHECKING:
     from crdt.sequence.sequence import SequenceStore
 
 Range: TypeAlias = tuple[int, int, int]  # actor, number of the first and of the last
+IsStray: TypeAlias = Callable[[Span, bool], bool]  # of a span, and whether it would take a place of its own actor
 
 
 class Purge(Erase):
@@ -48,15 +52,16 @@ class Purge(Erase):
     def perform(self, store: Any, dot: Dot, refs: Sequence[int], stamp: int) -> bool:
         known = read_limits(self.known, dot, refs)
 
-        def is_stray(span: Span) -> bool:
+        def is_stray(span: Span, is_own: bool) -> bool:
             author = store.authors[span.first & INDEX_MASK]
             return author.outside(span.first >> INDEX_BITS)[0] > known.get(span.first & INDEX_MASK, 0)  # type: ignore[no-any-return]
 
         ranges = list(self.ranges(store, dot, refs))
-        for each in ranges:
-            store.abandon(*each)
+        shown = [store.withdraw(*each) for each in ranges]
         if purge(store, ranges, is_stray):
             store.displaced = dot >> INDEX_BITS
+        if any(shown):
+            store.names.unasked.add(store.names.names[dot & INDEX_MASK])
         return not store.authors
 
     def check(self, needs: Needs) -> None:
@@ -101,7 +106,7 @@ def hangers(store: SequenceStore, ranges: list[Range]) -> dict[int, int]:
     return {actor: store.authors[actor].last for actor in found}
 
 
-def purge(store: SequenceStore, ranges: Iterable[Range], is_stray: Callable[[Span], bool]) -> bool:
+def purge(store: SequenceStore, ranges: Iterable[Range], is_stray: IsStray) -> bool:
     """Forget those elements in ``ranges`` that do not show. ``is_stray``: whether a span that hangs on one was hung
     there by one who could not know. Returns whether there was such a one.
 
@@ -137,7 +142,7 @@ def _gone(store: SequenceStore, ranges: Iterable[Range]) -> dict[Span, None]:
 
 
 def _take_places(
-    store: SequenceStore, hook: Hook, gone: dict[Span, None], is_stray: Callable[[Span], bool], strays: set[Span]
+    store: SequenceStore, hook: Hook, gone: dict[Span, None], is_stray: IsStray, strays: set[Span]
 ) -> None:  # fmt: skip
     """Of the spans at ``hook``, replace each that goes by what hangs on it. Those that go elsewhere are added to
     ``strays``."""
@@ -154,7 +159,7 @@ def _take_places(
                 continue
             store.standing.pop(span.first, None)
             is_own = actor == span.first & INDEX_MASK
-            if not is_own and is_stray(span):  # nobody is new to what hangs on its own
+            if is_stray(span, is_own):
                 strays.add(span)
                 continue
             if not is_own:

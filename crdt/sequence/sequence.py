@@ -267,12 +267,18 @@ class SequenceStore(Fugue, Store):
     def forget_moves(self, gone: Iterable[Range]) -> None:
         """These elements are forgotten."""
 
-    def abandon(self, actor: int, low: int, high: int) -> None:
-        """These elements are about to be forgotten, whatever somebody who is new wrote under them."""
+    def withdraw(self, actor: int, low: int, high: int) -> bool:
+        """These elements are about to be forgotten, removed or not. Returns whether that changes what shows."""
+        shown = self.spans.live
+        self.erase(actor, low, high)
+        return self.spans.live != shown
 
-    def withdraw(self, actor: int, low: int, high: int) -> None:
-        """The same where they may not even have been removed here, since another state has forgotten them."""
-        self.hide(actor, low, high)
+    def exchange(self, other: Any) -> None:
+        """Swap the elements with those of ``other``."""
+        self.spans, other.spans = other.spans, self.spans
+        self.authors, other.authors = other.authors, self.authors
+        self.hooked, other.hooked = other.hooked, self.hooked
+        self.standing, other.standing = other.standing, self.standing
 
     def renamed(self, name: Callable[[Element], Element]) -> None:
         """Elements are called otherwise from now on."""

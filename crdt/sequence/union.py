@@ -10,7 +10,7 @@ from crdt.core.causal import Clock
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE
 from crdt.sequence.author import Author, Element
 from crdt.sequence.fugue import ROOT, Hook
-from crdt.sequence.purge import Range, purge
+from crdt.sequence.purge import IsStray, Range, purge
 from crdt.sequence.spans import Span
 
 if TYPE_CHECKING:
@@ -43,18 +43,20 @@ def level(mine: SequenceStore, other: SequenceStore, my_clock: Clock, their_cloc
                 store.withdraw(*each)
             purge(store, lost, _strays(store, model, clock))
             store.close_up()
+    if here and not there:
+        mine.exchange(other)  # only the side that has applied the purges knows for sure where they put what is left
 
 
-def _strays(store: SequenceStore, model: SequenceStore, clock: Clock) -> Callable[[Span], bool]:
+def _strays(store: SequenceStore, model: SequenceStore, clock: Clock) -> IsStray:
     """What was hung by one who could not know on what ``model``, under ``clock``, has forgotten: it does not know that,
     or has it at the beginning, in its own name."""
 
-    def is_stray(span: Span) -> bool:
+    def is_stray(span: Span, is_own: bool) -> bool:
         author, seq, offset = store.outside(span.first)
         if seq > (clock[author] if author < len(clock) else 0):
             return True
         element = model.element(author, seq, offset)
-        if not element:
+        if is_own or not element:
             return False
         twin, at = model.span(element)
         return not at and twin.parent == ROOT and element not in model.standing
@@ -215,8 +217,8 @@ class Order:
         # What came before the latest one comes before whatever follows that in both ways.
         at = self._at + 1 if self._last is not None and self._last[0] < place and self._last[1] <= own else 0
         while at < len(here):
-            other = places.get(here[at].first)
-            if other > place if other is not None else seniority(here[at]) > own:
+            other, theirs = places.get(here[at].first), seniority(here[at])
+            if other > place if other is not None and theirs[0] == own[0] else theirs > own:
                 break
             at += 1
         self._at, self._last = at, (place, own)

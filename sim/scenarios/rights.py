@@ -101,7 +101,8 @@ def revocations(world: World) -> None:
         with ExitStack() as faults:
             order, size = rng.sample(nodes, len(nodes)), rng.randint(1, 2)
             faults.enter_context(world.partition(order[:size], order[size:]))
-            faults.enter_context(rng.choice(nodes).skew(rng.choice((-YEAR_S, -60.0, 3600.0, YEAR_S)))).fire()
+            faults.enter_context((skewed := rng.choice(nodes)).skew(rng.choice((-YEAR_S, -60.0, 3600.0, YEAR_S))))
+            skewed.inside.env.now()  # a reader that is cut off may not look at its clock
             _write(world, rng, written)
             if turn == revoke_in:
                 at = rng.choice(honest)
@@ -111,9 +112,9 @@ def revocations(world: World) -> None:
                 withdraw(world, guest, granted, at=(at := rng.choice(honest)))
                 counted["guest"] = written["guest"] & set(at.node.set("tokens"))
             _write(world, rng, written)
+            (victim := rng.choice(honest)).crash()
+            victim.restart()
         world.run_for(rng.uniform(0.2, 3.0))
-        (victim := rng.choice(honest)).crash()
-        victim.restart()
     agree(world, honest)
     grant(world, guest, "main", at=rng.choice(honest))
     honest += invited(world, late="reader")
