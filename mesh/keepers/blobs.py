@@ -25,6 +25,7 @@ from mesh.keepers.sources import Bytes, File, Readable, Source, Staged, Work, as
 from mesh.keepers.temporary import open_beside
 from mesh.keepers.upload import Upload
 from mesh.keepers.wire import DONE, Extend, Header
+from mesh.trust.policy import WRITE_BLOBS
 
 Data: TypeAlias = (
     "bytes | bytearray | memoryview | str | os.PathLike[str] | Readable | Iterable[bytes] | AsyncIterable[bytes]"
@@ -85,6 +86,7 @@ class Blobs:
         return await self._put(as_stream(data), copies, keep)
 
     async def _put(self, data: Data, copies: int, keep: float | None) -> BlobRef:
+        self._context.require(WRITE_BLOBS)
         keep_ms = FOREVER_MS if keep is None else round(min(keep * 1000, FOREVER_MS))
         if isinstance(data, AsyncIterable):
             return await self._put_staged(data, copies, keep_ms)
@@ -120,6 +122,7 @@ class Blobs:
         ``KeepersUnreachable`` and ``BlobNotDeleted``.
         """
         id = name_of(ref)
+        self._context.require(WRITE_BLOBS)
         await self._wait_for_mesh()
         shard, placement = self._shard, self._shard.placement
         placement.require_members(id)

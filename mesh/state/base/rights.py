@@ -18,6 +18,7 @@ from mesh.base.errors import AccessDenied
 from mesh.protocol.generations import read_stream
 from mesh.transport.identity import LOG_BEGINS, NodeId, Origin
 from mesh.trust.cut import position
+from mesh.trust.policy import space_need
 from mesh.trust.trust import Right, Trust
 
 UNLIMITED = 1 << 62
@@ -44,6 +45,7 @@ class WriteRights:
 
     def __init__(self, trust: Trust) -> None:
         self.trust = trust
+        self.on_denied: Callable[[str, str], object] = lambda caller, action: None
         self._limits: dict[tuple[str, Origin], int] = {}
         self._version = trust.version
 
@@ -98,8 +100,9 @@ class WriteRights:
 
     def denial(self, key: NodeId, title: str) -> AccessDenied:
         """The error for a write of ``key`` that it has no right to."""
-        name = key.short if (standing := self.trust.standing(key)) is None else standing.name
-        return AccessDenied(name, "space", title, is_revoked=self.trust.is_revoked(key))
+        denial = space_need(title).denial(key, self.trust.standing(key), self.trust.private)
+        self.on_denied(denial.caller, denial.action)
+        return denial
 
     def vouches(self, key: NodeId, title: str) -> bool:
         """Whether the word of ``key`` counts for the state of a space, as in a snapshot: it could write that anyway."""
