@@ -1,0 +1,258 @@
+"""Which writes to shared state count in a mesh by invitation."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from random import Random
+
+import pytest
+
+from crdt import Document
+from crdt.engine.dropped import detach
+from gossamer import AccessDenied, Dropped, WritesLost, WritesRefused
+from gossamer.bench.rights import measure
+from mesh.control.extension import ClientsExtension
+from mesh.control.log_positions import gather_cut
+from mesh.transport.identity import NodeId, Origin
+from mesh.trust import cut
+from mesh.trust.statements import Closure, Withdrawal
+from sim import World, everybody_sees_everybody
+from sim.chaos.byzantine import corrupt
+from sim.scenario import find
+from sim.scenarios.retired import TENDING, hear, kept
+from sim.scenarios.rights import agree, grant, invited, publish, withdraw
+from tests.laws import require_same
+from tests.strategies import random_steps, run, wire
+
+
+@pytest.fixture(params=[0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 10))])
+def world(request: pytest.FixtureRequest) -> Iterator[World]:
+    with World(request.param) as made:
+        yield made
+
+
+def met(world: World, **roles):
+    nodes = invited(world, **roles)
+    world.run_until(everybody_sees_everybody, within=30.0)
+    return nodes
+
+
+def count(world: World, node, times: int = 1, amount: int = 1) -> None:
+    for _ in range(times):
+        node.node.counter("n").increment(amount)
+        world.run_for(0.2)
+
+
+def counts(*nodes) -> set[int]:
+    return {each.node.counter("n").value for each in nodes}
+
+
+def test_a_write_without_the_right_raises_and_changes_nothing(world: World) -> None:
+    a, reader = met(world, a="writer", reader="reader")
+    a.node.group("cooks").join()
+    count(world, a)
+    node, space = reader.node, reader.node.space()
+
+    def transaction() -> None:
+        with space.transaction():
+            space.text("t").append("x")
+
+    for write, name in (
+        (node.counter("n").increment, "main"),
+        (transaction, "main"),
+        (lambda: space.delete("n"), "main"),
+        (lambda: world.run_in(reader, node.drop_space("main")), "main"),
+        (lambda: node.space("groups").set("cooks").discard(bytes(a.node.id)), "groups"),
+        (lambda: node.retire(a.node.id), "gossamer.decisions"),
+    ):
+        with pytest.raises(AccessDenied, match=f"grant give reader --space {name}"):
+            write()
+    assert space.digest() == a.node.space().digest()
+    node.group("cooks").join()
+    grant(world, reader, "ma*", at=reader)
+    count(world, reader)
+    world.run_until(lambda: counts(a) == {2} and len(a.node.group("cooks").members()) == 2)
+    with pytest.raises(AccessDenied):
+        node.space("other").flag("f").enable()
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(20))
+def test_readers_with_altered_code_change_nothing(seed: int) -> None:
+    find("dishonest-readers")(seed)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(500))
+def test_rights_end_alike_under_cuts_crashes_and_wrong_clocks(seed: int) -> None:
+    find("revocations")(seed)
+
+
+def test_an_old_log_or_a_backup_brings_no_right_back(world: World) -> None:
+    a, guest = met(world, a="writer", guest="reader")
+    granted = grant(world, guest, "main", at=guest)
+    count(world, guest, 2)
+    backup, refused = guest.machine.disk.copy(), hear(a, WritesRefused)
+    withdraw(world, guest, granted, at=a)
+    guest.stop()
+    guest.machine.disk.restore(backup)
+    with world.partition([a], [guest]):
+        guest.restart()
+        corrupt(world, guest, "overstep")
+        count(world, guest, 3, 1000)
+    world.run_until(lambda: refused, within=60.0)
+    count(world, guest, 3, 1000)
+    assert counts(a) == {2}
+    grant(world, guest, "main", at=a)
+    world.run_for(10.0)
+    assert counts(a) == {2} and counts(guest) == {6002}
+
+
+def test_writes_beyond_a_withdrawal_are_reported_and_returned(world: World) -> None:
+    a, b, guest = nodes = met(world, a="writer", b="writer", guest="reader")
+    granted = grant(world, guest, "main", at=guest)
+    count(world, guest, 2)
+    undone, lost = hear(b, WritesRefused), hear(guest, WritesLost)
+    with world.partition([a], [b, guest]):
+        withdraw(world, guest, granted, at=a)
+        count(world, guest, 1, 1000)
+        count(world, b, 1, 10)
+        assert counts(b) == {1012}
+    agree(world, nodes)
+    world.run_for(0.5)
+    assert counts(*nodes) == {12} and undone and lost
+    assert [each.fields for each in guest.node.space().rejected_writes()] == [{"amount": 1000}]
+
+
+def test_a_flush_that_a_withdrawal_overtakes_names_the_grant(world: World) -> None:
+    (guest,) = met(world, guest="reader")
+    granted = grant(world, guest, "main", at=guest)
+
+    async def write() -> None:
+        guest.node.counter("n").increment()
+        asyncio.get_running_loop().call_soon(guest.inside.trust.add, [world.admin.sign(Withdrawal(granted, b""))])
+        await guest.node.space().flush()
+
+    with pytest.raises(AccessDenied):
+        world.run_in(guest, write())
+    assert counts(guest) == {0}
+
+
+def test_a_drop_and_a_retirement_after_the_revocation_are_undone(world: World) -> None:
+    a, b, thief = met(world, a="writer", b="writer", thief="writer")
+    a.node.space("jobs").flag("f").enable()
+    count(world, a)
+    with world.partition([a], [b, thief]):
+        world.revoke("thief", at=a)
+        thief.node.retire(a.node.id)
+        world.run_in(thief, thief.node.drop_space("main"))
+        count(world, thief, 2, 1000)
+        assert counts(b) == {2000} and b.node.space("jobs").retired
+    agree(world, [a, b])
+    assert counts(a, b) == {1} and not b.node.space("jobs").retired and not b.inside.spaces.is_retired(a.node.id)
+
+
+def test_what_an_uninformed_writer_has_folded_stays_on_all_members(world: World) -> None:
+    a, b, thief = met(world, a="writer", b="writer", thief="writer")
+    with world.partition([a], [b, thief]):
+        world.revoke("thief", at=a)
+        thief.node.retire(a.node.id)
+        count(world, thief, 50)
+        count(world, b, 1, 1000)
+    agree(world, [a, b])
+    assert 1000 < min(counts(a, b)) <= 1050
+
+
+def test_a_newcomer_waits_for_the_snapshot_of_a_writer(world: World) -> None:
+    a, reader = met(world, a="writer", reader="reader")
+    count(world, a, 20)
+    a.stop()
+    (late,) = invited(world, late="reader")
+    dropped = hear(late, Dropped)
+    world.run_until(lambda: any(each.reason == "snapshot_of_reader" for each in dropped), within=90.0)
+    assert counts(late) == {0}
+    a.restart()
+    world.run_until(lambda: counts(reader, late) == {20}, within=60.0)
+
+
+def test_readers_and_revoked_members_hold_up_no_clean_up(world: World) -> None:
+    a, reader, thief = met(world, a="writer", reader="reader", thief="writer")
+    thief.node.text("t").append("gone")
+    world.run_for(0.5)
+    world.revoke("thief", at=a)
+    a.node.text("t").delete(0, 4)
+    world.run_in(a, a.node.space().confirm("all"))
+    assert kept(reader)
+    world.run_until(lambda: not kept(reader), within=60.0)
+
+
+def test_a_reader_gives_up_what_lies_beyond_a_retirement(world: World) -> None:
+    a, reader, lost = met(world, a="writer", reader="reader", lost="writer")
+    count(world, lost)
+    with world.partition([a], [reader, lost]):
+        count(world, lost)
+        lost.stop()
+        a.node.retire(lost.node.id)
+    agree(world, [a, reader])
+    assert counts(reader) == {1}
+
+
+def test_a_node_that_has_just_started_makes_a_cut_that_undoes_nothing(world: World) -> None:
+    a, b, hall = met(world, a="reader", b="writer", hall="writer")
+    a.stop()
+    count(world, hall, 3)
+    hall.stop()
+    with world.latency(0.05):
+        a.restart()
+        assert counts(a) == {0}
+        made = world.run_in(a, gather_cut(ClientsExtension.of(a.node).context, [hall.node.id]))
+    assert [cut.position([made], "main", Origin.parse(actor)) for actor in b.node.space().clock] == [3]
+
+
+def test_writes_from_the_time_of_the_secret_stay_when_their_author_becomes_a_reader(world: World) -> None:
+    a, b = nodes = world.spawn(2, secret="ours", config=TENDING)
+    b.node.group("cooks").join()
+    count(world, b, 3)
+    for each, role in ((a, "writer"), (b, "reader")):
+        each.stop()
+        each.restart(invite=world.invite(each.name, role))
+    agree(world, nodes)
+    publish(world, a, lambda: Closure(a.inside.admission.cut(None)))
+    b.node.group("guests").join()
+    with corrupt(world, b, "overstep"):
+        count(world, b, 1, 1000)
+        (late,) = met(world, late="writer")
+        world.run_until(lambda: all(late.node.group(name).members() for name in ("cooks", "guests")), within=30.0)
+        agree(world, [a, late])
+    assert counts(a, late) == {3}
+
+
+def test_the_lowest_cut_counts_among_those_that_name_the_key() -> None:
+    key, other = NodeId(b"k" * 32), NodeId(b"o" * 32)
+    log = Origin.of(key, bytes(8))
+    cuts = [cut.pack([key], [("main", log, seq)]) for seq in (7, 5)] + [cut.pack([other], []), b"", b"\xc1"]
+    assert cut.position(cuts, "main", log) == cut.position(cuts[::-1], "main", log) == 5
+    assert cut.position(cuts, "other", log) == cut.position(cuts[2:], "main", log) == 0
+
+
+@pytest.mark.parametrize("seeds", [12, pytest.param(300, marks=pytest.mark.soak)])
+def test_what_was_built_on_undone_writes_is_the_same_in_every_order(seeds: int) -> None:
+    for rng in map(Random, range(seeds)):
+        history = run(random_steps(rng, 80, 3))
+        first, docs = rng.choice(history.changes), [Document("one"), Document("two")]
+        closer = Document("closer")
+        closer.apply(wire(history.changes))
+        closer.retire(first.actor)
+        changes = wire([each for each in closer.changes_since({}) if each.actor != first.actor or each.seq < first.seq])
+        for change in changes:
+            detach(change, {first.actor: first.seq})
+        for doc in docs:
+            doc.apply(rng.sample(changes, len(changes)))
+            assert not doc.stats()["waiting"]
+        require_same([*docs, Document.load(docs[0].snapshot(), actor="late")])
+
+
+@pytest.mark.slow
+def test_the_bench_runs() -> None:
+    assert [len(line.rounds) for line in asyncio.run(measure(2))] == [2] * 5
