@@ -28,6 +28,7 @@ BENCHES = {
     "gateways": "processor time of an A2A call, beside a2a-sdk's own server",
     "bridges": "100,000 records into batched calls, beside the brokers' clients",
     "metrics": "processor time that metrics add to a message and a call",
+    "rights": "processor time that invitations add, beside a mesh with a secret",
     "takeover": "a new agent is found; a kill with calls under way",
     "letters": "durable messages, and a flood to a slow reader",
     "folding": "how long a write takes to be on disk while 20 MB are folded",

@@ -7,6 +7,7 @@ from typing import Annotated, Any
 from msgspec import Meta
 
 from mesh.base.messages import KEY, STATEMENTS_MAX
+from mesh.control.log_positions import gather_cut
 from mesh.control.node_requests import Process
 from mesh.core.admission import Admission
 from mesh.core.control_request import ControlRequest, NotSo
@@ -32,14 +33,15 @@ class Statements(ControlRequest, frozen=True, tag="trust.statements"):
 
 
 class Cut(ControlRequest, frozen=True, tag="trust.cut"):
-    """How far this node has the logs of ``keys``; without any, those of all authors that are not invited to write."""
+    """How far members have the logs of ``keys``; without any, those of all authors that are not invited to write."""
 
     for_clients = True
 
     keys: list[KEY] | None = None
 
     async def answer(self, node: CoreNode) -> Any:
-        return _admission(node).cut(None if self.keys is None else [*map(NodeId, self.keys)])
+        _admission(node)
+        return await gather_cut(Process.of(node).context, None if self.keys is None else [*map(NodeId, self.keys)])
 
 
 class Publish(ControlRequest, frozen=True, tag="trust.publish"):

@@ -7,7 +7,7 @@ the records of members. So a node knows the invitation of a member before it hea
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -23,6 +23,7 @@ from mesh.transport.base import MILLISECOND, Timer
 from mesh.transport.errors import Expired, HandshakeError
 from mesh.transport.identity import KEY_BYTES, Identity, NodeId
 from mesh.transport.link import EstablishedLink
+from mesh.trust.cut import Position
 from mesh.trust.gate import Gate, read_credential
 from mesh.trust.statements import STATEMENT_BYTES_MAX, Acceptance, Certificate, Signed, sign
 from mesh.trust.trust import Trust
@@ -170,13 +171,19 @@ class Admission:
         """Wait until all statements are on disk. Raises ``StorageFault``."""
         await self._runtime.spaces.journal.write([(META, CHARTER, self.trust.root.raw)])
 
-    def cut(self, keys: Sequence[NodeId] | None) -> bytes:
+    def positions(self, keys: Sequence[NodeId] | None, asker: NodeId) -> list[Position]:
         """How far this node has the logs of ``keys``, or those of all authors that are not invited to write."""
         spaces = self._runtime.spaces
-        if keys is None:
-            writers = {key for key, each in self.trust.standings.items() if each.role != "reader"}
-            keys = sorted(spaces.authors() - writers)
-        return spaces.cut(keys)
+        return spaces.positions(spaces.authors() - self._writers() if keys is None else keys, asker)
+
+    def cut(self, keys: Sequence[NodeId] | None, heard: Mapping[NodeId, Sequence[Position]] | None = None) -> bytes:
+        """The cut at these positions, or at those that other members were ``heard`` to have."""
+        spaces, heard = self._runtime.spaces, heard or {}
+        authors = spaces.authors() | {origin.node for each in heard.values() for _, origin, _ in each}
+        return spaces.cut(authors - self._writers() if keys is None else keys, heard)
+
+    def _writers(self) -> set[NodeId]:
+        return {key for key, each in self.trust.standings.items() if each.role != "reader"}
 
     def _send(self, links: Sequence[EstablishedLink], statements: Sequence[bytes]) -> None:
         size = sum(len(each.raw) for each in self.trust.held.values()) if statements else 0

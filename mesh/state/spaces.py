@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from mesh.base.dispatch import Handled
 from mesh.base.errors import SpaceDropped, TooManySpaces
@@ -37,6 +37,7 @@ from mesh.transport.base import SECOND, Cut, Put, StorageFault
 from mesh.transport.frame import STREAM_BYTES_MAX
 from mesh.transport.identity import NodeId, Origin
 from mesh.trust import cut
+from mesh.trust.cut import Position
 from mesh.trust.statements import Certificate, Closure, Dismissal, Privacy, Revocation, Signed, Withdrawal
 
 FOREVER_S = 10 * 365 * 24 * 3600  # what no timeout means: a bound, like any
@@ -298,13 +299,25 @@ class Spaces:
         """The keys that have written to a space that is held here."""
         return {origin.node for each in self._replicas.values() for origin, log in each.logs.items() if log.head.seq}
 
-    def cut(self, keys: Collection[NodeId]) -> bytes:
-        """How far this node holds the logs of ``keys``, for a statement that ends a right of theirs."""
-        assert self._authorization is not None
+    def positions(self, keys: Collection[NodeId], asker: NodeId) -> list[Position]:
+        """How far this node holds the logs of ``keys``, in the spaces that ``asker`` may read."""
+        rights, is_own = self._services.rights, asker == self._services.identity.id
+        assert rights is not None
         self._seal_all()
+        replicas = [each for each in self._replicas.values() if is_own or rights.reads(asker, each.title)]
+        logs = (log for each in replicas for log in each.logs.values())
+        return [(*log.slot, log.head.seq) for log in logs if log.head.seq and log.slot.origin.node in keys]
+
+    def cut(self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]] | None = None) -> bytes:
+        """The cut for a statement that ends a right of ``keys``. A position that was ``heard`` counts if it comes from
+        another writer of that space: a false one would let the keys write on."""
+        rights, heads = self._services.rights, self.positions(keys, self._services.identity.id)
+        assert rights is not None and self._authorization is not None
         self._authorization.hold_back(keys)
-        logs = (log for each in self._replicas.values() for log in each.logs.values())
-        return cut.pack(keys, ((*log.slot, log.head.seq) for log in logs))
+        for member, positions in (heard or {}).items():
+            if member not in keys:
+                heads += [each for each in positions if rights.vouches(member, read_stream(each[0])[0])]
+        return cut.pack(keys, heads)
 
     def _on_statements(self, added: list[Signed]) -> None:
         assert self._authorization is not None

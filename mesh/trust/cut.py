@@ -13,13 +13,14 @@ import msgspec
 
 from mesh.transport.identity import NodeId, Origin, fingerprint
 
+Position: TypeAlias = tuple[str, Origin, int]  # stream, log, and a sequence in it
 _Cut: TypeAlias = dict[bytes, dict[bytes, Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]]]
 
 _decode = msgspec.msgpack.Decoder(_Cut).decode
 
 
-def pack(keys: Iterable[NodeId], heads: Iterable[tuple[str, Origin, int]]) -> bytes:
-    """The cut of ``keys`` at ``heads``: stream, origin and sequence of each log. A log takes about 20 bytes."""
+def pack(keys: Iterable[NodeId], heads: Iterable[Position]) -> bytes:
+    """The cut of ``keys`` at the highest of ``heads`` for each log. A log takes about 20 bytes."""
     cut: _Cut = {bytes(key): {} for key in sorted(keys)}
     for stream, origin, seq in sorted(heads):
         if seq and origin.node in cut:

@@ -17,7 +17,7 @@ OPEN_TO_READERS = frozenset({
     # They change nothing.
     "mesh/load", "mesh/links", "mesh/metrics/history", "mesh/metrics/agents", "mesh/traces/spans", "mesh/traces/latest",
     "mesh/records/3/list", "mesh/records/list", "mesh/blobs/list", "mesh/tasks/pending", "mesh/tasks/delayed",
-    "mesh/archive/find", "mesh/archive/stays", "mesh/audit/heads",
+    "mesh/archive/find", "mesh/archive/stays", "mesh/audit/heads", "mesh/trust/positions",
     # They concern only the sender.
     "mesh/audit/witness",
     # They carry reads and writes, and their handlers check each.

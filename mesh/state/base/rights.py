@@ -31,6 +31,7 @@ _IS_OWN: dict[str, Callable[[Op, NodeId], bool]] = {
     "groups": lambda op, key: type(op) is Put and type(op.path) is str and op.element == pack(bytes(key)),
     "gossamer.decisions": lambda op, key: type(op) is Turn and op.path == f"member {key}" and not op.on,
     "mesh.agents": lambda op, key: op.path == str(key),
+    "mesh.audiences": lambda op, key: type(op.path) is str and op.path.startswith(f"{key} "),
     "mesh.bridges": lambda op, key: op.path == str(key),
 }
 
@@ -107,6 +108,9 @@ class WriteRights:
     def vouches(self, key: NodeId, title: str) -> bool:
         """Whether the word of ``key`` counts for the state of a space, as in a snapshot: it could write that anyway."""
         return self.trust.allows(key, "space", title, "write", _namespace(title))
+
+    def reads(self, key: NodeId, title: str) -> bool:
+        return self.trust.allows(key, "space", title, "read", _namespace(title))
 
     def is_judged(self, key: NodeId) -> bool:
         """False for a key that can only be unknown because its statements are missing here. Nothing more of it is

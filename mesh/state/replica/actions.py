@@ -11,6 +11,7 @@ from collections.abc import Callable, Generator, Hashable, Iterable, Sequence
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from crdt import Event as Changed
+from mesh.base.errors import MeshError
 from mesh.base.messages import LinkMessage
 from mesh.protocol.effects import Event, Slot
 from mesh.protocol.facts import Fact
@@ -102,6 +103,12 @@ class Rebuild(NamedTuple):
     is_forced: bool = False
 
 
+class FailFlushes(NamedTuple):
+    """Those who wait for local writes get ``error``."""
+
+    error: MeshError
+
+
 class Review(NamedTuple):
     """Let the logs follow the rights of their authors."""
 
@@ -166,6 +173,7 @@ class Keep(NamedTuple):
 Action: TypeAlias = (
     Write | Sweep | Feed | Tell | TellDropped | Notify | Send | Spread | Seal | Discard | Refuse | EndFlushes | Durable
     | Rebuild | Review | Bridge | Offer | Retry | Start | Pause | GiveWay | TransactionEnd | Work | Save | Keep
+    | FailFlushes
 )  # fmt: skip
 T = TypeVar("T")
 Deciding: TypeAlias = Generator[Action, Any, T]  # actions on the way to an answer

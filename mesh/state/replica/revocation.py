@@ -12,7 +12,18 @@ from mesh.protocol.effects import Held
 from mesh.state.base import records
 from mesh.state.base.rights import OWN_ENTRIES, UNLIMITED, is_own_entry
 from mesh.state.replica import own_log, retirement
-from mesh.state.replica.actions import Actions, Feed, Pause, Rebuild, Retry, Review, Seal, TransactionEnd, Write
+from mesh.state.replica.actions import (
+    Actions,
+    FailFlushes,
+    Feed,
+    Pause,
+    Rebuild,
+    Retry,
+    Review,
+    Seal,
+    TransactionEnd,
+    Write,
+)
 from mesh.state.replica.log import Log
 from mesh.state.replica.state import SpaceState
 from mesh.transport.base import SECOND, StorageFault
@@ -54,6 +65,7 @@ def review(state: SpaceState) -> Actions:
         state.base.is_outdated = True  # a fold that is under way has read the logs as they were
         state.weigh()
     if state.own in fallen:
+        yield FailFlushes(state.rights.denial(state.node, state.title))
         yield from own_log.closed(state, ENDED)
     elif fallen or has_risen:
         yield Rebuild(is_forced=has_risen)  # changes were applied without causes that count again

@@ -174,9 +174,9 @@ class Writer:
         """Writes were taken back: say so to all who wait for them."""
         if self._services.journal.fault is not None:
             self._state.fault = lost
-        self._fail_flushes(lost)
+        self.fail_flushes(lost)
 
-    def _fail_flushes(self, lost: MeshError) -> None:
+    def fail_flushes(self, lost: MeshError) -> None:
         while self._flushes:
             _, flush = self._flushes.popleft()
             if not flush.done():
@@ -206,7 +206,7 @@ class Writer:
         self._sealer.take()
         self._over = over
         self._stop()
-        self._fail_flushes(over)
+        self.fail_flushes(over)
 
     async def flush(self) -> None:
         """Return when all local writes so far are on disk. Raises ``SpaceReadOnly`` when they were taken back."""

@@ -17,8 +17,9 @@ from mesh.control.log_positions import gather_cut
 from mesh.transport.identity import NodeId, Origin
 from mesh.trust import cut
 from mesh.trust.statements import Closure, Withdrawal
-from sim import World, everybody_sees_everybody
+from sim import World
 from sim.chaos.byzantine import corrupt
+from sim.convergence import everybody_sees_everybody
 from sim.scenario import find
 from sim.scenarios.retired import TENDING, hear, kept
 from sim.scenarios.rights import agree, grant, invited, publish, withdraw
