@@ -324,7 +324,7 @@ class Spaces:
         if self.journal.is_closed or all(isinstance(each.statement, Certificate) for each in added):
             return
         for replica in list(self._replicas.values()):
-            replica.perform(revocation.review(replica.state))
+            replica.perform(revocation.on_statements(replica.state))
         if any(isinstance(each.statement, Revocation | Withdrawal | Closure | Privacy | Dismissal) for each in added):
             self._authorization.hold_back(())
             self._decisions.look()

@@ -14,6 +14,8 @@ from crdt.core.value import pack
 from crdt.engine.retirement import Mark
 from crdt.types.add_wins_set import Put
 from crdt.types.flag import Turn
+from crdt.types.map import Delete
+from crdt.types.register import Write
 from mesh.base.errors import AccessDenied
 from mesh.protocol.generations import read_stream
 from mesh.transport.identity import LOG_BEGINS, NodeId, Origin
@@ -30,9 +32,9 @@ REMEMBERED_MAX = 8192  # limits of logs; beyond that they are computed again
 _IS_OWN: dict[str, Callable[[Op, NodeId], bool]] = {
     "groups": lambda op, key: type(op) is Put and type(op.path) is str and op.element == pack(bytes(key)),
     "gossamer.decisions": lambda op, key: type(op) is Turn and op.path == f"member {key}" and not op.on,
-    "mesh.agents": lambda op, key: op.path == str(key),
-    "mesh.audiences": lambda op, key: type(op.path) is str and op.path.startswith(f"{key} "),
-    "mesh.bridges": lambda op, key: op.path == str(key),
+    "mesh.agents": lambda op, key: type(op) in (Write, Delete) and op.path == str(key),
+    "mesh.audiences": lambda op, key: type(op) in (Write, Delete) and str(op.path).startswith(f"{key} "),
+    "mesh.bridges": lambda op, key: type(op) in (Write, Delete) and op.path == str(key),
 }
 
 

@@ -15,7 +15,7 @@ from mesh.state.base.services import Services
 from mesh.state.disk.journal import COMPANY_MANY_NS, COMPANY_NS
 from mesh.state.intake.authorization import Authorization
 from mesh.state.intake.verifier import Done, Pending, Verifier
-from mesh.state.replica import forks, own_log
+from mesh.state.replica import forks, own_log, revocation
 from mesh.state.replica.backup import doubt
 from mesh.state.replica.fork_proof import Proof
 from mesh.state.replica.replica import Replica
@@ -33,15 +33,8 @@ class Reception:
     """``claim`` finds or makes a replica; of a stream that ``is_over`` there is none."""
 
     __slots__ = (
-        "_ahead_told",
-        "_authorization",
-        "_claim",
-        "_in_time_ms",
-        "_is_over",
-        "_replicas",
-        "_services",
-        "verifier",
-    )
+        "_ahead_told", "_authorization", "_claim", "_in_time_ms", "_is_over", "_replicas", "_services", "verifier",
+    )  # fmt: skip
 
     def __init__(
         self, services: Services, replicas: Mapping[str, Replica], claim: Callable[[str], Replica | None],
@@ -145,6 +138,8 @@ class Reception:
                 if (log := replica.logs.get(Origin(entry.origin))) is not None:
                     with contextlib.suppress(StorageFault):  # asked again with the peer's next word
                         replica.perform(doubt(replica.state, log, entry.seq, entry.head, peer))
+            if replica.state.is_tainted and rights is not None and rights.vouches(peer, replica.title):
+                replica.perform(revocation.start_over(replica.state))
             if replica.state.forks:
                 replica.perform(forks.seen(replica.state, Origin(entry.origin), entry.seq, peer))
 

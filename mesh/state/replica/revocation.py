@@ -11,7 +11,7 @@ from crdt.core.causal import Op
 from mesh.protocol.effects import Held
 from mesh.state.base import records
 from mesh.state.base.rights import OWN_ENTRIES, UNLIMITED, is_own_entry
-from mesh.state.replica import own_log, retirement
+from mesh.state.replica import base, own_log, retirement
 from mesh.state.replica.actions import (
     Actions,
     FailFlushes,
@@ -21,10 +21,12 @@ from mesh.state.replica.actions import (
     Retry,
     Review,
     Seal,
+    Start,
     TransactionEnd,
     Write,
 )
-from mesh.state.replica.log import Log
+from mesh.state.replica.log import BOTTOM, Log
+from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import SpaceState
 from mesh.transport.base import SECOND, StorageFault
 from mesh.transport.identity import LOG_BEGINS, Origin
@@ -76,6 +78,33 @@ def review(state: SpaceState) -> Actions:
     if is_unreadable:
         yield Pause(SECOND)
         yield Review()
+
+
+def on_statements(state: SpaceState) -> Actions:
+    """Rights may have ended, also below the floor of a log. The others then take the snapshot of a writer that has
+    folded so far. A reader has to ``start_over``."""
+    assert state.rights is not None
+    if not state.rights.vouches(state.node, state.title):
+        logs = (log for log in state.logs.values() if log.actor not in state.ends)
+        state.is_tainted |= any(state.rights.limit(*log.slot) < _end_of(state, log) < UNLIMITED for log in logs)
+    yield from review(state)
+
+
+def start_over(state: SpaceState) -> Actions:
+    """A writer has this space: fetch it again. Not if this node has written to it, since it may have the only copy."""
+    yield TransactionEnd("start over")
+    yield Seal()
+    state.is_tainted = False
+    logs = [log for log in state.logs.values() if log.head.seq]
+    if any(log.slot.origin.node == state.node for log in logs):
+        return
+    for log in logs:
+        log.fall(BOTTOM)
+        yield Write([], [records.cut_from(log.slot, 1)])
+        yield Feed(Held(log.slot, 0, BOTTOM, None, 0))
+    yield Start(base.replace(state, Snapshot(state.name, {}, b""), is_joined=True))
+    yield Rebuild()
+    yield Review()
 
 
 def _end_of(state: SpaceState, log: Log) -> int:

@@ -70,51 +70,11 @@ class SpaceState:
     """
 
     __slots__ = (
-        "ahead",
-        "all_apart",
-        "apart",
-        "asked",
-        "awaited",
-        "base",
-        "bytes",
-        "compute",
-        "config",
-        "disk",
-        "doc",
-        "doubted",
-        "early",
-        "ends",
-        "entropy",
-        "fault",
-        "forks",
-        "frames",
-        "handed_back",
-        "identity",
-        "is_bridging",
-        "is_readable",
-        "is_rebuilding",
-        "is_stale",
-        "is_tended",
-        "is_unheard",
-        "joining",
-        "journal",
-        "key",
-        "load",
-        "logs",
-        "lost",
-        "mesh",
-        "name",
-        "next_snapshot",
-        "node",
-        "own",
-        "proofs",
-        "rebuilds",
-        "refused",
-        "rights",
-        "seqs",
-        "spool",
-        "title",
-        "watches",
+        "ahead", "all_apart", "apart", "asked", "awaited", "base", "bytes", "compute", "config", "disk", "doc",
+        "doubted", "early", "ends", "entropy", "fault", "forks", "frames", "handed_back", "identity", "is_bridging",
+        "is_readable", "is_rebuilding", "is_stale", "is_tainted", "is_tended", "is_unheard", "joining", "journal",
+        "key", "load", "logs", "lost", "mesh", "name", "next_snapshot", "node", "own", "proofs", "rebuilds", "refused",
+        "rights", "seqs", "spool", "title", "watches",
     )  # fmt: skip
 
     doc: Document
@@ -161,6 +121,7 @@ class SpaceState:
             if one.former != NO_LONGER_KNOWN:
                 self.proofs[origin] = proof
         self.rights = services.rights
+        self.is_tainted = False  # the base has writes that do not count, and this node cannot vouch for it
         self.awaited: set[Origin] = set()  # logs that a frame waits for, though they do not count so far
         ends = () if self.rights is None else disk.scan(records.ENDS, key, end)
         self.ends = {self.log(records.read_origin(found)).actor: int.from_bytes(raw) for found, raw in ends}
