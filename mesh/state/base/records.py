@@ -64,10 +64,11 @@ def after_prefix(prefix: bytes) -> bytes:
     return prefix + b"\xff" * (ORIGIN_BYTES + SEQ_BYTES + 1)
 
 
-def cut_all(stream: str) -> list[Cut]:
-    """Remove all that is kept of a stream."""
+def cut_all(stream: str, *, spare: str = "") -> list[Cut]:
+    """Remove all that is kept of a stream, except in the table ``spare``."""
     key = stream_key(stream)
-    return [(table, key, after_prefix(key)) for table in (OWN, FRAMES, BASE, FORKS, APART, LOST, ENDS)]
+    tables = OWN, FRAMES, BASE, FORKS, APART, LOST, ENDS
+    return [(table, key, after_prefix(key)) for table in tables if table != spare]
 
 
 def cut_up_to(slot: Slot, seq: int) -> Cut:
