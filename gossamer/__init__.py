@@ -148,6 +148,7 @@ __all__ = [
     "NotAsked",
     "NotAwaited",
     "NotConfirmed",
+    "NotHandedOver",
     "NotPrivate",
     "NotReached",
     "NotSupported",
@@ -199,6 +200,7 @@ __all__ = [
     "Set",
     "Space",
     "SpaceDropped",
+    "SpaceNotReady",
     "SpaceReadOnly",
     "SpaceRemoved",
     "SpaceRestoring",
@@ -309,7 +311,6 @@ if TYPE_CHECKING:
     from mesh.agents.conversation import Conversation
     from mesh.agents.errors import NoProvider, NotPrivate, ProvidersBusy, QuotaExceeded, UnexpectedResult
     from mesh.agents.events import QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
-    from mesh.agents.namespace import Namespace
     from mesh.agents.pools import Pool
     from mesh.agents.quota import Quota
     from mesh.agents.records import AgentRecord, Capability
@@ -340,11 +341,13 @@ if TYPE_CHECKING:
         NoSuchLetter,
         NotAdmitted,
         NotConfirmed,
+        NotHandedOver,
         NotReached,
         OutboxFull,
         PublishFull,
         RequestTimeout,
         SpaceDropped,
+        SpaceNotReady,
         SpaceReadOnly,
         SpaceRestoring,
         StorageFailed,
@@ -403,6 +406,7 @@ if TYPE_CHECKING:
     from mesh.messaging.durable.message import DeadLetter, PendingLetter
     from mesh.messaging.topics.group import Group
     from mesh.messaging.topics.subscription import Subscription, TopicMessage
+    from mesh.namespace import Namespace
     from mesh.node import Node
     from mesh.protocol.antientropy import AntiEntropyConfig
     from mesh.protocol.facts import (
@@ -542,7 +546,7 @@ else:
         "MeshBackend": "mesh.gateway.backends.on_mesh.MeshBackend",
         "MessageContext": "mesh.messaging.content.metadata.Context",
         "Multi": "crdt.Multi",
-        "Namespace": "mesh.agents.namespace.Namespace",
+        "Namespace": "mesh.namespace.Namespace",
         "NoEndpoint": "mesh.gateway.backends.base.NoEndpoint",
         "NotAMessage": "mesh.gateway.backends.base.NotAMessage",
         "NotSupported": "mesh.gateway.backends.base.NotSupported",

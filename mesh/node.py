@@ -27,6 +27,7 @@ from mesh.base.durations import to_seconds
 from mesh.consensus.extension import ConsensusExtension
 from mesh.control.extension import ClientsExtension
 from mesh.core.config import NodeConfig
+from mesh.core.holders_extension import HoldersExtension
 from mesh.core.node import DEFAULT_MESH, CoreNode
 from mesh.gateway.extension import GatewayExtension
 from mesh.keepers.extension import KeepersExtension
@@ -51,13 +52,13 @@ if TYPE_CHECKING:
     from mesh.adapters.registries.registry import Registry
     from mesh.agent_types import Agent
     from mesh.agents.agent import Agent as AnyAgent
-    from mesh.agents.namespace import Namespace
     from mesh.blocking_types import BlockingNode
     from mesh.consensus.group.voters import Voters
     from mesh.consensus.recipes.service import Service
     from mesh.gateway.backends.base import Backend
     from mesh.gateway.backends.remote import Remote
     from mesh.keepers.blobs import Blobs
+    from mesh.namespace import Namespace
     from mesh.tasks.engine import Engine
 
 A = TypeVar("A", bound="AnyAgent")
@@ -117,6 +118,7 @@ class Node(CoreNode, Work):
         ClientsExtension,
         MetricsExtension,
         BridgesExtension,
+        HoldersExtension,
     )
 
     def __init__(
@@ -278,9 +280,10 @@ class Node(CoreNode, Work):
         Raises ``AccessDenied`` if it is private, and this node has no grant for it. With ``private``, raises
         ``NotPrivate`` unless this node knows that an administrator has made it private.
         """
-        return self._use(AgentsExtension, "node.namespace()").namespace(
-            name, lambda: self._use(KeepersExtension, "namespace.blobs").within(name).shards.blobs, private=private
-        )
+        from mesh.namespace import Namespace
+
+        self._running("node.namespace()")
+        return Namespace(self, name, private=private)
 
     def explain_call(
         self, capability: str, *, version: str | None = None, tags: Sequence[str] = (), namespace: str = "default"

@@ -219,3 +219,13 @@ def open_keys(node: Any) -> list[str]:
 def renewal_wake(lease: Any) -> Any:
     """The event that lets a lease renew at once."""
     return lease._claim._wake
+
+
+def envelopes(runtime: Any) -> Any:
+    """What encrypts its messages on private topics."""
+    return runtime.topics._envelopes
+
+
+def topic_key(runtime: Any, cover: str) -> bytes:
+    """The key with which it encrypts them now."""
+    return envelopes(runtime)._key(cover).secret

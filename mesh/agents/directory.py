@@ -21,7 +21,6 @@ from mesh.base.errors import MeshError
 from mesh.core.extension import Context
 from mesh.core.membership import Member
 from mesh.protocol.facts import Fact
-from mesh.state.replica.watch import Watch
 from mesh.transport.identity import NodeId
 
 SPACE = "mesh.agents"
@@ -43,7 +42,8 @@ class Section:
         self._me = context.id
         self._own: list[Entry] = []
         self.entries: dict[NodeId, list[Entry]] = {}
-        self.following = context.spawn(self._follow(self.space.watch()), "agents")
+        self._changes = self.space.watch()
+        self.following = context.spawn(self._follow(), "agents")
         for key in self.space.live_keys():
             self._read(key)
 
@@ -69,8 +69,8 @@ class Section:
             self.space.delete(key)
         self._read(key)
 
-    async def _follow(self, changes: Watch) -> None:
-        async for event in changes:
+    async def _follow(self) -> None:
+        async for event in self._changes:
             self._read(event.key)
             if event.key == str(self._me) and self.entries.get(self._me, []) != self._own:
                 await asyncio.sleep(WRITE_AGAIN_S)

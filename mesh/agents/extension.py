@@ -6,9 +6,7 @@ import builtins
 from collections.abc import Coroutine, Iterable
 from typing import TYPE_CHECKING, Any
 
-from mesh.agents.errors import NotPrivate
 from mesh.agents.metrics import AgentMetrics
-from mesh.agents.quota_service import QuotaExtension
 from mesh.base.durations import to_seconds
 from mesh.core.extension import Context, Extension
 
@@ -17,7 +15,6 @@ if TYPE_CHECKING:
     from mesh.agents.call import Observers
     from mesh.agents.caller import Selector
     from mesh.agents.host import Host, TaskRunner
-    from mesh.agents.namespace import Namespace
     from mesh.agents.records import AgentRecord
 
 CALL_S = 30.0
@@ -100,15 +97,6 @@ class AgentsExtension(Extension):
     def explain(self, capability: str, **selected: Any) -> builtins.list[dict[str, Any]]:
         self.context.within(selected.get("namespace", "default"))
         return self.host.caller.explain(_selector(capability, **selected))
-
-    def namespace(self, name: str, blobs: Callable[[], Any], *, private: bool) -> Namespace:
-        from mesh.agents.namespace import Namespace
-
-        namespace = Namespace(self.context.node, name, blobs)
-        if private and not self.context.is_private(name):
-            raise NotPrivate(name)
-        _ = QuotaExtension.of(self.context.node).within(name).quotas  # from now on it settles their ledgers
-        return namespace
 
 
 def matching(

@@ -12,8 +12,6 @@ from mesh.base.callbacks import Callbacks
 from mesh.base.errors import NotReached
 from mesh.core.extension import Context, E, Extension, Peer
 from mesh.core.metrics import Metrics
-from mesh.messaging.content.guard import Who
-from mesh.messaging.content.handler import RequestHandler
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import Need, private_name
 from mesh.trust.privacy import may_read, was_removed
@@ -64,11 +62,11 @@ class PrivateContext(Context):
     def rng(self, stream: str) -> Random:
         return super().rng(f"{self.namespace}/{stream}")
 
-    def require(self, need: Need, who: Who | None = None) -> None:
+    def require(self, need: Need, who: NodeId | str | None = None) -> None:
         super().require(need, who)
         super().require(self._implied(need), who)
 
-    def allows(self, who: Who, need: Need) -> bool:
+    def allows(self, who: NodeId | str, need: Need) -> bool:
         return super().allows(who, need) and super().allows(who, self._implied(need))
 
     def _implied(self, need: Need) -> Need:
@@ -77,7 +75,7 @@ class PrivateContext(Context):
 
     # -- requests ----------------------------------------------------------------------------------------------------
 
-    def serve(self, name: str, handler: RequestHandler, *, timeout: float | None = None) -> None:
+    def serve(self, name: str, handler: Callable[[Any], object], *, timeout: float | None = None) -> None:
         super().serve(private_name(name, self.namespace), handler, timeout=timeout)
         self._ends.append(lambda: self.node.off(handler))
 

@@ -44,3 +44,26 @@ def was_removed(trust: Trust, key: NodeId, namespace: str) -> bool:
     if trust.allows(key, "namespace", namespace):
         return False
     return trust.is_revoked(key) or any(each.grant.covers("namespace", namespace) for each in trust.grants(key))
+
+
+class Insiders:
+    """The nodes in each private namespace, computed once for each version of the statements."""
+
+    def __init__(self, trust: Trust) -> None:
+        self._trust = trust
+        self._known: dict[str, tuple[int, frozenset[NodeId]]] = {}
+
+    def of(self, namespace: str) -> frozenset[NodeId]:
+        trust, known = self._trust, self._known.get(namespace)
+        if known is None or known[0] != trust.version:
+            nodes = (key for key, each in trust.standings.items() if not each.is_client)
+            known = self._known[namespace] = (
+                trust.version,
+                frozenset(it for it in nodes if may_read(trust, it, namespace)),
+            )
+        return known[1]
+
+    def of_space(self, title: str) -> frozenset[NodeId] | None:
+        """None if the space is not private."""
+        namespace = of_space(self._trust, title) if self._trust.private else None
+        return None if namespace is None else self.of(namespace)

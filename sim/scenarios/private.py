@@ -9,7 +9,6 @@ from typing import Any
 
 from mesh import Agent, MeshError, Node, TaskContext
 from mesh.metrics.control import AgentMetrics
-from mesh.private.extension import PrivacyExtension
 from mesh.tracing.control import ListTraces
 from mesh.trust.statements import Access, Grant, Privacy, Statement, Withdrawal
 from sim.base.faults import Fault
@@ -79,7 +78,7 @@ def pry(world: World, node: SimNode) -> None:
     async def alter() -> None:
         trust.permits = lambda found, *rest: (found is not None and found.name == node.name) or own(found, *rest)
         trust.version += 1
-        PrivacyExtension.of(node.node)._on_statements([trust.root])
+        trust.on_change([trust.root])
 
     world.run_in(node, alter())
 

@@ -17,7 +17,7 @@ import nacl.exceptions
 from mesh.base.errors import ValueRefused
 from mesh.transport.base import FRAME_BYTES_MAX, Env
 from mesh.transport.identity import Identity, Mesh, NodeId
-from mesh.trust.privacy import may_read, of_topic
+from mesh.trust.privacy import Insiders, may_read, of_topic
 from mesh.trust.trust import Trust
 
 SEALED = ".sealed"  # behind the namespace, it is the topic that outsiders see
@@ -36,8 +36,7 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _Key(NamedTuple):
-    version: int  # of the statements
-    members: list[NodeId]
+    members: frozenset[NodeId]
     secret: bytes
     wrapped: dict[bytes, bytes]
 
@@ -51,6 +50,7 @@ class Envelopes:
     def __init__(self, env: Env, identity: Identity, mesh: Mesh, trust: Trust) -> None:
         self._env, self._me, self._trust = env, identity.id, trust
         self._pair_key = lru_cache(PAIRS_MAX)(partial(identity.agree, PURPOSE, mesh.id))
+        self._insiders = Insiders(trust)
         self._keys: dict[str, _Key] = {}
 
     def cover(self, topic: str) -> str | None:
@@ -84,16 +84,12 @@ class Envelopes:
             return None
 
     def _key(self, cover: str) -> _Key:
-        trust, key = self._trust, self._keys.get(cover)
-        if key is None or key.version != trust.version:
-            nodes = sorted(id for id, each in trust.standings.items() if not each.is_client)
-            members = [each for each in nodes if may_read(trust, each, cover.removesuffix(SEALED))]
-            if key is None or key.members != members:
-                key = _Key(0, members, self._env.entropy(KEY_BYTES), {})
-                for each in members:
-                    if (pair_key := self._pair_key(each)) is not None:
-                        key.wrapped[each[:ID_BYTES]] = self._encrypt(key.secret, cover, pair_key)
-            key = self._keys[cover] = key._replace(version=trust.version)
+        members, key = self._insiders.of(cover.removesuffix(SEALED)), self._keys.get(cover)
+        if key is None or key.members != members:
+            key = self._keys[cover] = _Key(members, self._env.entropy(KEY_BYTES), {})
+            for each in sorted(members):
+                if (pair_key := self._pair_key(each)) is not None:
+                    key.wrapped[each[:ID_BYTES]] = self._encrypt(key.secret, cover, pair_key)
         return key
 
     def _encrypt(self, plain: bytes, cover: str, key: bytes) -> bytes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping
+from typing import Protocol
 
 from mesh.state.base.services import Services
 from mesh.state.members.decisions import Decisions
@@ -12,6 +13,14 @@ from mesh.state.members.reports import Reports
 from mesh.state.replica import retirement
 from mesh.state.replica.replica import Replica
 from mesh.transport.base import SECOND, StorageFault, Timer
+from mesh.transport.identity import NodeId
+
+
+class Holders(Protocol):
+    """What clean-up needs of partial spaces."""
+
+    def tend(self) -> None: ...
+    def census(self, stream: str) -> tuple[bool, list[NodeId]] | None: ...
 
 
 class Upkeep:
@@ -24,9 +33,10 @@ class Upkeep:
         quorum: Quorum,
         reports: Reports,
         decisions: Decisions,
+        holders: Holders,
     ) -> None:
         self._services, self._replicas, self._quorum, self._reports = services, replicas, quorum, reports
-        self._decisions = decisions
+        self._decisions, self._holders = decisions, holders
         self._fold_timer: Timer | None = None
         self._tend_timer: Timer | None = None
 
@@ -45,17 +55,19 @@ class Upkeep:
         self._later()  # first: a bug in one of them shall not be the end of it
         self._decisions.look()
         self._decisions.return_()
-        counted, rights = self._quorum.counted(), self._services.rights
-        lead = self._quorum.leads()
+        self._holders.tend()
+        of_all, rights = (self._quorum.leads(), self._quorum.counted()), self._services.rights
         for replica in self._replicas.values():
             state = replica.state
             if replica.writer.open_transaction is not None or state.is_stale or state.is_tended:
                 continue
+            lead, counted = (census := self._holders.census(replica.name)) or of_all
             if rights is None:
                 replica.perform(retirement.tend(state, lead=lead, counted=counted))
             elif rights.writes(state.node, state.title):
                 writers = [node for node in counted if rights.writes(node, state.title)]
-                replica.perform(retirement.tend(state, lead=self._quorum.leads(state.title), counted=writers))
+                lead = lead if census else self._quorum.leads(state.title)
+                replica.perform(retirement.tend(state, lead=lead, counted=writers))
             else:
                 replica.perform(retirement.tend_as_reader(state))
 
@@ -79,7 +91,7 @@ class Upkeep:
         for replica in self._replicas.values():
             if replica.may_fold():
                 with contextlib.suppress(StorageFault):  # folding can wait; nothing is lost by it
-                    replica.fold(self._reports.stable(replica.logs.values()))
+                    replica.fold(self._reports.stable(replica))
                 if replica.state.base.is_held:
                     self._reports.settled(replica)
                 else:

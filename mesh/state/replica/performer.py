@@ -62,13 +62,15 @@ class Performer:
             case do.Send(peer, message):
                 services.send(peer, message)
             case do.Spread(message):
-                services.spread(message)
+                services.spread(replica.name, message)
             case do.Seal():
                 writer.seal()
             case do.Discard():
                 writer.discard()
             case do.Refuse(reason, first, last):
                 writer.fail(SpaceReadOnly(replica.title, reason, first, last))
+            case do.FailFlushes(error):
+                writer.fail_flushes(error)
             case do.EndFlushes():
                 writer.end_flushes()
             case do.Durable(slot):

@@ -20,7 +20,7 @@ from mesh.state.replica.fork_proof import unpack
 from mesh.state.replica.log import Log
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.spooled_logs import SpooledLogs
-from mesh.transport.base import Cut
+from mesh.transport.base import Cut, Storage
 from mesh.transport.frame import NO_LONGER_KNOWN, SignedFrame, parse, parse_stub
 from mesh.transport.identity import LOG_BYTES, NodeId, Origin
 from mesh.transport.spool import Bytes
@@ -70,65 +70,30 @@ class SpaceState:
     """
 
     __slots__ = (
-        "ahead",
-        "all_apart",
-        "apart",
-        "asked",
-        "awaited",
-        "base",
-        "bytes",
-        "compute",
-        "config",
-        "disk",
-        "doc",
-        "doubted",
-        "early",
-        "ends",
-        "entropy",
-        "fault",
-        "forks",
-        "frames",
-        "handed_back",
-        "identity",
-        "is_bridging",
-        "is_readable",
-        "is_rebuilding",
-        "is_stale",
-        "is_tended",
-        "is_unheard",
-        "joining",
-        "journal",
-        "key",
-        "load",
-        "logs",
-        "lost",
-        "mesh",
-        "name",
-        "next_snapshot",
-        "node",
-        "own",
-        "proofs",
-        "rebuilds",
-        "refused",
-        "rights",
-        "seqs",
-        "spool",
-        "title",
-        "watches",
+        "ahead", "all_apart", "apart", "asked", "awaited", "base", "bytes", "compute", "config", "disk", "doc",
+        "doubted", "early", "ends", "entropy", "fault", "forks", "frames", "handed_back", "identity", "is_bridging",
+        "is_readable", "is_rebuilding", "is_stale", "is_tainted", "is_tended", "is_unheard", "joining", "journal",
+        "key", "load", "logs", "lost", "mesh", "name", "next_snapshot", "node", "own", "proofs", "rebuilds", "refused",
+        "rights", "seqs", "spool", "title", "watches",
     )  # fmt: skip
 
     doc: Document
     own: Log  # what this node writes goes there
 
     def __init__(
-        self, name: str, services: Services, load: Callable[[Snapshot], Document], watches: Iterable[Watcher]
+        self,
+        name: str,
+        services: Services,
+        load: Callable[[Snapshot], Document],
+        watches: Iterable[Watcher],
+        disk: Storage,
     ) -> None:
         """``load`` makes a document of this space; ``watches`` is true while somebody watches it."""
         self.name, self.load, self.watches = name, load, watches
         self.title, _ = read_stream(name)  # what people call it
         self.key = key = records.stream_key(name)
         self.identity, self.mesh, self.node = services.identity, services.mesh, services.identity.id
-        self.config, self.disk, self.journal = services.config, services.storage, services.journal
+        self.config, self.disk, self.journal = services.config, disk, services.journal
         self.entropy, self.compute, self.spool = services.env.entropy, services.env.compute, services.env.spool
         self.early = EarlyFrames(services.early)
         self.base = Base()
@@ -153,7 +118,7 @@ class SpaceState:
         self.is_tended = False  # its garbage is being collected
         self.is_readable = False  # all frames can be read, though not sent
 
-        disk, end = self.disk, records.after_prefix(key)
+        end = records.after_prefix(key)
         for found, raw in disk.scan(records.FORKS, key, end):
             origin, proof = records.read_origin(found), unpack(raw)
             one = parse_stub(proof.one)
@@ -161,6 +126,7 @@ class SpaceState:
             if one.former != NO_LONGER_KNOWN:
                 self.proofs[origin] = proof
         self.rights = services.rights
+        self.is_tainted = False  # the base has writes that do not count, and this node cannot vouch for it
         self.awaited: set[Origin] = set()  # logs that a frame waits for, though they do not count so far
         ends = () if self.rights is None else disk.scan(records.ENDS, key, end)
         self.ends = {self.log(records.read_origin(found)).actor: int.from_bytes(raw) for found, raw in ends}

@@ -33,6 +33,7 @@ from sim import World
 from sim.checkers.wiretap import Wiretap, mark
 from sim.node import SimNode
 from sim.scenarios.private import CAPABILITY, TASK, Office, clerk, grant, pry, sign, withdraw
+from tests import inside
 
 HR = "hr"
 ORDER = {"number": 1, "text": mark("argument", 1)}
@@ -222,37 +223,37 @@ def test_an_outsider_cannot_attract_calls(team: Team) -> None:
 
 def test_an_outsider_cannot_drop_a_private_space(team: Team) -> None:
     team.on(team.ann, lambda it: it.space("hr/main").register("a").set(1))
-    team.on(team.out, lambda _: team.out.inside.spaces._decided().doc.multi_value("space hr/main").set(1))
-    assert team.ben.inside.spaces._decided().doc.value == {"space hr/main": [1]}
+    team.on(team.out, lambda it: it.space("gossamer.decisions").multi_value("space hr/main").set(1))
+    assert team.ben.node.space("gossamer.decisions").value == {"space hr/main": [1]}
     assert team.ben.node.space("hr/main").value == {"a": 1}
     with pytest.raises(ValueError, match="delete its keys"):
         team.on(team.ann, lambda it: it.drop_space("hr/main"))
 
 
 def test_private_and_public_messages_stay_in_order(team: Team) -> None:
-    inside, outside = team.listen(team.ben, "**"), team.listen(team.out, "**")
+    heard, overheard = team.listen(team.ben, "**"), team.listen(team.out, "**")
 
     async def publish(node: Any) -> None:
         for number in range(6):
             await node.publish("hr.news" if number % 2 else "news", number)
 
     team.on(team.ann, publish)
-    assert (inside, outside) == ([0, 1, 2, 3, 4, 5], [0, 2, 4])
+    assert (heard, overheard) == ([0, 1, 2, 3, 4, 5], [0, 2, 4])
     assert not team.out.node.dropped
 
 
 def test_an_envelope_opens_only_for_its_members_and_under_its_author(team: Team) -> None:
-    ann, ben, out = (each.inside.topics._envelopes for each in (team.ann, team.ben, team.out))
+    ann, ben, out = (inside.envelopes(each.inside) for each in (team.ann, team.ben, team.out))
     author, raw = team.ann.node.id, ann.seal("hr.sealed", b"item")
     assert ben.open(author, "hr.sealed", raw) == b"item"
     assert out.open(author, "hr.sealed", raw) is ben.open(team.out.node.id, "hr.sealed", raw) is None
     for at in range(len(raw)):
         assert ben.open(author, "hr.sealed", raw[:at]) is None
         assert ben.open(author, "hr.sealed", raw[:at] + bytes([raw[at] ^ 1]) + raw[at + 1 :]) in (None, b"item")
-    known = ann._key("hr.sealed").secret
+    known = inside.topic_key(team.ann.inside, "hr.sealed")
     withdraw(team.world, team.ann, "ben")
     assert ben.open(author, "hr.sealed", ann.seal("hr.sealed", b"item")) is None
-    assert ann._key("hr.sealed").secret != known
+    assert inside.topic_key(team.ann.inside, "hr.sealed") != known
 
 
 @pytest.mark.parametrize("is_client", [False, True])

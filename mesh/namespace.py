@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
+from mesh.agents.errors import NotPrivate
 from mesh.agents.extension import AgentsExtension
 from mesh.agents.pools import Pool, pools
 from mesh.agents.quota import Quota
@@ -13,6 +14,7 @@ from mesh.agents.quota_service import QuotaExtension
 from mesh.agents.records import AgentRecord, check_word
 from mesh.base.durations import to_seconds
 from mesh.core.node import CoreNode
+from mesh.keepers.extension import KeepersExtension
 from mesh.messaging.topics.subscription import Subscription
 from mesh.state.space import Space
 
@@ -26,9 +28,12 @@ class Namespace:
     Namespaces prevent name clashes. Every member can read them, unless an administrator has made them private.
     """
 
-    def __init__(self, node: CoreNode, name: str, blobs: Callable[[], Blobs]) -> None:
+    def __init__(self, node: CoreNode, name: str, *, private: bool = False) -> None:
         self.name = check_word("namespace", name)
-        self._node, self._blobs = node, blobs
+        self._node, quotas = node, QuotaExtension.of(node)
+        if private and not quotas.context.is_private(name):
+            raise NotPrivate(name)
+        _ = quotas.within(name).quotas  # from now on this node settles their ledgers
 
     def agents(self, capability: str | None = None) -> list[AgentRecord]:
         """Return the agents of this namespace on all nodes; with ``capability``, only those that offer it."""
@@ -57,7 +62,7 @@ class Namespace:
     @property
     def blobs(self) -> Blobs:
         """Like ``Node.blobs``. A private namespace has blobs of its own; any other shares those of the mesh."""
-        return self._blobs()
+        return KeepersExtension.of(self._node).within(self.name).shards.blobs
 
     def quota(self, name: str, *, per: float | timedelta | None = None) -> Quota:
         """Return the quota ``name``: a limit that all nodes share. With ``per`` seconds, it is a rate limit."""
