@@ -138,7 +138,7 @@ class HandshakeTimeout(HandshakeError):
 
 
 class Declined(HandshakeError):
-    """The peer does not accept this link now: ``detail`` is "crossed", "busy" or "closing". Retry later."""
+    """The peer does not accept this link now: ``detail`` is "crossed", "busy", "closing" or "joining". Retry later."""
 
     reason = "declined"
 

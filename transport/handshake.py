@@ -34,13 +34,17 @@ from msgspec import Meta
 
 from .errors import (
     AdmissionError,
+    BadCertificate,
     BadProof,
     Declined,
+    Expired,
     HandshakeError,
     HandshakeTimeout,
+    InvitationUsed,
     KeyCopied,
     Malformed,
     NotInvited,
+    Revoked,
     Selfie,
     UnexpectedPeer,
     WrongMesh,
@@ -127,7 +131,7 @@ _TOLD: dict[str, type[HandshakeError]] = {
     each.reason: each
     for each in (
         WrongMesh, WrongSecret, WrongVersion, UnexpectedPeer, BadProof, Selfie, KeyCopied, Malformed,
-        HandshakeTimeout, Declined, *AdmissionError.__subclasses__(),
+        HandshakeTimeout, Declined, NotInvited, Expired, Revoked, BadCertificate, InvitationUsed,
     )
 }  # fmt: skip
 

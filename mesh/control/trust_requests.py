@@ -28,6 +28,8 @@ class Statements(ControlRequest, frozen=True, tag="trust.statements"):
 
     async def answer(self, node: CoreNode) -> Any:
         trust = _admission(node).trust
+        if not trust.is_member(node.id):  # it hears no news, and could spread none
+            raise NotSo(f"{node.name} was revoked; choose another node with --data")
         return {"statements": trust.statements(), "had_secret": trust.had_secret}
 
 

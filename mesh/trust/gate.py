@@ -11,6 +11,7 @@ from msgspec import Meta
 from mesh.base.messages import HASH
 from mesh.transport.errors import (
     BadCertificate,
+    Declined,
     Expired,
     HandshakeError,
     InvitationUsed,
@@ -96,6 +97,8 @@ class Gate:
             # A reader could claim that the mesh has a secret, under which it would count as a writer.
             if standing.role != "reader" and (shown.is_settled or shown.mesh_id != self.charter_id):
                 self.on_other_id(shown.mesh_id)
+            if (True, self.charter_id) in ((self.is_joining, self._mesh_id), (shown.is_joining, shown.mesh_id)):
+                raise Declined(peer, "joining")  # no fault: the new node starts again, with the id that it has learned
             raise WrongSecret(peer, "both are invited, but they did not begin with the same secret")
 
     def _objection(self, key: NodeId, claimed: Trust) -> type[HandshakeError] | None:

@@ -31,6 +31,7 @@ def test_a_mesh_from_the_first_key_to_a_revocation(nodes: Nodes) -> None:
     assert "--unused" in nodes.run("revoke", "hal", "--key", new, "--data", "office").stderr
     nodes.json("revoke", "hall", "--key", new, "--data", "office")
     read_until(hall, "member.revoked")
+    assert "another node" in nodes.run("revoke", "script", "--key", new, "--data", "hall").stderr
     assert "this node was revoked" in nodes.run("doctor", "--data", "hall").stdout
     assert [each["revoked"] for each in nodes.json("admin", "list", "--data", "office")] == [True, False, False]
 

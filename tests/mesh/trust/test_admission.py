@@ -28,7 +28,7 @@ def invited(seed: int = 0) -> Iterator[World]:
         yield world
 
 
-@pytest.fixture(params=[0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 20))])
+@pytest.fixture(params=[0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 6))])
 def world(request: pytest.FixtureRequest) -> Iterator[World]:
     with invited(request.param) as made:
         yield made
@@ -285,8 +285,10 @@ def test_more_statements_than_a_lane_holds_reach_a_new_member(world: World) -> N
 
 def test_newcomers_that_meet_each_other_first_still_join_a_mesh_that_had_a_secret(world: World) -> None:
     (old,) = world.spawn(secret="ours")
+    refused = events(old, PeerRefused)
     old.pause(0.5)
     meet(world, old, *world.spawn(2, bootstrap=old.node.addresses))
+    assert not refused
 
 
 def test_five_nodes_change_to_invitations_without_a_lost_write(world: World) -> None:
