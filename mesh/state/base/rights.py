@@ -14,6 +14,8 @@ from crdt.core.value import pack
 from crdt.engine.retirement import Mark
 from crdt.types.add_wins_set import Put
 from crdt.types.flag import Turn
+from crdt.types.map import Delete
+from crdt.types.register import Write
 from mesh.base.errors import AccessDenied
 from mesh.protocol.generations import read_stream
 from mesh.transport.identity import LOG_BEGINS, NodeId, Origin
@@ -30,8 +32,9 @@ REMEMBERED_MAX = 8192  # limits of logs; beyond that they are computed again
 _IS_OWN: dict[str, Callable[[Op, NodeId], bool]] = {
     "groups": lambda op, key: type(op) is Put and type(op.path) is str and op.element == pack(bytes(key)),
     "gossamer.decisions": lambda op, key: type(op) is Turn and op.path == f"member {key}" and not op.on,
-    "mesh.agents": lambda op, key: op.path == str(key),
-    "mesh.bridges": lambda op, key: op.path == str(key),
+    "mesh.agents": lambda op, key: type(op) in (Write, Delete) and op.path == str(key),
+    "mesh.audiences": lambda op, key: type(op) in (Write, Delete) and str(op.path).startswith(f"{key} "),
+    "mesh.bridges": lambda op, key: type(op) in (Write, Delete) and op.path == str(key),
 }
 
 
@@ -107,6 +110,9 @@ class WriteRights:
     def vouches(self, key: NodeId, title: str) -> bool:
         """Whether the word of ``key`` counts for the state of a space, as in a snapshot: it could write that anyway."""
         return self.trust.allows(key, "space", title, "write", _namespace(title))
+
+    def reads(self, key: NodeId, title: str) -> bool:
+        return self.trust.allows(key, "space", title, "read", _namespace(title))
 
     def is_judged(self, key: NodeId) -> bool:
         """False for a key that can only be unknown because its statements are missing here. Nothing more of it is
