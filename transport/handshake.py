@@ -160,9 +160,9 @@ class Gate(Protocol):
     def credential(self) -> bytes:
         """What this side shows."""
 
-    def check(self, peer: NodeId, credential: bytes, *, is_client: bool, is_for_client: bool) -> None:
+    def check(self, peer: NodeId, credential: bytes, *, dialed: bool, is_for_client: bool) -> None:
         """Raises a ``HandshakeError`` unless ``peer`` is admitted. Without a credential it has proven the secret.
-        ``is_client``: the peer is one. ``is_for_client``: either side is."""
+        ``is_for_client``: the dialler is a client."""
 
 
 class _State(enum.Enum):
@@ -363,8 +363,7 @@ class Handshake:
             if self._is_invited != bool(proof.credential):
                 raise NotInvited(pending.peer)
             is_for_client = self._versions == [CLIENT_VERSION]
-            is_client = is_for_client and not self._dialed
-            self._gate.check(pending.peer, proof.credential, is_client=is_client, is_for_client=is_for_client)
+            self._gate.check(pending.peer, proof.credential, dialed=self._dialed, is_for_client=is_for_client)
             pending = replace(pending, credential=proof.credential)
         self.proven = pending
 

@@ -194,7 +194,7 @@ def invite(name: str, key_file: Path, role: Role, expires: str, mesh: str | None
 def revoke(member: str, key_file: Path, unused: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
     """Remove MEMBER for good: a name with all its invitations so far, or the id of one key.
 
-    Its writes count as far as the running node has them now. Each member closes its links when the news arrives.
+    Its writes count as far as reachable members have them now. Each member closes its links when the news arrives.
     """
     from mesh.base.escaping import escape
     from mesh.cli.key_files import read_key

@@ -75,7 +75,8 @@ class Gate:
             Credential(trust.chain(me), certificate, trust.digest(), self._mesh_id, self.is_settled, self.is_joining)
         )
 
-    def check(self, peer: NodeId, credential: bytes, *, is_client: bool, is_for_client: bool) -> None:
+    def check(self, peer: NodeId, credential: bytes, *, dialed: bool, is_for_client: bool) -> None:
+        is_client = is_for_client and not dialed
         if self.trust.is_revoked(peer):
             raise Revoked(peer)
         if not credential or (is_client and peer == self.local_client):
@@ -97,7 +98,10 @@ class Gate:
             # A reader could claim that the mesh has a secret, under which it would count as a writer.
             if standing.role != "reader" and (shown.is_settled or shown.mesh_id != self.charter_id):
                 self.on_other_id(shown.mesh_id)
-            if (True, self.charter_id) in ((self.is_joining, self._mesh_id), (shown.is_joining, shown.mesh_id)):
+            is_peer_new = shown.is_joining and shown.mesh_id == self.charter_id
+            if is_peer_new and dialed:
+                return  # it has not seen this side's credential yet, and declines when it does
+            if is_peer_new or (self.is_joining and self._mesh_id == self.charter_id):
                 raise Declined(peer, "joining")  # no fault: the new node starts again, with the id that it has learned
             raise WrongSecret(peer, "both are invited, but they did not begin with the same secret")
 

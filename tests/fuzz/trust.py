@@ -74,6 +74,6 @@ def credentials() -> list[bytes]:
 def credential(raw: bytes) -> None:
     gate = Gate(ISSUER, _trust(*MEMBERS[:3]), bytes(16), lambda: 5)
     with suppress(HandshakeError):
-        gate.check(HALL.id, raw or b"\0", is_client=False, is_for_client=False)
+        gate.check(HALL.id, raw or b"\0", dialed=False, is_for_client=False)
         assert set(MEMBERS[-2:]) <= set(read_credential(raw).chain)
     assert HALL.id not in gate.trust.standings

@@ -291,6 +291,12 @@ def test_newcomers_that_meet_each_other_first_still_join_a_mesh_that_had_a_secre
     assert not refused
 
 
+def test_a_newcomer_learns_the_id_from_a_member_that_dials_it(world: World) -> None:
+    (old,) = world.spawn(secret="ours")
+    world.run_for(5.0)
+    meet(world, old, *world.spawn(), within=5.0)
+
+
 def test_five_nodes_change_to_invitations_without_a_lost_write(world: World) -> None:
     *nodes, former = world.spawn(6, invite=None, secret="ours")
     former.node.counter("n").increment()
@@ -318,6 +324,7 @@ def test_five_nodes_change_to_invitations_without_a_lost_write(world: World) -> 
     world.run_for(3.0)
     assert not inside.links(former.node) and not any(inside.dialer(each.node).clients for each in nodes)
     nodes += world.spawn(3)  # they never know the secret
+    meet(world, *nodes)
     for node in nodes:
         write_and_restart(node, nodes[1:], secret=None)
     (last,) = world.spawn()
