@@ -214,10 +214,22 @@ class World(Course, Trouble, Generic[P]):
         return self.admin.invite(name, role, self._now_ms, self._entropy, round(expires * 1000)).text
 
     def revoke(self, name: str, *, at: SimNode[Any]) -> None:
-        """Do what ``gossamer revoke`` does on the machine of the running node ``at``."""
+        """Do what ``gossamer revoke`` does on the machine of the running node ``at``, without letting time pass. So
+        writes count as far as ``at`` has them, or the running holders of a space that is not on all members."""
         assert at.process is not None
-        trust = at.inside.trust
-        revocation = at.process.context.copy().run(self.admin.revoke, name, trust, self._now_ms, at.inside.spaces.cut)
+        trust, spaces = at.inside.trust, at.inside.spaces
+
+        def limited(each: SimNode[Any], keys: Any) -> list[Any]:
+            held = each.inside.spaces.positions(keys, each.node.id)
+            return [position for position in held if spaces.holders.audience.is_limited(position[0])]
+
+        def cut(keys: Any) -> Any:
+            members = [
+                each for each in self.nodes if each.answers and getattr(each.node, "id", None) in trust.standings
+            ]
+            return spaces.cut(keys, {each.node.id: limited(each, keys) for each in members})
+
+        revocation = at.process.context.copy().run(self.admin.revoke, name, trust, self._now_ms, cut)
         at.process.context.copy().run(trust.add, [revocation])
 
     # -- what happened ---------------------------------------------------------------------------------------------

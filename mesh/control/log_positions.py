@@ -13,6 +13,7 @@ from typing import Annotated, Any
 import msgspec
 
 from mesh.base.errors import MeshError
+from mesh.core.control_request import NotSo
 from mesh.core.extension import Context
 from mesh.messaging.content.received import Request
 from mesh.transport.identity import NodeId, Origin
@@ -60,4 +61,7 @@ async def gather_cut(context: Context, keys: Sequence[NodeId] | None) -> bytes:
     until = context.clock() + ASK_S
     while is_behind() and context.clock() < until:  # noqa: ASYNC110 - logs have no event
         await asyncio.sleep(LOOK_S)
-    return admission.cut(keys, heard)
+    try:
+        return admission.cut(keys, heard)
+    except LookupError as missing:
+        raise NotSo(str(missing)) from None

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from mesh.base.errors import NotAdmitted
+from mesh.base.errors import NotAdmitted, names_of
 from mesh.base.messages import STATEMENTS_MAX, Statements
 from mesh.base.wire import encode
 from mesh.core.enrolment import CHARTER, SETTLED, STATEMENTS
@@ -177,10 +177,16 @@ class Admission:
         return spaces.positions(spaces.authors() - self._writers() if keys is None else keys, asker)
 
     def cut(self, keys: Sequence[NodeId] | None, heard: Mapping[NodeId, Sequence[Position]] | None = None) -> bytes:
-        """The cut at these positions, or at those that other members were ``heard`` to have."""
+        """The cut at these positions, or at those that other members were ``heard`` to have. Raises ``LookupError``."""
         spaces, heard = self._runtime.spaces, heard or {}
         authors = spaces.authors() | {origin.node for each in heard.values() for _, origin, _ in each}
-        return spaces.cut(authors - self._writers() if keys is None else keys, heard)
+        ended = authors - self._writers() if keys is None else set(keys)
+        if missed := spaces.unreported(ended, heard):
+            raise LookupError(
+                f"no holder of the space {missed[0]!r} answers, so writes there would be undone. Nothing was changed. "
+                f"Start one of {names_of(missed[1])}, or retire them if they are lost"
+            )
+        return spaces.cut(ended, heard)
 
     def _writers(self) -> set[NodeId]:
         return {key for key, each in self.trust.standings.items() if each.role != "reader"}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
+from itertools import filterfalse
 
 from mesh.base.dispatch import Handled
 from mesh.base.errors import Closed, SpaceDropped, TooManySpaces
@@ -221,6 +222,8 @@ class Spaces:
             stream = self._decisions.generations.stream_of(name)
             if replicas is not None:
                 self._check_replicas(name, stream, replicas)
+                if not self._audience.may_keep(self._services.identity.id, name):
+                    replicas = None  # only a writer makes a space partial
             replica = self._replica(stream)
             if replica is None:
                 raise TooManySpaces(name, self._services.config.spaces_max)
@@ -409,7 +412,6 @@ class Spaces:
         """How far this node holds the logs of ``keys``, in the spaces that ``asker`` may read."""
         rights, is_own = self._services.rights, asker == self._services.identity.id
         assert rights is not None
-        self._seal_all()
         replicas = [each for each in self._replicas.values() if is_own or rights.reads(asker, each.title)]
         logs = (log for each in replicas for log in each.logs.values())
         return [(*log.slot, log.head.seq) for log in logs if log.head.seq and log.slot.origin.node in keys]
@@ -417,6 +419,7 @@ class Spaces:
     def cut(self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]] | None = None) -> bytes:
         """The cut for a statement that ends a right of ``keys``. A position that was ``heard`` counts if it comes from
         another writer of that space: a false one would let the keys write on."""
+        self._seal_all()
         rights, heads = self._services.rights, self.positions(keys, self._services.identity.id)
         assert rights is not None and self._authorization is not None
         self._authorization.hold_back(keys)
@@ -424,6 +427,18 @@ class Spaces:
             if member not in keys:
                 heads += [each for each in positions if rights.vouches(member, read_stream(each[0])[0])]
         return cut.pack(keys, heads)
+
+    def unreported(self, keys: Collection[NodeId], heard: Collection[NodeId]) -> tuple[str, list[NodeId]] | None:
+        """A partial space that ``keys`` may write and that a cut would miss, and its holders: none was ``heard``."""
+        may_keep, me = self._audience.may_keep, self._services.identity.id
+        for stream, entries in sorted(self.holders.directory.holders.items()):
+            name, _ = read_stream(stream)
+            others = [each for each in entries if each not in keys and may_keep(each, name)]
+            if me in entries or self._is_over(stream) or any(each in heard for each in others):
+                continue
+            if (awaited := [*filterfalse(self.why_gone, others)]) and any(may_keep(each, name) for each in keys):
+                return name, awaited
+        return None
 
     def _on_statements(self, added: list[Signed]) -> None:
         assert self._authorization is not None

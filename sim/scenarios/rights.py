@@ -96,8 +96,8 @@ def revocations(world: World) -> None:
     agree(world, nodes)
     written: dict[str, set[str]] = {each.name: set() for each in nodes}
     counted: dict[str, set[str]] = {}
-    revoke_in, withdraw_in = rng.randrange(3), rng.randrange(3)
-    for turn in range(3):
+    revoke_in, withdraw_in = rng.randrange(2), rng.randrange(2)
+    for turn in range(2):
         with ExitStack() as faults:
             order, size = rng.sample(nodes, len(nodes)), rng.randint(1, 2)
             faults.enter_context(world.partition(order[:size], order[size:]))

@@ -14,9 +14,10 @@ from gossamer import AccessDenied, Dropped, WritesLost, WritesRefused
 from gossamer.bench.rights import measure
 from mesh.control.extension import ClientsExtension
 from mesh.control.log_positions import gather_cut
+from mesh.core.control_request import NotSo
 from mesh.transport.identity import NodeId, Origin
 from mesh.trust import cut
-from mesh.trust.statements import Closure, Withdrawal
+from mesh.trust.statements import Closure, Revocation, Withdrawal
 from sim import World
 from sim.chaos.byzantine import corrupt
 from sim.convergence import everybody_sees_everybody
@@ -222,6 +223,31 @@ def test_a_node_that_has_just_started_makes_a_cut_that_undoes_nothing(world: Wor
         assert counts(a) == {0}
         made = world.run_in(a, gather_cut(ClientsExtension.of(a.node).context, [hall.node.id]))
     assert [cut.position([made], "main", Origin.parse(actor)) for actor in b.node.space().clock] == [3]
+
+
+def test_a_cut_needs_a_holder_of_each_partial_space(world: World) -> None:
+    a, b, hall = met(world, a="reader", b="writer", hall="writer")
+    hall.node.space("orders", replicas=2).counter("n").increment()
+    world.run_for(3.0)
+    context, keys = ClientsExtension.of(a.node).context, [hall.node.id]
+    with world.partition([a], [b]), world.partition([hall], [b]), pytest.raises(NotSo, match="no holder of the space"):
+        world.run_in(a, gather_cut(context, keys))
+    world.run_until(everybody_sees_everybody, within=30.0)
+    made = world.run_in(a, gather_cut(context, keys))
+    publish(world, a, lambda: Revocation("hall", 1 << 45, (), made))
+    world.run_for(1.0)
+    assert b.inside.trust.is_revoked(keys[0])
+    world.run_in(a, (orders := a.node.space("orders", replicas=2)).ready())
+    assert orders.value == {"n": 1}
+
+
+def test_a_reader_makes_no_space_partial(world: World) -> None:
+    *writers, reader = met(world, a="writer", b="writer", reader="reader")
+    reader.node.space("main", replicas=1)
+    reader.node.space("mesh.audiences").register(f"{reader.node.id} holds main").set([1, True, True])
+    world.run_for(1.0)
+    count(world, writers[0])
+    assert counts(reader) == {1} and not any(each.inside.spaces.holders.holdings for each in writers)
 
 
 def test_writes_from_the_time_of_the_secret_stay_when_their_author_becomes_a_reader(world: World) -> None:
