@@ -97,6 +97,7 @@ nav:
       - A cluster on a LAN: lan-cluster.md
       - Invitations: invitations.md
       - Roles and grants: rights.md
+      - Private namespaces: private-namespaces.md
       - The audit log: audit.md
       - Containers and Kubernetes: containers.md
       - Registries: registries.md

@@ -41,6 +41,15 @@ def serve(context: Context) -> None:
 
 async def gather_cut(context: Context, keys: Sequence[NodeId] | None) -> bytes:
     """The cut of ``keys``; without any, that of all authors that are not invited to write."""
+    assert context.admission is not None
+    try:
+        return context.admission.cut(keys, await catch_up(context, keys))
+    except LookupError as missing:
+        raise NotSo(str(missing)) from None
+
+
+async def catch_up(context: Context, keys: Sequence[NodeId] | None) -> dict[NodeId, list[Position]]:
+    """Ask the members how far they have these logs, and wait a moment for what this node lacks of that."""
     admission, slots = context.admission, asyncio.Semaphore(ASKED_MAX)
     assert admission is not None
     heard: dict[NodeId, list[Position]] = {}
@@ -61,7 +70,4 @@ async def gather_cut(context: Context, keys: Sequence[NodeId] | None) -> bytes:
     until = context.clock() + ASK_S
     while is_behind() and context.clock() < until:  # noqa: ASYNC110 - logs have no event
         await asyncio.sleep(LOOK_S)
-    try:
-        return admission.cut(keys, heard)
-    except LookupError as missing:
-        raise NotSo(str(missing)) from None
+    return heard

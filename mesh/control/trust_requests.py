@@ -7,7 +7,7 @@ from typing import Annotated, Any
 from msgspec import Meta
 
 from mesh.base.messages import KEY, STATEMENTS_MAX
-from mesh.control.log_positions import gather_cut
+from mesh.control.log_positions import catch_up, gather_cut
 from mesh.control.node_requests import Process
 from mesh.core.admission import Admission
 from mesh.core.control_request import ControlRequest, NotSo
@@ -45,9 +45,13 @@ class Cut(ControlRequest, frozen=True, tag="trust.cut"):
     namespace: str | None = None
 
     async def answer(self, node: CoreNode) -> Any:
-        if self.namespace is not None:
-            return _admission(node).cut_of_namespace(self.namespace)
         trust = _admission(node).trust
+        if self.namespace is not None:
+            heard = await catch_up(Process.of(node).context, [*trust.standings])
+            try:
+                return _admission(node).cut_of_namespace(self.namespace, heard)
+            except LookupError as wrong:
+                raise NotSo(str(wrong)) from None
         for namespace in sorted(trust.private):
             authors = (each for each in self.keys or () if may_read(trust, NodeId(each), namespace))
             if any(authors) and not may_read(trust, node.id, namespace):

@@ -191,9 +191,11 @@ class Admission:
     def _writers(self) -> set[NodeId]:
         return {key for key, each in self.trust.standings.items() if each.role != "reader"}
 
-    def cut_of_namespace(self, namespace: str) -> tuple[bytes, list[tuple[str, int]]]:
+    def cut_of_namespace(
+        self, namespace: str, heard: Mapping[NodeId, Sequence[Position]]
+    ) -> tuple[bytes, list[tuple[str, int]]]:
         """See ``Spaces.cut_of_namespace``."""
-        return self._runtime.spaces.cut_of_namespace(namespace)
+        return self._runtime.spaces.cut_of_namespace(namespace, heard)
 
     def _send(self, links: Sequence[EstablishedLink], statements: Sequence[bytes]) -> None:
         size = sum(len(each.raw) for each in self.trust.held.values()) if statements else 0

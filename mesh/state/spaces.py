@@ -446,13 +446,22 @@ class Spaces:
                 return name, awaited
         return None
 
-    def cut_of_namespace(self, namespace: str) -> tuple[bytes, list[tuple[str, int]]]:
-        """For ``Privacy``: how far this node holds all logs in a namespace, and how often its spaces were dropped."""
+    def cut_of_namespace(
+        self, namespace: str, heard: Mapping[NodeId, Sequence[Position]]
+    ) -> tuple[bytes, list[tuple[str, int]]]:
+        """For ``Privacy``: the cut of all logs in a namespace, and how often its spaces were dropped. Raises
+        ``LookupError`` if one is partial, since only outsiders may hold it."""
+        prefix, rights, generations = f"{namespace}/", self._services.rights, self._decisions.generations
+        assert rights is not None
+        if partial := sorted(read_stream(each)[0] for each in self._audience.partial if each.startswith(prefix)):
+            raise LookupError(
+                f"only some members hold {partial[0]!r}: copy it to a space without replicas, and drop it"
+            )
         self._seal_all()
-        replicas = [each for name, each in self._replicas.items() if name.startswith(f"{namespace}/")]
-        heads = [(*log.slot, log.head.seq) for each in replicas for log in each.logs.values()]
-        generations = self._decisions.generations
-        dropped = sorted((each, generations[each]) for each in generations if each.startswith(f"{namespace}/"))
+        heads = self.positions(self.authors(), self._services.identity.id)
+        heads += [each for member, theirs in heard.items() if rights.vouches(member, prefix) for each in theirs]
+        heads = [each for each in heads if each[0].startswith(prefix)]
+        dropped = sorted((each, generations[each]) for each in generations if each.startswith(prefix))
         return cut.pack({origin.node for _, origin, _ in heads}, heads), dropped
 
     def _on_statements(self, added: list[Signed]) -> None:

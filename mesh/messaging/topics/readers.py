@@ -35,6 +35,7 @@ class _Item(msgspec.Struct, frozen=True, array_like=True, gc=False):
     topic: _Topic
     body: _Body
     about: ABOUT = b""
+    summary: msgspec.Raw = msgspec.Raw()  # not for readers
     envelope: bytes = b""  # with the real item, on a private topic
 
 

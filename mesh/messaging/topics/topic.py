@@ -122,7 +122,7 @@ class Topics:
         item = (topic, encode_body(body), about) if about else (topic, encode_body(body))
         raw = _item(item)
         if self._envelopes is not None and (cover := self._envelopes.cover(topic)):
-            raw = _item((cover, b"", b"", self._envelopes.seal(cover, raw)))
+            raw = _item((cover, b"", b"", None, self._envelopes.seal(cover, raw)))
         return self._publisher.publish(raw, on_full, urgent)
 
     def broadcast(self, body: Any, about: bytes) -> Coroutine[Any, Any, None]:
