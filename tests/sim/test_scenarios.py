@@ -13,7 +13,7 @@ from sim.world import World
 
 REPLAYS = Path(__file__).with_name("replays")  # what was found, as whole plans: the draws of a seed may change since
 CHAOS = ["chaos", "chaos-folding"]
-SLOW = {"bursts", "consensus-chaos", "task-scale-down", "quota-retired", "quota-retired-too-early"}
+SLOW = {"bursts", "private-namespace", "consensus-chaos", "task-scale-down", "quota-retired", "quota-retired-too-early"}
 STORIES = sorted(set(shipped()) - {*CHAOS, "hour", "hundred"})  # the last two take long
 
 

@@ -13,6 +13,8 @@ from gossamer import (
     AccessDenied,
     Agent,
     Client,
+    MemoryBroker,
+    MemoryRegistry,
     MeshError,
     NotPrivate,
     TaskContext,
@@ -393,3 +395,41 @@ def test_readers_and_revoked_members_keep_nothing(world: World) -> None:
     team.ben.stop()
     world.run_for(70.0)
     assert team.tap.kinds("reader") == team.tap.kinds("out") == set()
+
+
+def test_registries_and_routes_name_nothing_private(world: World) -> None:
+    team = Team(world, bootstrap=[registry := MemoryRegistry()])
+    team.on(team.ann, lambda it: [it.add(clerk()), it.add(Agent("public"))])
+    team.on(team.ann, lambda it: [it.bridge(MemoryBroker("orders"), f"task:{TASK}?namespace=hr")])
+    team.on(team.ann, lambda it: [it.bridge(f"topic:hr.{mark('route')}", MemoryBroker("news"))], then_s=30.0)
+    assert [name for each in world.run(registry.entries()) for name in each.agents] == ["public"]
+    assert "route" in team.tap.kinds("ben")
+    assert not team.tap.kinds("out")
+
+
+def test_quotas_and_schedules_work_inside_and_outlast_a_restart(team: Team) -> None:
+    id, ref = team.work()
+    team.on(team.ann, lambda it: it.namespace(HR).quota(mark("quota")).grant(5))
+    team.on(team.ben, lambda it: it.namespace(HR).quota(mark("quota")).take(2), then_s=65.0)
+    for fault in [each.kill() for each in (team.ann, team.ben)]:
+        fault.remove()
+    team.world.run_for(5.0)
+    assert team.on(team.ann, lambda it: it.namespace(HR).quota(mark("quota")).limit) == 3
+    assert len(team.on(team.ben, lambda it: it.tasks(name=mark("schedule"), state="completed"))) == 1
+    assert team.on(team.ben, lambda it: it.task(id).result()) == mark("result", 1)
+    assert team.on(team.ben, lambda it: it.namespace(HR).blobs.get(ref))
+    assert not team.tap.kinds("out")
+
+
+@pytest.mark.soak
+def test_a_private_namespace_in_a_large_mesh(team: Team) -> None:
+    """Members inside are no neighbours, and subscriptions are listed for all."""
+    others = [team.out, *team.world.spawn(40)]
+    team.world.run_for(20.0)
+    for pattern in ("*.news.*", f"hr.news.{mark('pattern')}"):
+        heard = team.listen(team.ben, pattern)
+        team.on(team.ann, lambda it: it.publish(f"hr.news.{mark('pattern')}", mark("message")), then_s=2.0)
+        assert heard == [mark("message")]
+    team.on(team.ann, lambda it: it.add(Agent("first", namespace=HR)), then_s=2.0)
+    team.work()
+    assert not any(team.tap.kinds(each.name) for each in others)
