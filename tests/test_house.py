@@ -35,7 +35,7 @@ CORES = (
     "transport/config.py", "transport/spool.py",
     "mesh/core/config.py", "mesh/base/state_config.py", "mesh/messaging/config.py", "mesh/messaging/topics/pattern.py",
     "mesh/messaging/topics/window.py", "mesh/base/errors.py", "mesh/base/messages.py",
-    "mesh/base/dispatch.py", "mesh/base/wire.py",
+    "mesh/base/dispatch.py", "mesh/base/node_names.py", "mesh/base/wire.py",
     "mesh/protocol/*", "mesh/consensus/raft/*", "mesh/consensus/base/backend.py", "mesh/consensus/base/errors.py",
     "mesh/records/errors.py", "mesh/keepers/errors.py",
     *(f"mesh/consensus/group/{each}.py" for each in ("machine", "wire", "sessions")),

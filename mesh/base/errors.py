@@ -426,6 +426,7 @@ __all__ = [
     "MeshError",
     "NoHandler",
     "NoSuchLetter",
+    "NotAdmitted",
     "NotConfirmed",
     "NotHandedOver",
     "NotReached",

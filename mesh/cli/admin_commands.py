@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import os
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -14,7 +13,7 @@ import click
 from mesh.cli.group import Command
 from mesh.cli.options import PathName, client_of, command, join_options, node_options
 from mesh.cli.output import Output, complain, protect_stdout
-from mesh.cli.times import read_duration_ms
+from mesh.cli.times import now_ms, read_duration_ms
 from mesh.control.errors import ControlError, Misused
 
 if TYPE_CHECKING:
@@ -33,8 +32,10 @@ key_option = click.option(
 _json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
 
-def now_ms() -> int:
-    return time.time_ns() // 1_000_000
+def _entropy(size: int) -> bytes:
+    from mesh.transport.system import SystemEnv
+
+    return SystemEnv.entropy(size)
 
 
 @contextmanager
@@ -79,7 +80,7 @@ def create(key_file: Path, spare: Path | None, mesh: str, lifetime: str, as_json
         admission(mesh, secret=None, open=True)  # checks the name
     except ValueError as wrong:
         raise click.BadParameter(str(wrong), param_hint="--mesh") from None
-    key, spare_key = AdminKey.create(mesh, os.urandom, lifetime_ms=read_duration_ms(lifetime, "--lifetime"))
+    key, spare_key = AdminKey.create(mesh, _entropy, lifetime_ms=read_duration_ms(lifetime, "--lifetime"))
     spare = spare or Path(f"{key_file}.spare")
     write_key(key_file, key)
     try:
@@ -111,7 +112,7 @@ def replace(key_file: Path, spare: Path, force: bool, data: Path | None, mesh: s
         if (absent := _absent(client)) and not force:
             why = f"unreachable: {', '.join(absent)}. Invitations and revocations that only they know would end"
             raise ControlError(why, "reconnect them, or add --force")
-        key, statements = spare_key.replace_admins(trust, os.urandom)
+        key, statements = spare_key.replace_admins(trust, _entropy)
         write_key(key_file, key)
         client.ask("trust.publish", statements=statements)
     text = f"{key_file} is now the administrator's key; check who is invited: gossamer admin list"
@@ -157,7 +158,7 @@ def list_keys(data: Path | None, mesh: str | None, as_json: bool) -> None:
 
 def role_cells(row: dict[str, Any]) -> dict[str, Any]:
     """The role of a member and the end of its certificate, for a table."""
-    ends = row["ends_ms"] and time.strftime("%Y-%m-%d %H:%M", time.localtime(row["ends_ms"] // 1000))
+    ends = row["ends_ms"] and datetime.fromtimestamp(row["ends_ms"] // 1000).strftime("%Y-%m-%d %H:%M")
     return {"role": "revoked" if row["revoked"] else row["role"] or "not invited", "ends": ends}
 
 
@@ -176,12 +177,12 @@ def invite(name: str, key_file: Path, role: Role, expires: str, mesh: str | None
 
     This needs no running node. The line is a secret: the first to use it becomes NAME.
     """
+    from mesh.base.node_names import NAME_BYTES_MAX, is_name
     from mesh.cli.key_files import read_key
-    from mesh.protocol.record import NAME_BYTES_MAX, is_name
 
     if not is_name(name):
         raise click.BadParameter(f"it must have 1 to {NAME_BYTES_MAX} printable bytes", param_hint="NAME")
-    made = read_key(key_file, mesh).invite(name, role, now_ms(), os.urandom, read_duration_ms(expires, "--expires"))
+    made = read_key(key_file, mesh).invite(name, role, now_ms(), _entropy, read_duration_ms(expires, "--expires"))
     protect_stdout()
     Output(json=as_json).value(made.text, made.text)
 

@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.cli.admin_commands import administer, key_option, now_ms
+from mesh.cli.admin_commands import administer, key_option
 from mesh.cli.group import Command
 from mesh.cli.options import F, client_of, join_options, node_options
 from mesh.cli.output import Output, complain
+from mesh.cli.times import now_ms
 from mesh.control.errors import ControlError
 
 if TYPE_CHECKING:

@@ -22,6 +22,11 @@ UNITS_S = {
 _PART = re.compile(r"([0-9]{1,12}(?:\.[0-9]+)?) *([a-z]+) *")
 
 
+def now_ms() -> int:
+    """Return the time of this machine, in milliseconds since 1970."""
+    return time.time_ns() // 1_000_000
+
+
 def read_since(typed: str, now_ms: int | None = None) -> int:
     """Return the time of an age (90m, 1d12h) or of a date, in milliseconds since 1970. Raises ``BadParameter``."""
     if (age_s := _duration_s(typed.strip().removesuffix(" ago"))) is None:

@@ -6,14 +6,15 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
-from mesh.base.messages import KEY, STATEMENTS_MAX
 from mesh.control.log_positions import gather_cut
 from mesh.control.node_requests import Process
 from mesh.core.admission import Admission
 from mesh.core.control_request import ControlRequest, NotSo
 from mesh.core.node import CoreNode
 from mesh.transport.identity import NodeId
-from mesh.trust.statements import parse
+from mesh.trust.statements import KEY, parse
+
+STATEMENTS_MAX = 128  # in one request: each costs a signature check
 
 
 def _admission(node: CoreNode) -> Admission:

@@ -331,15 +331,18 @@ def __getattr__(name: str) -> type[Fact]:
 
 
 __all__ = [
+    "CertificateExpiring",
     "ClockAhead",
     "Dropped",
     "EventLoopBlocked",
     "Fact",
+    "InvitationReused",
     "LinkLost",
     "LinkOpened",
     "LogForked",
     "LogRenewed",
     "MemberDown",
+    "MemberRevoked",
     "MemberSuspect",
     "MemberUp",
     "MessageDeadLettered",

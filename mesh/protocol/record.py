@@ -16,6 +16,7 @@ import msgspec
 from msgspec import Meta
 
 from mesh.base.messages import KEY, NUMBER
+from mesh.base.node_names import NAME_BYTES_MAX, is_name
 from mesh.protocol.facts import MemberUp
 from mesh.transport.errors import PeerFault
 from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Suite, verify
@@ -23,7 +24,6 @@ from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Sui
 PURPOSE = b"member"
 PROTOCOL_VERSION = 2  # 2: the member keeps records that name their keepers, and announces its status
 RECORD_BYTES_MAX = 4096  # as in ``messages.Records``
-NAME_BYTES_MAX = 64
 ADDRESSES_MAX = 32  # interfaces of one host: more are not advertised
 SHARED_MAX = 2048  # records that nodes in one process, as in a simulated world, read and check once; 8 MB at most
 INCARNATION_MAX = 1 << 62  # leaves room to refute; nobody lives that often
@@ -75,15 +75,6 @@ class MemberRecord(msgspec.Struct, frozen=True):
 @lru_cache(SHARED_MAX)
 def _is_signed(raw: bytes, node: NodeId, mesh_id: bytes, suite: Suite) -> bool:
     return verify(suite, node, PURPOSE, mesh_id, raw[:-SIGNATURE_BYTES], raw[-SIGNATURE_BYTES:])
-
-
-def is_name(name: str) -> bool:
-    """Whether a node may be called so: 1 to 64 UTF-8 bytes, no control characters, no surrounding whitespace."""
-    try:
-        size = len(name.encode())
-    except UnicodeEncodeError:  # a lone surrogate has no bytes
-        return False
-    return 0 < size <= NAME_BYTES_MAX and name.isprintable() and name == name.strip()
 
 
 def sign(

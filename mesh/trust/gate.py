@@ -8,7 +8,6 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from mesh.base.messages import HASH
 from mesh.transport.errors import (
     BadCertificate,
     Declined,
@@ -21,6 +20,7 @@ from mesh.transport.errors import (
 )
 from mesh.transport.identity import Identity, NodeId
 from mesh.transport.link import ignore
+from mesh.trust.statements import HASH
 from mesh.trust.trust import Trust
 
 

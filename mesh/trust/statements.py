@@ -30,8 +30,8 @@ STATEMENT_BYTES_MAX = 200 << 10  # one fits into a message
 CREDENTIAL_BYTES_MAX = 512  # of a statement that a handshake may carry
 _BODY_AT = KEY_BYTES + SIGNATURE_BYTES
 
-_KEY = Annotated[bytes, Meta(min_length=KEY_BYTES, max_length=KEY_BYTES)]
-_ID = Annotated[bytes, Meta(min_length=16, max_length=16)]
+KEY = Annotated[bytes, Meta(min_length=KEY_BYTES, max_length=KEY_BYTES)]
+HASH = Annotated[bytes, Meta(min_length=16, max_length=16)]
 _NAME = Annotated[str, Meta(min_length=1, max_length=256)]
 _MS = Annotated[int, Meta(ge=0, lt=1 << 46)]  # until the year 4199
 
@@ -44,21 +44,21 @@ class Charter(_Statement, frozen=True, tag=1):
     """Founds a mesh. Its signer is the spare key. ``lifetime_ms``: of certificates."""
 
     mesh: _NAME
-    admin: _KEY
+    admin: KEY
     lifetime_ms: _MS
 
 
 class Appointment(_Statement, frozen=True, tag=2):
     """``key`` is an administrator's key."""
 
-    key: _KEY
+    key: KEY
 
 
 class Dismissal(_Statement, frozen=True, tag=3):
     """Of all that the administrator's key ``key`` has signed or will sign, only ``keeps`` counts."""
 
-    key: _KEY
-    keeps: tuple[_ID, ...]
+    key: KEY
+    keeps: tuple[HASH, ...]
 
 
 class Invitation(_Statement, frozen=True, tag=4):
@@ -66,7 +66,7 @@ class Invitation(_Statement, frozen=True, tag=4):
 
     name: _NAME
     role: Role
-    ticket: _KEY
+    ticket: KEY
     issued_ms: _MS
     expires_ms: _MS
 
@@ -76,7 +76,7 @@ class Revocation(_Statement, frozen=True, tag=5):
 
     name: _NAME
     before_ms: _MS
-    tickets: tuple[_KEY, ...]
+    tickets: tuple[KEY, ...]
     cut: bytes
 
 
@@ -84,7 +84,7 @@ class Acceptance(_Statement, frozen=True, tag=6):
     """``key`` uses the invitation whose ticket signs this. ``consent`` is its own signature of the ticket, without
     which a member could attach its name, and its revocation, to the key of another."""
 
-    key: _KEY
+    key: KEY
     at_ms: _MS
     consent: bytes
 
@@ -92,7 +92,7 @@ class Acceptance(_Statement, frozen=True, tag=6):
 class Certificate(_Statement, frozen=True, tag=7):
     """``key`` may have links until ``end_ms``, under the name and role of its invitation."""
 
-    key: _KEY
+    key: KEY
     end_ms: _MS
 
 
@@ -117,7 +117,7 @@ class Grant(_Statement, frozen=True, tag=8):
 class Withdrawal(_Statement, frozen=True, tag=9):
     """Ends the grant with that id."""
 
-    grant: _ID
+    grant: HASH
     cut: bytes
 
 
