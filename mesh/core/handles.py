@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from abc import abstractmethod
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager
 from functools import partial
+from typing import Any
 
 from crdt import Bounded, Counter, Flag, List, Map, Multi, Register, Set, Text
 from gossamer.moved import Renamed
@@ -30,10 +33,14 @@ class SharedState:
         the space open: see ``Space.ready`` and ``Space.close``. That holds for all members once one has asked for it,
         and the highest number counts.
         """
+        return self._readable(name).spaces.space(name, replicas)
+
+    def _readable(self, name: str) -> Runtime:
+        """What runs behind the node. Raises ``AccessDenied`` for a private space that it may not read."""
         runtime = self._running("node.space()")
         if runtime.guard is not None and (need := _read_need(runtime, name)) is not None:
             runtime.guard.require(need)
-        return runtime.spaces.space(name, replicas)
+        return runtime
 
     def spaces(self) -> list[str]:
         """The names of all spaces that this node has, including those created by other members.
@@ -44,6 +51,17 @@ class SharedState:
         runtime = self._running("node.spaces()")
         names = runtime.spaces.names
         return [each for each in names if not each.startswith(OWN_SPACES) and _is_listed(runtime, each)]
+
+    def _borrow(self, name: str) -> AbstractAsyncContextManager[Space]:
+        """A space for a command, which should not keep a partial one on this node."""
+        return self._readable(name).spaces.borrowed(name)
+
+    def _held(self, name: str) -> Space | None:
+        """This node's copy of a space, for a look that neither opens nor fetches it."""
+        return self._running("node.space()").spaces.held(name)
+
+    def _partial_spaces(self) -> Sequence[dict[str, Any]]:
+        return self._running("node.spaces()").spaces.holders.describe()
 
     def store(self, name: str) -> Store:
         """Return the store ``name``: a key-value store on this node's disk, which is not replicated."""

@@ -15,6 +15,7 @@ import nacl.bindings as sodium
 import nacl.exceptions
 
 from mesh.base.errors import ValueRefused
+from mesh.messaging.topics.pattern import ONE, Pattern
 from mesh.transport.base import FRAME_BYTES_MAX, Env
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.trust.privacy import Insiders, may_read, of_topic
@@ -50,13 +51,20 @@ class Envelopes:
     def __init__(self, env: Env, identity: Identity, mesh: Mesh, trust: Trust) -> None:
         self._env, self._me, self._trust = env, identity.id, trust
         self._pair_key = lru_cache(PAIRS_MAX)(partial(identity.agree, PURPOSE, mesh.id))
-        self._insiders = Insiders(trust)
+        self._insiders, self.on_change = Insiders(trust), trust.on_change
         self._keys: dict[str, _Key] = {}
 
     def cover(self, topic: str) -> str | None:
         """What outsiders see instead of a private topic; None for any other."""
         namespace = of_topic(self._trust, topic) if self._trust.private else None
         return namespace and namespace + SEALED
+
+    def listed(self, pattern: Pattern) -> list[str]:
+        """The patterns under which publishers find a subscription. They name no private topic."""
+        if (cover := self.cover(pattern.text)) is not None:
+            return [cover, *filter(pattern.matches, [cover.removesuffix(SEALED)])]
+        covers = (each + SEALED for each in sorted(self._trust.private) if pattern.text.startswith(ONE))
+        return [pattern.text, *filter(self.is_inside, covers)]
 
     def seal(self, cover: str, item: bytes) -> bytes:
         """The envelope for an item. Raises ``ValueRefused``."""

@@ -10,11 +10,11 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from mesh.base.messages import ABOUT
+from mesh.base.messages import ABOUT, PATTERNS_MAX
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.guard import Guard
 from mesh.messaging.topics.envelopes import Envelopes
-from mesh.messaging.topics.pattern import TOPIC_BYTES_MAX
+from mesh.messaging.topics.pattern import ANY, TOPIC_BYTES_MAX, Pattern
 from mesh.messaging.topics.subscription import Subscription
 from mesh.protocol.reasons import DropReason
 from mesh.transport.codec import VALUE_BYTES_MAX
@@ -67,18 +67,35 @@ class Readers:
 
     def __init__(
         self, bytes_max: int, *, on_broadcast: Callable[[NodeId, bytes, bytes], None], drop: Drops,
-        check: Callable[[], None], guard: Guard | None = None, envelopes: Envelopes | None = None,
+        check: Callable[[], None], mono: Callable[[], int],
+        guard: Guard | None = None, envelopes: Envelopes | None = None,
     ) -> None:  # fmt: skip
         self._bytes_max, self._on_broadcast, self._drop, self._check = bytes_max, on_broadcast, drop, check
-        self._readers: dict[Subscription, None] = {}
+        self._readers: dict[Subscription, int] = {}  # and when each was opened
+        self._mono = mono
+        self.on_change: Callable[[], None] = lambda: None
         self._routes: dict[str, tuple[Subscription, ...]] = {}
         self._is_over = False
         self._guard, self._envelopes = guard, envelopes
+        if envelopes is not None:
+            envelopes.on_change.add(lambda _: self.on_change())
 
     @property
     def is_any(self) -> bool:
         """Whether there is an open subscription."""
         return bool(self._readers)
+
+    def patterns(self) -> dict[str, int]:
+        """What other members have to send here, and since when."""
+        found: dict[str, int] = {}
+        for reader, since in self._readers.items():
+            for each in (reader.pattern.text,) if self._envelopes is None else self._envelopes.listed(reader.pattern):
+                found.setdefault(each, since)
+        return found if len(found) <= PATTERNS_MAX else {ANY: min(found.values())}
+
+    def wants(self, topics: list[str] | None) -> bool:
+        """Whether one of ``patterns`` matches one of these; None: any topic."""
+        return any(topics is None or any(map(Pattern(each).matches, topics)) for each in self.patterns())
 
     def fill(self) -> tuple[int, int]:
         """The most bytes that wait for one subscription, and their limit."""
@@ -95,11 +112,13 @@ class Readers:
         if self._is_over:
             reader.end()
             return
-        self._readers[reader] = None
+        self._readers[reader] = self._mono()
+        self.on_change()
         self._routes.clear()
 
     def _on_closed(self, reader: Subscription) -> None:
         self._readers.pop(reader, None)
+        self.on_change()
         self._routes.clear()
 
     def end(self) -> None:
