@@ -219,8 +219,9 @@ class Quorum:
     def leads(self, space: str | None = None) -> bool:
         """Whether this node is the first of those that are present: it does what one has to do for all. For work in
         ``space``, members without the right to write it are passed over."""
-        rights, earlier = self._services.rights, [node for node in self.present() if node < self._services.identity.id]
-        return not any(rights is None or space is None or rights.writes(node, space) for node in earlier)
+        rights, me = self._services.rights, self._services.identity.id
+        able = (node for node in (me, *self.present()) if rights is None or space is None or rights.writes(node, space))
+        return min(able, default=None) == me
 
     def present(self) -> list[NodeId]:
         """The other members that count and are online."""

@@ -7,6 +7,7 @@ from typing import Any
 from unittest.mock import patch
 
 from mesh.state.intake import verifier
+from mesh.state.intake.authorization import Authorization
 from mesh.state.replica import forks
 from mesh.state.replica.replica import Replica
 from tests.sim.mutants.mutant import mutant
@@ -21,6 +22,27 @@ def unverified_relay() -> Iterator[None]:
             pending.is_genuine = True
 
     with patch.object(verifier, "_check", trust):
+        yield
+
+
+@mutant("dishonest-readers", 2)
+def author_not_checked() -> Iterator[None]:
+    """A frame counts whatever the rights of its author."""
+    with patch.object(Authorization, "admits", lambda self, frame, peer: True):
+        yield
+
+
+@mutant("dishonest-readers", 2)
+def reader_vouches() -> Iterator[None]:
+    """The snapshot of a reader is joined."""
+    with patch.object(Authorization, "believes", lambda self, peer, stream: True):
+        yield
+
+
+@mutant("dishonest-readers", 2)
+def proof_opens_a_space() -> Iterator[None]:
+    """A reader's proof against its own log begins the next stream of a space, and so drops it."""
+    with patch.object(Authorization, "may_open", lambda self, slot: True):
         yield
 
 
