@@ -17,11 +17,10 @@ from crdt.core.hlc import HLC_MAX
 from mesh.base.messages import SnapshotPart
 from mesh.protocol.generations import MARK
 from mesh.state.base.rights import GRANT_BYTES, OWN_ENTRIES, UNLIMITED
-from mesh.state.replica.base import read as read_base
 from mesh.state.replica.fork_proof import Proof
 from mesh.state.replica.snapshot import Snapshot
 from mesh.transport.base import MILLISECOND, SECOND, Lane
-from mesh.transport.frame import SignedFrame, parse, seal
+from mesh.transport.frame import SignedFrame, parse, parse_stub, seal
 from mesh.transport.identity import LOG_BEGINS, LOG_BYTES, SIGNATURE_BYTES, Origin
 from sim.base.faults import Fault
 
@@ -55,7 +54,7 @@ def corrupt(world: World, node: SimNode, manner: Manner) -> Fault:
     - "future": its writes have timestamps in the far future.
     - "contradict": it publishes different messages on a topic to the two halves of its peers.
     - "overstep": in a mesh by invitation, it writes, accepts and relays as if all members had all rights.
-    - "smuggle": in such a mesh, it sends writes under rights that it lacks, false proofs, and altered snapshots.
+    - "smuggle": in such a mesh, it sends writes under rights that it lacks, false proofs, and its snapshots.
     """
     fault = world.fault("byzantine", f"{node.name} {manner}")
     if fault.muted:
@@ -368,17 +367,17 @@ def _smuggle(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
             previous=bytes(16), items=[made[0].item()],
         )  # fmt: skip
 
-    def altered(replica: Any) -> bytes:
-        """It has the genuine ends of the logs that are folded here, and no values."""
-        base = read_base(replica.state)
-        assert base is not None
-        state = base.state and msgpack.packb([*msgpack.unpackb(base.state)[:-1], []])
-        return bytes(Snapshot(base.stream, base.stubs, state).seal(identity, mesh))
+    def snapshot(replica: Any) -> bytes:
+        """All that this node shows, with the genuine ends of its logs."""
+        replica.writer.seal()
+        stubs = {origin: parse_stub(log.tip or log.stub) for origin, log in replica.logs.items() if log.head.seq}
+        return bytes(Snapshot(replica.name, stubs, replica.doc.snapshot()).seal(identity, mesh))
 
     def act() -> None:
-        for replica, link in product(list(runtime.spaces._replicas.values()), links_of(node)):
+        replicas = sorted(runtime.spaces._replicas.values(), key=lambda each: each.name != "main")
+        for replica, link in product(replicas, links_of(node)):
             fault.fire()
-            runtime._send(link.peer, SnapshotPart(replica.name, 1, 0, 1, altered(replica)))
+            runtime._send(link.peer, SnapshotPart(replica.name, 1, 0, 1, snapshot(replica)))
             stream = rng.choice((replica.name, f"{replica.title}{MARK}9"))  # the second would drop the space
             prefix = rng.choice([LOG_BEGINS, OWN_ENTRIES, rng.choice(list(runtime.trust.held))[:GRANT_BYTES]])
             log = prefix + rng.randbytes(LOG_BYTES - len(prefix))
