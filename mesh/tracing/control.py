@@ -114,8 +114,11 @@ async def _ask_members(context: Context, name: str, body: Any) -> tuple[list[Rep
     context.require_clearance()
     peers, slots = [*context.peers.values()], asyncio.Semaphore(ASKED_MAX)
     reports: dict[NodeId, Report] = {}
+    hidden = [each for each in context.trust.private if not context.may_see(each, context.id)] if context.trust else []
 
     async def ask(member: NodeId) -> None:
+        if any(context.may_see(each, member) for each in hidden):
+            return  # it would refuse, and log that
         async with slots:
             with suppress(MeshError, msgspec.ValidationError):
                 reports[member] = msgspec.convert(await context.query(member, name, body, timeout=ANSWER_S), Report)

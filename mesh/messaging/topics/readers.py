@@ -172,7 +172,7 @@ class Readers:
                 item = msgspec.msgpack.decode(envelopes.open(author, cover, sealed.envelope) or b"", type=_Item)
                 if envelopes.cover(item.topic) == cover:
                     return item
-            self.lose(1, DropReason.DENIED)
+            self.lose(1, DropReason.MISSED)
         return _Item(UNREAD, b"")
 
     def _route(self, topic: str) -> tuple[Subscription, ...]:

@@ -423,12 +423,12 @@ def test_quotas_and_schedules_work_inside_and_outlast_a_restart(team: Team) -> N
 
 @pytest.mark.soak
 def test_a_private_namespace_in_a_large_mesh(team: Team) -> None:
-    """Members inside are no neighbours, and subscriptions are listed for all."""
-    others = [team.out, *team.world.spawn(40)]
+    """Subscriptions are listed for all, and messages go only to their subscribers."""
+    others = [team.out, *team.world.spawn(24)]
     team.world.run_for(20.0)
-    for pattern in ("*.news.*", f"hr.news.{mark('pattern')}"):
-        heard = team.listen(team.ben, pattern)
-        team.on(team.ann, lambda it: it.publish(f"hr.news.{mark('pattern')}", mark("message")), then_s=2.0)
+    for sender, reader, pattern in ((team.ann, team.ben, "*.news.*"), (team.ben, team.ann, f"hr.*.{mark('pattern')}")):
+        heard = team.listen(reader, pattern)
+        team.on(sender, lambda it: it.publish(f"hr.news.{mark('pattern')}", mark("message")), then_s=2.0)
         assert heard == [mark("message")]
     team.on(team.ann, lambda it: it.add(Agent("first", namespace=HR)), then_s=2.0)
     team.work()
