@@ -485,7 +485,7 @@ if TYPE_CHECKING:
     from mesh.transport.errors import Misuse
     from mesh.transport.identity import NodeId, Origin
     from mesh.transport.lanes import LanesConfig
-    from mesh.trust.policy import Principal
+    from mesh.trust.principal import Principal
 
     __version__: str
 else:
@@ -605,7 +605,7 @@ else:
         "register_archive": "mesh.adapters.archive.drivers.register_archive",
         "ArchiveConfig": "mesh.base.archive_config.ArchiveConfig",
         "NotPrivate": "mesh.agents.errors.NotPrivate",
-        "Principal": "mesh.trust.policy.Principal",
+        "Principal": "mesh.trust.principal.Principal",
         "RightDenied": "mesh.protocol.facts.RightDenied",
         "AuditLogAltered": "mesh.audit.events.AuditLogAltered",
         "AuditConfig": "mesh.base.audit_config.AuditConfig",

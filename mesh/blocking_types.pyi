@@ -73,7 +73,7 @@ from mesh.tasks.status import TaskEvent
 from mesh.tasks.step_options import P as P_
 from mesh.tasks.step_options import T as T___
 from mesh.transport.identity import NodeId
-from mesh.trust.policy import Principal
+from mesh.trust.principal import Principal
 from mesh.work import T
 from os import PathLike
 from pathlib import Path

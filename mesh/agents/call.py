@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeAlias
 
 from mesh.transport.identity import NodeId
-from mesh.trust.policy import Principal
+from mesh.trust.principal import Principal
 
 
 class NotRun(Exception):

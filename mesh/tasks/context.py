@@ -30,7 +30,7 @@ from mesh.tasks.replay import Operation
 from mesh.tasks.status import Status
 from mesh.tasks.step_options import DEFAULT, Policy, StepOptions, policy_of
 from mesh.tasks.submission import Submission, encoded
-from mesh.trust.policy import Principal
+from mesh.trust.principal import Principal
 
 STEPS_WARNED = 10_000
 

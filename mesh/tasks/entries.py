@@ -13,7 +13,7 @@ import msgspec
 from msgspec import Raw
 
 from mesh.tasks.failures import Failure
-from mesh.trust.policy import Principal
+from mesh.trust.principal import Principal
 
 PRIORITIES: dict[str, int] = {"high": 0, "normal": 1, "low": 2}
 Priority: TypeAlias = Literal["high", "normal", "low"]

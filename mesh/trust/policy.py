@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Collection
-from dataclasses import dataclass
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -23,19 +22,6 @@ OPEN_TO_READERS = frozenset({
     # They carry reads and writes, and their handlers check each.
     "mesh/records/3", "mesh/records", "mesh/blobs", "mesh/voters", "mesh/voters/request", "mesh/tasks/forward",
 })  # fmt: skip
-
-
-@dataclass(frozen=True, slots=True)
-class Principal:
-    """Who has called, in a mesh by invitation: the ``name`` and the ``role`` of its invitation.
-
-    ``via`` is empty for a member, which has proven its name. For a client, and for a caller of a gateway or the page,
-    it names the member that vouches for it. ``role`` is then at most that of this member.
-    """
-
-    name: str
-    role: Role
-    via: str = ""
 
 
 class Need(NamedTuple):

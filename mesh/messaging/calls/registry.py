@@ -15,7 +15,8 @@ from mesh.messaging.calls.hooks import OWN, Hooks
 from mesh.messaging.content.guard import Guard
 from mesh.messaging.content.handler import Handler
 from mesh.transport.identity import NodeId
-from mesh.trust.policy import Principal, request_need
+from mesh.trust.policy import request_need
+from mesh.trust.principal import Principal
 
 log = logging.getLogger("gossamer")
 

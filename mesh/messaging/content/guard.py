@@ -16,7 +16,8 @@ from mesh.base.errors import AccessDenied
 from mesh.protocol.facts import Fact, RightDenied
 from mesh.transport.base import SECOND, Env, Timer
 from mesh.transport.identity import NodeId
-from mesh.trust.policy import Need, Principal, topic_need
+from mesh.trust.policy import Need, topic_need
+from mesh.trust.principal import Principal
 from mesh.trust.statements import ROLES
 from mesh.trust.trust import Standing, Trust
 

@@ -9,7 +9,7 @@ from typing import Any, Generic, TypeVar
 
 from mesh.messaging.content.metadata import NOTHING, Accompanied, Context, Trace
 from mesh.transport.identity import NodeId
-from mesh.trust.policy import Principal
+from mesh.trust.principal import Principal
 
 T = TypeVar("T")
 

@@ -53,7 +53,7 @@ class Office:
     def __init__(self, world: World) -> None:
         self.world, self.seen = world, []
         self.hall, self.attic = world.spawn(2, names=["hall", "attic"])
-        (self.guest,) = world.spawn(names=["guest"], role="reader", data=None)
+        (self.guest,) = world.spawn(names=["guest"], role="reader")
         self._given = 0
         world.start_in(self.hall, self._serve(self.hall.node))
         world.run_for(3)

@@ -1,0 +1,20 @@
+"""The caller, as handlers, capabilities and tasks see it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from mesh.trust.statements import Role
+
+
+@dataclass(frozen=True, slots=True)
+class Principal:
+    """Who has called, in a mesh by invitation: the ``name`` and the ``role`` of its invitation.
+
+    ``via`` is empty for a member, which has proven its name. For a client, and for a caller of a gateway or the page,
+    it names the member that vouches for it. ``role`` is then at most that of this member.
+    """
+
+    name: str
+    role: Role
+    via: str = ""
