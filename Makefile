@@ -43,7 +43,7 @@ test-services: $(VENV)/.adapters
 
 soak: $(VENV)/.adapters
 	GOSSAMER_PATIENCE=1 GOSSAMER_KILLS=100 GOSSAMER_TASKS=10000 $(BIN)/python -m pytest -m 'services or not services' \
-	  tests/deploy tests/mesh/adapters \
+	  tests/deploy tests/mesh/adapters tests/mesh/trust \
 	  tests/lan tests/mesh/messaging tests/mesh/tasks tests/mesh/gateway tests/mesh/web tests/crdt tests/fuzz \
 	  tests/mesh/protocol/test_laws.py tests/sim/test_scenarios.py
 

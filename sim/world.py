@@ -227,7 +227,7 @@ class World(Course, Trouble, Generic[P]):
             members = [
                 each for each in self.nodes if each.answers and getattr(each.node, "id", None) in trust.standings
             ]
-            return spaces.cut(keys, {each.node.id: limited(each, keys) for each in members})
+            return spaces.cut(keys, {each.inside.identity.id: limited(each, keys) for each in members})
 
         revocation = at.process.context.copy().run(self.admin.revoke, name, trust, self._now_ms, cut)
         at.process.context.copy().run(trust.add, [revocation])

@@ -92,9 +92,11 @@ class Spaces:
         self.on_recount: Callable[[], None] = nothing  # whoever else waits for members that may not come back
         self._spaces: dict[str, Space] = {}
         self._linked: dict[NodeId, None] = {}
-        self._authorization = services.rights and Authorization(
-            services, services.rights, self._decisions.generations, self._quorum.present, self._linked
-        )
+        self._authorization: Authorization | None = None
+        if services.rights is not None:
+            self._authorization = Authorization(
+                services, services.rights, self._decisions.generations, self._quorum.present, self._linked
+            )
         self.reception = Reception(services, self._replicas, self._claim, self._is_elsewhere, self._authorization)
         self._verifier, self.receive = self.reception.verifier, self.reception.receive
         self._transfers = Transfers(services, self._on_snapshot, self._authorization)

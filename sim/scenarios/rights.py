@@ -126,8 +126,8 @@ def revocations(world: World) -> None:
     expected = {"again"}.union(*(written | counted).values())
     returned = {each.fields.get("element") for each in guest.node.space().rejected_writes() if each.path == ("tokens",)}
     assert returned == written["guest"] - counted["guest"] and not written["reader"]
-    world.sometimes("writes of the guest were returned", bool(returned))
-    world.sometimes("writes of the thief did not count", written["thief"] != counted["thief"])
+    world.sometimes(bool(returned), "writes of the guest were returned")
+    world.sometimes(written["thief"] != counted["thief"], "writes of the thief did not count")
     for each in honest:
         assert set(each.node.set("tokens")) == expected, f"{each.name}: {set(each.node.set('tokens')) ^ expected}"
         assert each.node.space().value == guest.node.space().value
