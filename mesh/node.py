@@ -22,14 +22,17 @@ from mesh.adapters.base.extension import AdaptersExtension
 from mesh.adapters.bridges.extension import BridgesExtension
 from mesh.agents.extension import CALL_S, AgentsExtension
 from mesh.agents.quota_service import QuotaExtension
+from mesh.audit.extension import AuditExtension
 from mesh.base.durations import to_seconds
 from mesh.consensus.extension import ConsensusExtension
 from mesh.control.extension import ClientsExtension
 from mesh.core.config import NodeConfig
+from mesh.core.holders_extension import HoldersExtension
 from mesh.core.node import DEFAULT_MESH, CoreNode
 from mesh.gateway.extension import GatewayExtension
 from mesh.keepers.extension import KeepersExtension
 from mesh.metrics.extension import MetricsExtension
+from mesh.private.extension import PrivacyExtension
 from mesh.records.extension import RecordsExtension
 from mesh.tasks.extension import TasksExtension
 from mesh.tracing.extension import TracingExtension
@@ -49,13 +52,13 @@ if TYPE_CHECKING:
     from mesh.adapters.registries.registry import Registry
     from mesh.agent_types import Agent
     from mesh.agents.agent import Agent as AnyAgent
-    from mesh.agents.namespace import Namespace
     from mesh.blocking_types import BlockingNode
     from mesh.consensus.group.voters import Voters
     from mesh.consensus.recipes.service import Service
     from mesh.gateway.backends.base import Backend
     from mesh.gateway.backends.remote import Remote
     from mesh.keepers.blobs import Blobs
+    from mesh.namespace import Namespace
     from mesh.tasks.engine import Engine
 
 A = TypeVar("A", bound="AnyAgent")
@@ -71,6 +74,8 @@ class Node(CoreNode, Work):
       existing mesh cannot change.
     - ``secret``: admit all nodes with the same secret. ``data`` continues to work if the secret changes.
     - ``secret_file``: a file with the secret, as ``gossamer secret`` prints it.
+    - ``invite``: the line that ``gossamer invite`` printed. It gives the name, the mesh and the role. It admits one
+      key, so a node without ``data`` can use it once. Add ``secret`` while a mesh changes to invitations.
     - ``open``: admit every node. With neither ``secret`` nor ``open``, only nodes on this machine are admitted.
     - ``listen``: "HOST:PORT". By default the node listens on all interfaces if it has a secret or is open, else on
       loopback, at a fixed port or the next free one.
@@ -93,10 +98,12 @@ class Node(CoreNode, Work):
 
     Raises ``ValueError`` for arguments that contradict each other. Starting it raises ``StorageFault``
     (``StorageInUse`` if another node uses ``data``, ``UnknownDataFormat`` if a newer version wrote it),
-    ``DataOfAnotherMesh``, and ``CannotListen`` (an ``OSError``). After an error, nothing is left running.
+    ``DataOfAnotherMesh``, ``NotAdmitted``, and ``CannotListen`` (an ``OSError``). After an error, nothing is left
+    running.
     """
 
     _EXTENSIONS = (
+        AuditExtension,
         AdaptersExtension,
         TracingExtension,
         WebExtension,
@@ -106,10 +113,12 @@ class Node(CoreNode, Work):
         AgentsExtension,
         ConsensusExtension,
         TasksExtension,
+        PrivacyExtension,
         ArchiveExtension,
         ClientsExtension,
         MetricsExtension,
         BridgesExtension,
+        HoldersExtension,
     )
 
     def __init__(
@@ -131,6 +140,7 @@ class Node(CoreNode, Work):
         archive: str | bool | Archive | None = None,
         archive_calls: bool | Literal["bodies"] = False,
         mirror: str | Iterable[str] = (),
+        invite: str | None = None,
     ) -> None:
         addresses, registries = read_join(bootstrap)
         super().__init__(
@@ -145,6 +155,7 @@ class Node(CoreNode, Work):
             config=config,
             env=env,
             secret_file=secret_file,
+            invite=invite,
         )
         ArchiveExtension.of(self).configure(archive, data=self._data, mirror=mirror, calls=archive_calls)
         self._advertised = read_advertised(advertise or ())
@@ -264,9 +275,16 @@ class Node(CoreNode, Work):
             progress=progress,
         )
 
-    def namespace(self, name: str = "default") -> Namespace:
-        """Return the namespace ``name``: separate names for the agents, topics, spaces and quotas of one team."""
-        return self._use(AgentsExtension, "node.namespace()").namespace(name)
+    def namespace(self, name: str = "default", *, private: bool = False) -> Namespace:
+        """Return the namespace ``name``: separate names for the agents, topics, spaces and quotas of one team.
+
+        Raises ``AccessDenied`` if it is private, and this node has no grant for it. With ``private``, raises
+        ``NotPrivate`` unless this node knows that an administrator has made it private.
+        """
+        from mesh.namespace import Namespace
+
+        self._running("node.namespace()")
+        return Namespace(self, name, private=private)
 
     def explain_call(
         self, capability: str, *, version: str | None = None, tags: Sequence[str] = (), namespace: str = "default"

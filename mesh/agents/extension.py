@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Coroutine, Iterable
 from typing import TYPE_CHECKING, Any
 
 from mesh.agents.metrics import AgentMetrics
-from mesh.agents.quota_service import QuotaExtension
 from mesh.base.durations import to_seconds
 from mesh.core.extension import Context, Extension
 
@@ -16,7 +15,6 @@ if TYPE_CHECKING:
     from mesh.agents.call import Observers
     from mesh.agents.caller import Selector
     from mesh.agents.host import Host, TaskRunner
-    from mesh.agents.namespace import Namespace
     from mesh.agents.records import AgentRecord
 
 CALL_S = 30.0
@@ -26,7 +24,7 @@ class AgentsExtension(Extension):
     """``Node`` describes the methods. The extension for tasks sets ``task_runner``."""
 
     control = ("mesh.agents.control", "mesh.agents.client_requests")
-    task_runner: Callable[[], TaskRunner]
+    task_runner: TaskRunner
 
     def __init__(self) -> None:
         self.added: builtins.list[Agent] = []  # they start again with the node
@@ -76,7 +74,8 @@ class AgentsExtension(Extension):
         self, capability: str | None = None, *, type: str | None = None, tag: str | None = None,
         namespace: str | None = None,
     ) -> builtins.list[AgentRecord]:  # fmt: skip
-        return matching(self.host.directory.records(), capability, type=type, tag=tag, namespace=namespace)
+        visible = (each for each in self.host.directory.records() if self.context.may_see(each.namespace))
+        return matching(visible, capability, type=type, tag=tag, namespace=namespace)
 
     def call(
         self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
@@ -96,13 +95,8 @@ class AgentsExtension(Extension):
         return ParallelMap(self.host.caller, _selector(capability, namespace=namespace), [*items], **options).run()
 
     def explain(self, capability: str, **selected: Any) -> builtins.list[dict[str, Any]]:
+        self.context.within(selected.get("namespace", "default"))
         return self.host.caller.explain(_selector(capability, **selected))
-
-    def namespace(self, name: str) -> Namespace:
-        from mesh.agents.namespace import Namespace
-
-        node = self.context.node
-        return Namespace(node, name, QuotaExtension.of(node).quotas)
 
 
 def matching(

@@ -85,6 +85,14 @@ class TooManySpaces(MeshError):
         self.space, self.spaces_max = space, spaces_max
 
 
+class AccessDenied(MeshError):
+    """``caller`` lacks the right to ``action``. Nothing was changed. ``remedy`` names the missing grant or role."""
+
+    def __init__(self, caller: str, action: str, remedy: str) -> None:
+        super().__init__(f"{caller} may not {action}; nothing was done. {remedy}")
+        self.caller, self.action, self.remedy = caller, action, remedy
+
+
 class SpaceDropped(MeshError):
     """A member removed ``space``. It is empty, and this object is read-only. Nothing was written."""
 
@@ -94,6 +102,31 @@ class SpaceDropped(MeshError):
             f"`node.space({space!r})` creates it again, for all members"
         )
         self.space = space
+
+
+class SpaceNotReady(MeshError, TimeoutError):
+    """``space`` was not fetched in time. It can be used, but may lack values. ``missing``: the holders that it waits
+    for. The node continues to fetch it."""
+
+    def __init__(self, space: str, missing: Sequence[NodeId]) -> None:
+        super().__init__(
+            f"space {space!r} is not ready: it waits for {names_of(missing) if missing else 'the other members'}, "
+            "and may lack values. Wait again, or `gossamer retire` a holder that will not return"
+        )
+        self.space, self.missing = space, tuple(missing)
+
+
+class NotHandedOver(MeshError, TimeoutError):
+    """The keepers of ``space`` did not confirm in time that they have all of this node's copy. ``missing``: those that
+    did not. The node keeps its copy until they have."""
+
+    def __init__(self, space: str, missing: Sequence[NodeId]) -> None:
+        why = f"no confirmation from {names_of(missing)}" if missing else "too few keepers are online"
+        super().__init__(
+            f"space {space!r} was not handed over: {why}. "
+            "This node keeps its copy; let it run until the keepers are reachable"
+        )
+        self.space, self.missing = space, tuple(missing)
 
 
 class NotConfirmed(MeshError, TimeoutError):
@@ -148,6 +181,15 @@ class DataOfAnotherMesh(MeshError):
             f"Start with {f'mesh={owner!r}' if owner else 'its former name'}, or use another data directory"
         )
         self.data, self.owner, self.mesh = data, owner, mesh
+
+
+class NotAdmitted(MeshError):
+    """A mesh by invitation does not admit this node, so it did not start. ``reason`` is "not-invited", "expired",
+    "revoked", "invitation-used", "bad-certificate" or "wrong-mesh"."""
+
+    def __init__(self, reason: str, trouble: str, remedy: str) -> None:
+        super().__init__(f"{trouble}; {remedy}")
+        self.reason, self.trouble, self.remedy = reason, trouble, remedy
 
 
 class UnknownDataFormat(StorageFault):
@@ -364,6 +406,7 @@ class HandlerFailed(MeshError):
 
 
 __all__ = [
+    "AccessDenied",
     "AmbiguousName",
     "AnotherLoop",
     "AnotherThread",
@@ -383,12 +426,15 @@ __all__ = [
     "MeshError",
     "NoHandler",
     "NoSuchLetter",
+    "NotAdmitted",
     "NotConfirmed",
+    "NotHandedOver",
     "NotReached",
     "OutboxFull",
     "PublishFull",
     "RequestTimeout",
     "SpaceDropped",
+    "SpaceNotReady",
     "SpaceReadOnly",
     "SpaceRestoring",
     "StorageFailed",

@@ -28,9 +28,13 @@ NUMBER = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 
 ENTRIES_MAX = 4096  # of one list in one message; longer ones are sent in several
 RECORDS_MAX = 128  # of members in one message: each costs a signature check, 50 us
+STATEMENTS_MAX = 128  # in one message, for the same reason
 BODY_BYTES_MAX = 256 << 10  # an application's value
 CHUNK_BYTES_MAX = 256 << 10  # of a snapshot
 PARTS_AHEAD = 8  # of a snapshot, sent before the receiver pulls: 2 MiB
+FRAGMENT_BYTES = 128 << 10  # of a frame that is relayed
+PATTERNS_MAX = 256  # of one node; with more it asks for all topics
+REPLICAS_MAX = 64  # keepers of one space: each sends its writes to all the others
 ABOUT_BYTES_MAX = 4096  # what travels beside a body: ``mesh.messaging.content.metadata``
 ABOUT = Annotated[bytes, Meta(max_length=ABOUT_BYTES_MAX)]
 
@@ -427,6 +431,104 @@ class Note(ApplicationMessage, frozen=True, tag=52):
 
     name: TEXT
     body: Annotated[bytes, Meta(max_length=BODY_BYTES_MAX)]
+
+
+# -- meshes by invitation --------------------------------------------------------------------------------------------
+
+
+class Statements(LinkMessage, frozen=True, tag=70):
+    """Signed statements (``mesh.trust``), none before one that it depends on. ``now_ms``: the sender's clock."""
+
+    statements: Annotated[list[Annotated[bytes, Meta(max_length=BODY_BYTES_MAX)]], Meta(max_length=STATEMENTS_MAX)]
+    now_ms: NUMBER
+
+
+# -- streams that only some members receive --------------------------------------------------------------------------
+
+
+class Fragment(LinkMessage, frozen=True, tag=80):
+    """One of the ``parts`` of a frame or message that would go over a link, if I had one to you."""
+
+    lane = Lane.SYNC
+    relayed = True
+    purpose = "write"
+
+    number: NUMBER
+    part: NUMBER
+    parts: Annotated[int, Meta(ge=1, le=16)]
+    data: Annotated[bytes, Meta(min_length=1, max_length=FRAGMENT_BYTES)]
+
+
+class Compare(LinkMessage, frozen=True, tag=81):
+    """Tell me by ``Holds`` what you have of this partial space. ``digest``: of my positions. ``is_mutual``: if yours
+    differ, ask me too. ``replicas``: if not 0, the space has that many keepers, and you should be one."""
+
+    relayed = True
+
+    stream: STREAM
+    number: NUMBER
+    digest: HASH
+    is_mutual: bool
+    replicas: Annotated[int, Meta(ge=0, le=REPLICAS_MAX)]
+
+
+class Position(Entry, frozen=True, tag=82):
+    """I hold this log up to ``seq``, whose chain head is ``head``. My disk has it up to ``saved``."""
+
+    origin: ORIGIN
+    seq: SEQ
+    head: HASH
+    saved: SEQ
+
+
+class Holds(LinkMessage, frozen=True, tag=83):
+    """Answer to ``Compare``: my positions are the same, or these are some of their ``total``."""
+
+    relayed = True
+
+    stream: STREAM
+    number: NUMBER
+    is_keeper: bool
+    is_complete: bool
+    is_same: bool
+    total: NUMBER
+    positions: Annotated[list[Position], Meta(max_length=ENTRIES_MAX)]
+
+
+class TopicOffer(LinkMessage, frozen=True, tag=84):
+    """My topic log has direct frames up to ``seq``. ``clock``: my monotonic time in ns. Answered by ``TopicFetch``."""
+
+    lane = Lane.BROADCAST
+    relayed = True
+
+    origin: ORIGIN
+    seq: SEQ
+    clock: NUMBER
+
+
+class TopicFetch(LinkMessage, frozen=True, tag=85):
+    """I have your topic log up to ``after``, and subscribe to these patterns since these times of your clock.
+    ``offered``: the ``seq`` of your last offer; 0: send me one."""
+
+    relayed = True
+
+    origin: ORIGIN
+    after: SEQ
+    offered: SEQ
+    patterns: Annotated[list[tuple[TEXT, NUMBER]], Meta(max_length=PATTERNS_MAX)]
+
+
+class TopicResume(LinkMessage, frozen=True, tag=86):
+    """Between ``after`` and ``skip`` nothing is for you. From there to ``lost`` I no longer have the messages. If
+    ``more_after`` is not 0, fetch again when you have the log up to there."""
+
+    relayed = True
+
+    origin: ORIGIN
+    after: SEQ
+    skip: SEQ
+    lost: SEQ
+    more_after: SEQ
 
 
 # -- what a newer version may say ------------------------------------------------------------------------------------

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -10,6 +11,7 @@ import msgspec
 from mesh.base.errors import Busy, Closed
 from mesh.base.loggers import escaping_logger
 from mesh.control import requests
+from mesh.control.authorization import authorized
 from mesh.control.error_values import EXPECTED, to_value
 from mesh.control.session import QUEUED_BYTES_MAX, Channel, Kind, Lost, Session
 from mesh.core.control_request import ControlRequest, ControlStream, ControlUpload, NotSo
@@ -78,7 +80,10 @@ class ClientServer:
             request = self._decode(raw)
             if request.delays_stop:
                 self._delaying[task] = None
-            _end(channel, Kind.END, await self._answer(request, channel))
+            async with authorized(self._context, request, self._context.principal(channel.session.link.peer)) as check:
+                answer = await self._answer(request, channel, check)
+                check()
+                _end(channel, Kind.END, answer)
         except (Lost, Closed):
             channel.close()
         except (*EXPECTED, NotSo) as error:
@@ -98,7 +103,7 @@ class ClientServer:
             raise NotSo(f"{request.__struct_config__.tag!r} is possible only on the machine of a node")
         return request
 
-    async def _answer(self, request: ControlRequest, channel: Channel) -> Any:
+    async def _answer(self, request: ControlRequest, channel: Channel, check: Callable[[], None]) -> Any:
         if isinstance(request, ControlUpload):
             await channel.send(None)  # the client may begin
             return await request.receive(self._node, channel)
@@ -107,6 +112,7 @@ class ClientServer:
         items = request.items(self._node)
         async for item in items:
             try:
+                check()
                 await channel.send(item)
             except (Exception, asyncio.CancelledError):
                 await items.aclose()

@@ -7,6 +7,7 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
+from mesh.control.node_requests import Process
 from mesh.core.control_request import ControlRequest, ControlStream, Name, Priority, Seconds, member
 from mesh.core.node import CoreNode
 
@@ -65,13 +66,19 @@ class Subscribe(ControlStream, frozen=True, tag="subscribe"):
     pattern: Name
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        reported = 0
+        reported, guard = 0, Process.of(node).context.guard
         async with node.subscribe(self.pattern) as messages:
             async for message in messages:
                 if messages.dropped > reported:
                     yield {"dropped": messages.dropped - reported}
                     reported = messages.dropped
-                yield {"topic": message.topic, "body": message.body, "sender": str(message.sender), "id": message.id}
+                if guard is None or guard.allows(guard.actor, guard.topic(message.topic)._replace(access="read")):
+                    yield {
+                        "topic": message.topic,
+                        "body": message.body,
+                        "sender": str(message.sender),
+                        "id": message.id,
+                    }
 
 
 class DeadLetters(ControlRequest, frozen=True, tag="dead-letters"):

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 from abc import abstractmethod
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager
 from functools import partial
+from typing import Any
 
 from crdt import Bounded, Counter, Flag, List, Map, Multi, Register, Set, Text
 from gossamer.moved import Renamed
 from mesh.core.runtime import Runtime
 from mesh.state.space import Space
 from mesh.state.store import Store
+from mesh.trust.policy import Need
+from mesh.trust.privacy import of_space
 
 OWN_SPACES = "mesh."  # the names of the spaces and stores of extensions begin with this
 
@@ -21,25 +26,49 @@ class SharedState:
     def _running(self, what: str) -> Runtime:
         """What runs behind the node. Raises ``Closed``."""
 
-    def space(self, name: str = "main") -> Space:
-        """The shared state named ``name``. Every member of the mesh has a copy. Repeated calls return the same
-        object."""
-        return self._running("node.space()").spaces.space(name)
+    def space(self, name: str = "main", *, replicas: int | None = None) -> Space:
+        """The shared state named ``name``. Repeated calls return the same object.
+
+        By default every member has a copy. With ``replicas``, only that many keepers have one, and the nodes that have
+        the space open: see ``Space.ready`` and ``Space.close``. That holds for all members once one has asked for it,
+        and the highest number counts.
+        """
+        return self._readable(name).spaces.space(name, replicas)
+
+    def _readable(self, name: str) -> Runtime:
+        """What runs behind the node. Raises ``AccessDenied`` for a private space that it may not read."""
+        runtime = self._running("node.space()")
+        if runtime.guard is not None and (need := _read_need(runtime, name)) is not None:
+            runtime.guard.require(need)
+        return runtime
 
     def spaces(self) -> list[str]:
         """The names of all spaces that this node has, including those created by other members.
 
-        The mesh's own spaces are left out: their names begin with "mesh.".
+        The mesh's own spaces are left out: their names begin with "mesh.". So are those of a private namespace that
+        this node is not in.
         """
-        names = self._running("node.spaces()").spaces.names
-        return [each for each in names if not each.startswith(OWN_SPACES)]
+        runtime = self._running("node.spaces()")
+        names = runtime.spaces.names
+        return [each for each in names if not each.startswith(OWN_SPACES) and _is_listed(runtime, each)]
+
+    def _borrow(self, name: str) -> AbstractAsyncContextManager[Space]:
+        """A space for a command, which should not keep a partial one on this node."""
+        return self._readable(name).spaces.borrowed(name)
+
+    def _held(self, name: str) -> Space | None:
+        """This node's copy of a space, for a look that neither opens nor fetches it."""
+        return self._running("node.space()").spaces.held(name)
+
+    def _partial_spaces(self) -> Sequence[dict[str, Any]]:
+        return self._running("node.spaces()").spaces.holders.describe()
 
     def store(self, name: str) -> Store:
         """Return the store ``name``: a key-value store on this node's disk, which is not replicated."""
         return self._running("node.store()").spaces.store(name, partial(self._running, f"store {name!r}"))
 
     async def drop_space(self, name: str) -> bool:
-        """Remove the space ``name`` and its values from all members. Returns False if this node has no such space.
+        """Remove the space ``name`` and its values from all members. Returns False if this node knows no such space.
 
         It is removed on this node before this returns, and on the others as soon as they learn of it. Their concurrent
         writes are removed, too. ``node.space`` creates the space again, empty; older objects of it raise
@@ -87,3 +116,16 @@ class SharedState:
     def text(self, key: str) -> Text:
         """The text ``key`` in the space "main", which several nodes can edit at the same time."""
         return self.space().text(key)
+
+
+def _read_need(runtime: Runtime, space: str) -> Need | None:
+    """None unless the space is private."""
+    namespace = of_space(runtime.trust, space) if runtime.trust is not None and isinstance(space, str) else None
+    return None if namespace is None else Need("space", space, namespace, "read")
+
+
+def _is_listed(runtime: Runtime, space: str) -> bool:
+    if (guard := runtime.guard) is None or (need := _read_need(runtime, space)) is None:
+        return True
+    is_own = space.partition("/")[2].startswith(OWN_SPACES)
+    return not is_own and guard.allows(runtime.identity.id, need) and guard.allows(guard.actor, need)

@@ -77,7 +77,9 @@ class AgentMetrics(ControlRequest, frozen=True, tag="agent-metrics"):
 
     async def answer(self, node: CoreNode) -> Any:
         rows: Any = Annotated[list[_Calls], Meta(max_length=SERIES_MAX + 1)]
-        answers, missing = await _ask_members(MetricsExtension.of(node).context, AGENTS, None, rows)
+        context = MetricsExtension.of(node).context
+        answers, missing = await _ask_members(context, AGENTS, None, rows)
+        answers = [(peer, [it for it in calls if context.may_see(it.namespace)], at) for peer, calls, at in answers]
         members = [
             {"id": str(peer.id), "name": peer.name, "agents": msgspec.to_builtins(calls)} for peer, calls, _ in answers
         ]

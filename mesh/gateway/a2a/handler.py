@@ -12,6 +12,7 @@ from a2a.utils.errors import InternalError, InvalidParamsError, UnsupportedOpera
 from a2a.utils.task import apply_history_length, validate_history_length
 
 from mesh.agents.conversation import Conversation
+from mesh.agents.extension import AgentsExtension
 from mesh.agents.results import Marked
 from mesh.core.node import CoreNode
 from mesh.gateway.a2a.conversations import Conversations
@@ -48,7 +49,7 @@ class Handler(RequestHandler):
     ) -> None:
         self._node, self._card = node, card
         self._tasks, self._targets, self._outbound = tasks, targets, outbound
-        self._conversations = Conversations(node)
+        self._conversations: dict[str | None, Conversations] = {}  # those of a private namespace are apart
         self.stopping = Stopping()
 
     @property
@@ -152,7 +153,10 @@ class Handler(RequestHandler):
 
     def _turn(self, offer: Offer, context: Any, context_id: str) -> AbstractAsyncContextManager[Conversation]:
         info = info_of(context)
-        return self._conversations.turn(info.name_for("talk", context_id), offer, info.access)
+        inside = AgentsExtension.of(self._node).context.within(info.access.scope.namespace)
+        if inside.namespace not in self._conversations:
+            self._conversations[inside.namespace] = Conversations(inside)
+        return self._conversations[inside.namespace].turn(info.name_for("talk", context_id), offer, info.access)
 
     async def _send(
         self, offer: Offer | None, params: Any, context: Any
@@ -163,13 +167,13 @@ class Handler(RequestHandler):
         if offer is None:
             task = await self._named(context, params.message.task_id)
             before = task.known.seq
-            await self._check_target(task.id, target)
+            await self._check_target(context, task.id, target)
             begins = await self._tasks.deliver(task, params, context)
             after = None if begins is None else before
         else:
             before, after, context_id = 0, None, _context_id(params, context)
             arguments = arguments_for(offer, params, context, context_id)
-            await self._check_target("", target)
+            await self._check_target(context, "", target)
             task = await self._tasks.submit(info, offer, arguments, params.message, context_id)
             context.state[TASK] = task.id
             begins = _has_executor_begun if takes_messages(offer) else None
@@ -242,7 +246,7 @@ class Handler(RequestHandler):
     @validate_request_params
     async def on_create_task_push_notification_config(self, params: Any, context: Any) -> Any:
         task = await self._named(context, params.task_id)
-        await self._check_target(task.id, params)
+        await self._check_target(context, task.id, params)
         return self._targets.put(task.id, params, task.known.seq, is_legacy=info_of(context).is_legacy)
 
     @validate_request_params
@@ -258,9 +262,11 @@ class Handler(RequestHandler):
     async def on_delete_task_push_notification_config(self, params: Any, context: Any) -> None:
         self._targets.remove((await self._named(context, params.task_id)).id, params.id)
 
-    async def _check_target(self, task_id: str, config: Any) -> None:
+    async def _check_target(self, context: Any, task_id: str, config: Any) -> None:
         """Refuse a push target before anything else has happened."""
         if config is not None:
+            if AgentsExtension.of(self._node).context.is_private(info_of(context).access.scope.namespace):
+                raise InvalidParamsError("a task of a private namespace has no push targets: subscribe to it instead")
             try:
                 await self._outbound.check(config.url)
             except NotAllowed as wrong:

@@ -87,6 +87,8 @@ class Push:
         _, first = self._targets.of(id).get(name, (None, 0))
         try:
             await task.refresh()
+            if TasksExtension.of(self._node).context.is_private(task.namespace):
+                return  # any writer can add a target
             async with aclosing(self._tasks.events(task, after=first)) as events:
                 await anext(events)  # the task as it was then
                 async for view, updates in events:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, assert_never
 from mesh.base.errors import SpaceReadOnly
 from mesh.state.disk.journal import nothing
 from mesh.state.replica import actions as do
-from mesh.state.replica import bridge, rebuilding
+from mesh.state.replica import bridge, rebuilding, revocation
 from mesh.state.replica.actions import Action, Actions
 from mesh.transport.base import Put, Thread
 
@@ -62,19 +62,23 @@ class Performer:
             case do.Send(peer, message):
                 services.send(peer, message)
             case do.Spread(message):
-                services.spread(message)
+                services.spread(replica.name, message)
             case do.Seal():
                 writer.seal()
             case do.Discard():
                 writer.discard()
             case do.Refuse(reason, first, last):
                 writer.fail(SpaceReadOnly(replica.title, reason, first, last))
+            case do.FailFlushes(error):
+                writer.fail_flushes(error)
             case do.EndFlushes():
                 writer.end_flushes()
             case do.Durable(slot):
                 services.on_durable(slot.stream, [slot.origin])
-            case do.Rebuild():
-                self.perform(rebuilding.follow(replica.state))
+            case do.Rebuild(is_forced):
+                self.perform(rebuilding.follow(replica.state, is_forced=is_forced))
+            case do.Review():
+                self.perform(revocation.review(replica.state))
             case do.Bridge():
                 self.perform(bridge.needed(replica.state))
             case do.Offer(frame, sender):

@@ -7,6 +7,7 @@ from itertools import chain
 from operator import le
 
 from crdt import Change, CrdtError, Document
+from crdt.engine.dropped import detach
 from mesh.state.replica.snapshot import Snapshot, load
 from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.transport.frame import SignedFrame, parse_stub
@@ -19,8 +20,8 @@ SMALL_BYTES_MAX = 512  # of frames that keep what was read from them, as long as
 class Replay:
     """Puts the frames of several logs on top of a document, in an order their causes allow.
 
-    ``forks``: actor -> sequence from which on it equivocated. What others built on dropped operations is kept, with
-    that dependency taken as met: every node drops the same ones, so all read the rest alike.
+    ``forks``: actor -> sequence from which on it equivocated, or had no right to write. What others built on dropped
+    operations is kept, with that dependency taken as met: every node drops the same ones, so all read the rest alike.
     """
 
     def __init__(self, document: Document, forks: Mapping[str, int]) -> None:
@@ -82,11 +83,7 @@ def _changes_of(frame: SignedFrame, actor: str, forks: Mapping[str, int]) -> lis
         raise CrdtError(f"a frame of {frame.count} operations holds others")
     if forks:
         for change in changes:
-            if any(change.needs.get(other, 0) >= fork for other, fork in forks.items()):
-                change.needs = {
-                    other: min(count, forks[other] - 1) if other in forks else count
-                    for other, count in change.needs.items()
-                }
+            detach(change, forks)
     return changes
 
 

@@ -1,0 +1,79 @@
+"""The control requests of an administrator. The command signs, so the administrator's key never reaches a node."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+from msgspec import Meta
+
+from mesh.control.log_positions import catch_up, gather_cut
+from mesh.control.node_requests import Process
+from mesh.core.admission import Admission
+from mesh.core.control_request import ControlRequest, NotSo
+from mesh.core.node import CoreNode
+from mesh.transport.identity import NodeId
+from mesh.trust.privacy import may_read
+from mesh.trust.statements import KEY, parse
+
+STATEMENTS_MAX = 128  # in one request: each costs a signature check
+
+
+def _admission(node: CoreNode) -> Admission:
+    if (admission := Process.of(node).context.admission) is None:
+        raise NotSo(f"{node.name} was not started with --invite; choose a node that was, with --data")
+    return admission
+
+
+class Statements(ControlRequest, frozen=True, tag="trust.statements"):
+    """All statements that the node holds, the charter first."""
+
+    for_clients = True
+
+    async def answer(self, node: CoreNode) -> Any:
+        trust = _admission(node).trust
+        if not trust.is_member(node.id):  # it hears no news, and could spread none
+            raise NotSo(f"{node.name} was revoked; choose another node with --data")
+        return {"statements": trust.statements(), "had_secret": trust.had_secret}
+
+
+class Cut(ControlRequest, frozen=True, tag="trust.cut"):
+    """How far members have the logs of ``keys``; without any, those of all authors that are not invited to write.
+    With ``namespace``, the further fields of its ``Privacy``."""
+
+    for_clients = True
+
+    keys: list[KEY] | None = None
+    namespace: str | None = None
+
+    async def answer(self, node: CoreNode) -> Any:
+        trust = _admission(node).trust
+        if self.namespace is not None:
+            heard = await catch_up(Process.of(node).context, [*trust.standings])
+            try:
+                return _admission(node).cut_of_namespace(self.namespace, heard)
+            except LookupError as wrong:
+                raise NotSo(str(wrong)) from None
+        for namespace in sorted(trust.private):
+            authors = (each for each in self.keys or () if may_read(trust, NodeId(each), namespace))
+            if any(authors) and not may_read(trust, node.id, namespace):
+                raise NotSo(
+                    f"{node.name} is not in the private namespace {namespace!r}, so all writes of that member there "
+                    "would be undone. Choose a node that is, such as one with the role admin, with --data or --join"
+                )
+        return await gather_cut(Process.of(node).context, None if self.keys is None else [*map(NodeId, self.keys)])
+
+
+class Publish(ControlRequest, frozen=True, tag="trust.publish"):
+    """Add signed statements. The answer comes when they are on this node's disk."""
+
+    for_clients = True
+
+    statements: Annotated[list[bytes], Meta(max_length=STATEMENTS_MAX)]
+
+    async def answer(self, node: CoreNode) -> Any:
+        admission = _admission(node)
+        admission.trust.add(self.statements)
+        if any(parse(each).id not in admission.trust.held for each in self.statements):
+            raise NotSo("this key may not sign that for this mesh; use the present administrator's key")
+        await admission.flush()
+        return True

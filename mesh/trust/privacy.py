@@ -1,0 +1,69 @@
+"""Who is inside a private namespace, and who keeps data. ``None`` stands for all namespaces that are not private."""
+
+from __future__ import annotations
+
+from mesh.transport.identity import NodeId
+from mesh.trust.trust import Trust
+
+
+def of_space(trust: Trust, title: str) -> str | None:
+    """The private namespace in which a space lies."""
+    namespace, slash, _ = title.partition("/")
+    return namespace if slash and namespace in trust.private else None
+
+
+def of_topic(trust: Trust, topic: str) -> str | None:
+    """The private namespace in which a topic lies."""
+    return max((each for each in trust.private if topic.startswith(f"{each}.")), key=len, default=None)
+
+
+def may_read(trust: Trust, key: NodeId, namespace: str) -> bool:
+    """Whether data of ``namespace`` may be sent to ``key``."""
+    return trust.allows(key, "namespace", namespace, "read")
+
+
+def may_write(trust: Trust, key: NodeId, namespace: str | None) -> bool:
+    """Whether the word of ``key`` counts for records, blobs and agents."""
+    if namespace is None and trust.is_mixed:
+        return trust.is_member(key)
+    return may_keep(trust, key, namespace)
+
+
+def may_keep(trust: Trust, key: NodeId, namespace: str | None) -> bool:
+    """Whether ``key`` gets new copies. A reader gets none even while the former secret is valid, so that its copies
+    have moved when that ends."""
+    if (standing := trust.standing(key)) is None:
+        return namespace is None and trust.is_mixed
+    if standing.is_revoked or standing.role == "reader":
+        return False
+    return namespace is None or trust.allows(key, "namespace", namespace)
+
+
+def was_removed(trust: Trust, key: NodeId, namespace: str) -> bool:
+    """Whether ``key`` is known to have lost the right to write. A missing grant may only be late."""
+    if trust.allows(key, "namespace", namespace):
+        return False
+    return trust.is_revoked(key) or any(each.grant.covers("namespace", namespace) for each in trust.grants(key))
+
+
+class Insiders:
+    """The nodes in each private namespace, computed once for each version of the statements."""
+
+    def __init__(self, trust: Trust) -> None:
+        self._trust = trust
+        self._known: dict[str, tuple[int, frozenset[NodeId]]] = {}
+
+    def of(self, namespace: str) -> frozenset[NodeId]:
+        trust, known = self._trust, self._known.get(namespace)
+        if known is None or known[0] != trust.version:
+            nodes = (key for key, each in trust.standings.items() if not each.is_client)
+            known = self._known[namespace] = (
+                trust.version,
+                frozenset(it for it in nodes if may_read(trust, it, namespace)),
+            )
+        return known[1]
+
+    def of_space(self, title: str) -> frozenset[NodeId] | None:
+        """None if the space is not private."""
+        namespace = of_space(self._trust, title) if self._trust.private else None
+        return None if namespace is None else self.of(namespace)
