@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import socket
 import threading
@@ -170,6 +171,8 @@ async def test_work_is_below_the_span_that_asks_for_it(monkeypatch: pytest.Monke
 async def test_calls_and_the_stop_end_while_an_export_still_waits(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, closed_port: socket.socket, collector: str
 ) -> None:
+    # The exporter's retries outlast this test, and would appear in the logs of later ones.
+    logging.getLogger("opentelemetry").propagate = False
     if collector == "is silent":
         closed_port.listen()
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_TIMEOUT", "3600")
