@@ -9,18 +9,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import lru_cache
 
 import msgspec
 
 from mesh.agents.records import AgentRecord, Capability, Entry, State, decode, encode
 from mesh.base.callbacks import Callbacks
 from mesh.base.errors import MeshError
-from mesh.core.extension import Context
-from mesh.core.membership import Member
-from mesh.protocol.facts import Fact
+from mesh.core.extension import Context, Peer
 from mesh.transport.identity import NodeId
 
 SPACE = "mesh.agents"
@@ -32,6 +32,8 @@ WRITE_AGAIN_S = 1.0  # delay before this node rewrites its record after another 
 log = logging.getLogger("gossamer.agents")
 
 Offer = tuple[NodeId, Entry, Capability]
+
+_node_of = lru_cache(4096)(NodeId.parse)
 
 
 class Section:
@@ -80,7 +82,7 @@ class Section:
     def _read(self, key: str) -> None:
         """Load the record under ``key``. It is ignored if another node wrote it, or if it cannot be decoded."""
         try:
-            node = NodeId.parse(key)
+            node = _node_of(key)
         except ValueError:
             return
         self.entries.pop(node, None)
@@ -98,13 +100,12 @@ class Directory:
 
     def __init__(self, context: Context) -> None:
         self._context, self._me = context, context.id
-        self._list_members, self._clock = context.node.members, context.clock
+        self._clock = context.clock
         self._own: list[Entry] = []
         self._entries: dict[NodeId, list[Entry]] = {}
         self._offers: dict[tuple[str, str], list[Offer]] | None = None  # by namespace and capability
         self._named: dict[tuple[str, str], list[tuple[NodeId, Entry]]] = {}  # by namespace and name, as of ``_offers``
-        self._members: dict[NodeId, Member] | None = None
-        self._alive_at: dict[NodeId, float] = {}  # when each unresponsive node was last known to be alive
+        self._unknown_since: dict[NodeId, float] = {}  # of nodes with a record that are in no member table
         self.watchers = Callbacks[Callable[[], object]]()  # an agent was added, removed or changed
         self._sections: dict[Context, Section] = {}
         self._unwatch = context.on_rights.add(self._on_rights)
@@ -142,52 +143,41 @@ class Directory:
         """Remove the records of nodes that have long been unresponsive. Only the first live writer does this."""
         while True:
             await asyncio.sleep(PRUNE_EVERY_S)
-            now, alive = self._clock(), [each.id for each in self._list_members() if each.state == "alive"]
-            for section in self._sections.values():
-                if self._me == min(filter(section.context.may_write, alive), default=None):
-                    self._prune(section, now)
+            now, peers = self._clock(), self._context.peers
+            pruned = [each for each in self._sections.values() if self._is_first_writer(each)]
+            unknown = (node for each in pruned for node in each.entries if node not in peers)
+            self._unknown_since = {node: self._unknown_since.get(node, now) for node in unknown}
+            for section in pruned:
+                for node in [each for each in section.entries if not self._context.is_present(each)]:
+                    if now - (peers[node].since if node in peers else self._unknown_since[node]) > RETENTION_S:
+                        with suppress(MeshError):  # writing to disk failed: retry in the next round
+                            section.space.delete(str(node))
 
-    def _prune(self, section: Section, now: float) -> None:
-        for node in list(section.entries):
-            if self.member(node) is None:
-                self._alive_at.setdefault(node, now)
-            if now - self._alive_at.get(node, now) > RETENTION_S:
-                with suppress(MeshError):  # writing to disk failed: retry in the next round
-                    section.space.delete(str(node))
+    def _is_first_writer(self, section: Section) -> bool:
+        before = (each.id for each in self._context.peers.values() if each.id < self._me and each.state == "alive")
+        return section.context.may_write(self._me) and not any(map(section.context.may_write, before))
 
-    def on_fact(self, fact: Fact) -> None:
-        """Invalidate the cached members after a membership event."""
-        if fact.name.startswith("member."):
-            self._members = None
-
-    def member(self, node: NodeId) -> Member | None:
+    def member(self, node: NodeId) -> Peer | None:
         """``node`` as the membership sees it."""
-        if self._members is None:
-            self._members = {each.id: each for each in self._list_members()}
-            now = self._clock()
-            for each in self._members.values():
-                if each.state in ("alive", "suspect"):
-                    self._alive_at.pop(each.id, None)
-                else:
-                    self._alive_at.setdefault(each.id, now)
-            for removed in self._alive_at.keys() - self._members.keys() - self._entries.keys():
-                del self._alive_at[removed]
-        return self._members.get(node)
+        return self._context.peers.get(node)
 
     def on_node(self, node: NodeId) -> list[Entry]:
         """The agents of one node."""
         return self._entries.get(node, [])
 
     def offers(self, namespace: str, function: str, agent: str | None = None) -> list[Offer]:
-        """Return the providers of a capability, whether or not they can be called now.
+        """Return the providers of a capability, whether or not they can be called now. They are in the order of
+        their nodes' keys, beginning at this node's: so each node has other ones first.
 
         With ``agent``, return the agents of that name. They are assumed to have the function, since the directory lists
         only capabilities.
         """
         if self._offers is None:
             offers, named = defaultdict(list), defaultdict(list)
-            for node, entries in self._entries.items():
-                for entry in entries:
+            nodes = sorted(self._entries)
+            at = bisect_left(nodes, self._me)
+            for node in nodes[at:] + nodes[:at]:
+                for entry in self._entries[node]:
                     named[entry.namespace, entry.name].append((node, entry))
                     for each in entry.capabilities:
                         offers[entry.namespace, each.name].append((node, entry, each))
@@ -204,9 +194,9 @@ class Directory:
         ``LISTED_S``, are left out."""
         found = ((node, entry) for node, entries in self._entries.items() for entry in entries)
         for node, entry in sorted(found, key=lambda each: (each[1].namespace, each[1].name, each[0])):
-            if (member := self.member(node)) is None or member.state == "left":
+            if (member := self._context.member(node)) is None or member.state == "left":
                 continue
-            since = self._alive_at.get(node)
+            since = None if self._context.is_present(node) else self._context.peers[node].since
             age = 0.0 if since is None else self._clock() - since
             if age > LISTED_S:
                 continue

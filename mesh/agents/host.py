@@ -47,14 +47,13 @@ class Host:
     def __init__(self, context: Context, tasks: TaskRunner, metrics: AgentMetrics, on_answered: Observers) -> None:
         self._context, self._on_answered = context, on_answered
         spawn = self._spawn = context.spawn
-        node = self._node = context.node
+        self._node = context.node
         self._task_runner, self._metrics = tasks, metrics
         self.directory = Directory(context)
         self.caller = Caller(context, self.directory, metrics)
         self.calls = OpenCalls(context)
         self.runners: dict[Agent, Runner] = {}
         self._handlers: dict[Agent, list[Callable[..., Any]]] = {}
-        node.observe(self.directory.on_fact)
         context.serve(DRAIN, self._drain, timeout=DRAIN_S)
         context.serve(LOAD, self._load)
         self._tasks = [spawn(self.directory.prune(), "agents tidy")]
