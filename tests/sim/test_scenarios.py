@@ -15,6 +15,7 @@ REPLAYS = Path(__file__).with_name("replays")  # what was found, as whole plans:
 CHAOS = ["chaos", "chaos-folding"]
 SLOW = {
     "bursts",
+    "size",
     "few-subscribers",
     "partial-spaces",
     "private-namespace",
@@ -23,7 +24,7 @@ SLOW = {
     "quota-retired",
     "quota-retired-too-early",
 }
-STORIES = sorted(set(shipped()) - {*CHAOS, "hour", "hundred"})  # the last two take long
+STORIES = sorted(set(shipped()) - {*CHAOS, "hour", "hundred", "mass-failure", "thousand"})  # these take long
 
 
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.soak)])  # a swarm takes thousands
