@@ -46,6 +46,10 @@ def closed_port(monkeypatch: pytest.MonkeyPatch) -> Iterator[socket.socket]:
         reserved.bind(("127.0.0.1", 0))
         monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", f"http://127.0.0.1:{reserved.getsockname()[1]}")
         yield reserved
+    # An exporter's retries outlast its test, and would appear in the logs of later ones.
+    retrying = threads("OtelBatchSpanRecordProcessor") + threads("gossamer traces")
+    exporter = logging.getLogger("opentelemetry.exporter.otlp.proto.http.trace_exporter")
+    exporter.addFilter(lambda line: threading.current_thread() not in retrying)
 
 
 def shop(tracer: Any) -> Agent:
@@ -171,8 +175,6 @@ async def test_work_is_below_the_span_that_asks_for_it(monkeypatch: pytest.Monke
 async def test_calls_and_the_stop_end_while_an_export_still_waits(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, closed_port: socket.socket, collector: str
 ) -> None:
-    # The exporter's retries outlast this test, and would appear in the logs of later ones.
-    logging.getLogger("opentelemetry").propagate = False
     if collector == "is silent":
         closed_port.listen()
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_TIMEOUT", "3600")
