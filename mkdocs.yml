@@ -96,6 +96,10 @@ nav:
       - Logs: logs.md
       - Events and hooks: observing.md
       - A cluster on a LAN: lan-cluster.md
+      - Invitations: invitations.md
+      - Roles and grants: rights.md
+      - Private namespaces: private-namespaces.md
+      - The audit log: audit.md
       - Containers and Kubernetes: containers.md
       - Registries: registries.md
       - Bridges: bridges.md
@@ -129,6 +133,7 @@ nav:
           - values/list.md
           - values/text.md
       - Guarantees: guarantees.md
+      - Security: security.md
       - Performance: performance.md
       - Wire format: wire.md
       - Glossary: glossary.md

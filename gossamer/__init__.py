@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 __all__ = [
+    "AccessDenied",
     "AdapterDown",
     "AdapterError",
     "AdapterUp",
@@ -31,6 +32,8 @@ __all__ = [
     "ArchiveRowsLost",
     "Asked",
     "Attempt",
+    "AuditConfig",
+    "AuditLogAltered",
     "Backend",
     "BacklogFull",
     "BlobDamaged",
@@ -49,6 +52,7 @@ __all__ = [
     "CallInfo",
     "CannotListen",
     "Capability",
+    "CertificateExpiring",
     "ChainTooLong",
     "ChangeTooLarge",
     "ChildTask",
@@ -83,6 +87,7 @@ __all__ = [
     "HyParViewConfig",
     "InvalidUrl",
     "InvalidValue",
+    "InvitationReused",
     "KeepersUnreachable",
     "KeyChange",
     "KeyEntry",
@@ -111,6 +116,7 @@ __all__ = [
     "Member",
     "MemberDown",
     "MemberGone",
+    "MemberRevoked",
     "MemberSuspect",
     "MemberUp",
     "MembersMissing",
@@ -138,10 +144,12 @@ __all__ = [
     "NodeConfig",
     "NodeId",
     "NotAMessage",
+    "NotAdmitted",
     "NotAsked",
     "NotAwaited",
     "NotConfirmed",
     "NotHandedOver",
+    "NotPrivate",
     "NotReached",
     "NotSupported",
     "NotUncertain",
@@ -158,6 +166,7 @@ __all__ = [
     "PendingLetter",
     "PlumtreeConfig",
     "Pool",
+    "Principal",
     "ProberConfig",
     "ProvidersBusy",
     "PublishFull",
@@ -176,6 +185,7 @@ __all__ = [
     "Reply",
     "Request",
     "RequestTimeout",
+    "RightDenied",
     "Route",
     "RouteCounts",
     "RouteEnded",
@@ -299,15 +309,17 @@ if TYPE_CHECKING:
     from mesh.agents.call import Call
     from mesh.agents.caller import Answers
     from mesh.agents.conversation import Conversation
-    from mesh.agents.errors import NoProvider, ProvidersBusy, QuotaExceeded, UnexpectedResult
+    from mesh.agents.errors import NoProvider, NotPrivate, ProvidersBusy, QuotaExceeded, UnexpectedResult
     from mesh.agents.events import QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
-    from mesh.agents.namespace import Namespace
     from mesh.agents.pools import Pool
     from mesh.agents.quota import Quota
     from mesh.agents.records import AgentRecord, Capability
     from mesh.agents.values.registration import register_type
+    from mesh.audit.events import AuditLogAltered
     from mesh.base.archive_config import ArchiveConfig
+    from mesh.base.audit_config import AuditConfig
     from mesh.base.errors import (
+        AccessDenied,
         AmbiguousName,
         AnotherLoop,
         AnotherThread,
@@ -327,6 +339,7 @@ if TYPE_CHECKING:
         MeshError,
         NoHandler,
         NoSuchLetter,
+        NotAdmitted,
         NotConfirmed,
         NotHandedOver,
         NotReached,
@@ -393,18 +406,22 @@ if TYPE_CHECKING:
     from mesh.messaging.durable.message import DeadLetter, PendingLetter
     from mesh.messaging.topics.group import Group
     from mesh.messaging.topics.subscription import Subscription, TopicMessage
+    from mesh.namespace import Namespace
     from mesh.node import Node
     from mesh.protocol.antientropy import AntiEntropyConfig
     from mesh.protocol.facts import (
+        CertificateExpiring,
         ClockAhead,
         Dropped,
         EventLoopBlocked,
         Fact,
+        InvitationReused,
         LinkLost,
         LinkOpened,
         LogForked,
         LogRenewed,
         MemberDown,
+        MemberRevoked,
         MemberSuspect,
         MemberUp,
         MessageDeadLettered,
@@ -412,6 +429,7 @@ if TYPE_CHECKING:
         PartitionSuspected,
         PeerMisbehaved,
         PeerRefused,
+        RightDenied,
         SpaceRemoved,
         SpaceStalled,
         StateDamaged,
@@ -467,6 +485,7 @@ if TYPE_CHECKING:
     from mesh.transport.errors import Misuse
     from mesh.transport.identity import NodeId, Origin
     from mesh.transport.lanes import LanesConfig
+    from mesh.trust.principal import Principal
 
     __version__: str
 else:
@@ -527,7 +546,7 @@ else:
         "MeshBackend": "mesh.gateway.backends.on_mesh.MeshBackend",
         "MessageContext": "mesh.messaging.content.metadata.Context",
         "Multi": "crdt.Multi",
-        "Namespace": "mesh.agents.namespace.Namespace",
+        "Namespace": "mesh.namespace.Namespace",
         "NoEndpoint": "mesh.gateway.backends.base.NoEndpoint",
         "NotAMessage": "mesh.gateway.backends.base.NotAMessage",
         "NotSupported": "mesh.gateway.backends.base.NotSupported",
@@ -585,6 +604,11 @@ else:
         "MemoryArchive": "mesh.adapters.archive.memory.MemoryArchive",
         "register_archive": "mesh.adapters.archive.drivers.register_archive",
         "ArchiveConfig": "mesh.base.archive_config.ArchiveConfig",
+        "NotPrivate": "mesh.agents.errors.NotPrivate",
+        "Principal": "mesh.trust.principal.Principal",
+        "RightDenied": "mesh.protocol.facts.RightDenied",
+        "AuditLogAltered": "mesh.audit.events.AuditLogAltered",
+        "AuditConfig": "mesh.base.audit_config.AuditConfig",
         "MemoryRegistry": "mesh.adapters.registries.memory.MemoryRegistry",
         "Discovery": "mesh.transport.base.Discovery",
         "Hint": "mesh.transport.base.Hint",

@@ -10,11 +10,13 @@ from typing import Annotated, Any, ClassVar
 from msgspec import Meta
 
 from mesh.agents.extension import AgentsExtension
-from mesh.agents.records import AgentRecord, Capability
+from mesh.agents.pools import pools
+from mesh.agents.records import AgentRecord, Capability, check_word
 from mesh.agents.results import Marked
 from mesh.agents.wire import DRAIN
 from mesh.core.control_request import ControlRequest, ControlStream, Name, Seconds, member
 from mesh.core.node import CoreNode
+from mesh.trust.policy import Need
 
 
 class Agents(ControlRequest, frozen=True, tag="agents"):
@@ -46,7 +48,8 @@ class Pools(ControlRequest, frozen=True, tag="pools"):
     namespace: Name = "default"
 
     async def answer(self, node: CoreNode) -> Any:
-        return [asdict(each) for each in await AgentsExtension.of(node).namespace(self.namespace).pools()]
+        agents = AgentsExtension.of(node).list(namespace=check_word("namespace", self.namespace))
+        return [asdict(each) for each in await pools(node, agents)]
 
 
 class Wanted(ControlRequest, frozen=True):
@@ -62,6 +65,9 @@ class Wanted(ControlRequest, frozen=True):
     namespace: Name = "default"
     agent: Name | None = None
     is_external: bool = False
+
+    async def need(self, node: CoreNode) -> Need:
+        return Need("capability", self.capability, self.namespace)
 
 
 class Call(Wanted, frozen=True, tag="call"):

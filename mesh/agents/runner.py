@@ -59,6 +59,7 @@ class Runner:
     ) -> None:
         self._node, self._clock, self._calls, self._on_answered = context.node, context.clock, calls, on_answered
         self.agent, self._changed, self._agents_of = agent, changed, agents_of
+        self._guard, self._require_inside = context.guard, context.require_still_inside
         self.state: Literal["active", "draining", "maintenance"] = "active"
         self._is_warm, self._is_healthy = not agent.warmups, True
         self.running = 0  # calls in progress
@@ -164,6 +165,8 @@ class Runner:
                 error = wrong
                 return Declined(self._invalid(wrong))
             value, is_parts = marked(await threads.call(function.call, (), given, thread_ends.append))
+            if self._guard is not None:
+                self._require_inside(self.agent.namespace, request.sender)
             saved = [plain(call.saved)] if call.is_new else None
             answer = as_body(Answer(OK, value, self.running, saved, is_parts))
             # The answer under a key is stored for repeats, so it has to contain the result.
@@ -214,6 +217,7 @@ class Runner:
             yield as_body(Answer(OK, bool(ask.transfer) or None, self.running))
             async with aclosing(function.call(**given)) as items:
                 async for item in items:
+                    self._require_inside(self.agent.namespace, request.sender)
                     value, is_parts = marked(item)
                     if not ask.transfer:
                         yield [value] if call.conversation else value
@@ -258,6 +262,8 @@ class Runner:
             except MeshError as failed:
                 raise NotRun(f"the agent {self.agent.name!r} could not fetch the arguments: {failed}") from None
         call = Call(request.sender, request.deadline, ask.conversation, ask.saved, ask.observed, ask.interrupted)
+        if self._guard is not None:
+            call.caller = self._guard.principal(request.sender, ask.acting_for)
         call.is_parts = ask.is_parts
         return ask, call, function.parameters.read(ask.arguments, call)
 

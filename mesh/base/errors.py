@@ -85,6 +85,14 @@ class TooManySpaces(MeshError):
         self.space, self.spaces_max = space, spaces_max
 
 
+class AccessDenied(MeshError):
+    """``caller`` lacks the right to ``action``. Nothing was changed. ``remedy`` names the missing grant or role."""
+
+    def __init__(self, caller: str, action: str, remedy: str) -> None:
+        super().__init__(f"{caller} may not {action}; nothing was done. {remedy}")
+        self.caller, self.action, self.remedy = caller, action, remedy
+
+
 class SpaceDropped(MeshError):
     """A member removed ``space``. It is empty, and this object is read-only. Nothing was written."""
 
@@ -173,6 +181,15 @@ class DataOfAnotherMesh(MeshError):
             f"Start with {f'mesh={owner!r}' if owner else 'its former name'}, or use another data directory"
         )
         self.data, self.owner, self.mesh = data, owner, mesh
+
+
+class NotAdmitted(MeshError):
+    """A mesh by invitation does not admit this node, so it did not start. ``reason`` is "not-invited", "expired",
+    "revoked", "invitation-used", "bad-certificate" or "wrong-mesh"."""
+
+    def __init__(self, reason: str, trouble: str, remedy: str) -> None:
+        super().__init__(f"{trouble}; {remedy}")
+        self.reason, self.trouble, self.remedy = reason, trouble, remedy
 
 
 class UnknownDataFormat(StorageFault):
@@ -389,6 +406,7 @@ class HandlerFailed(MeshError):
 
 
 __all__ = [
+    "AccessDenied",
     "AmbiguousName",
     "AnotherLoop",
     "AnotherThread",
@@ -408,6 +426,7 @@ __all__ = [
     "MeshError",
     "NoHandler",
     "NoSuchLetter",
+    "NotAdmitted",
     "NotConfirmed",
     "NotHandedOver",
     "NotReached",

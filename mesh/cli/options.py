@@ -7,12 +7,15 @@ import os
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 from click.core import ParameterSource
 
 from mesh.cli.group import Command
+
+if TYPE_CHECKING:
+    from mesh.trust.invite import Invite
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -22,9 +25,20 @@ GRACE_VARIABLE = "GOSSAMER_GRACE"
 # Commands that only need some member. A client on another machine may give the first ones.
 ANY_MEMBER = frozenset({
     "members", "get", "dump", "watch", "subscribe", "agents", "pool", "call", "task", "top", "blob", "trace",
-    "voters", "lock", "leader", "kv", "history",
+    "voters", "lock", "leader", "kv", "history", "audit",
 })  # fmt: skip
-ANY_NODE = ANY_MEMBER | {"put", "incr", "decr", "add", "remove", "edit", "delete", "drop-space", "publish", "request"}
+ANY_NODE = (ANY_MEMBER - {"audit"}) | {
+    "put",
+    "incr",
+    "decr",
+    "add",
+    "remove",
+    "edit",
+    "delete",
+    "drop-space",
+    "publish",
+    "request",
+}
 
 command = partial(click.command, cls=Command)
 
@@ -67,6 +81,17 @@ def node_options(function: F) -> F:
         default=None,
         envvar="GOSSAMER_DATA",
         help="Name or data directory of the node, if several run here.",
+    )(function)
+
+
+def invite_option(function: F) -> F:
+    """Add the option that gives a node its invitation."""
+    return click.option(
+        "--invite",
+        metavar="TEXT|FILE",
+        default=None,
+        envvar="GOSSAMER_INVITE",
+        help="The line that `gossamer invite` printed, or a file with it.",
     )(function)
 
 
@@ -114,6 +139,10 @@ def join_options() -> list[click.Option]:
             ["--secret-file"], type=PathName(dir_okay=False), envvar="GOSSAMER_SECRET_FILE", expose_value=False,
             callback=keep, help="With --join: the file with the secret of the mesh.",
         ),
+        click.Option(
+            ["--invite"], metavar="TEXT|FILE", envvar="GOSSAMER_INVITE", expose_value=False, callback=keep,
+            help="With --join: the invitation of this client, or a file with it.",
+        ),
     ]  # fmt: skip
 
 
@@ -123,7 +152,18 @@ def join_arguments() -> list[str]:
 
     meta = click.get_current_context().meta
     words = [word for each in meta.get("gossamer.join", ()) for word in ("--join", without_passwords(each, {}))]
+    if words and (invite := meta["gossamer.invite"]):
+        words += ["--invite", invite if os.path.exists(invite) else "INVITATION"]  # noqa: PTH110 - any length
     return [*words, "--secret-file", str(file)] if words and (file := meta["gossamer.secret_file"]) else words
+
+
+def client_invite() -> Invite | None:
+    """The invitation among these options. Raises ``ControlError``."""
+    if (given := click.get_current_context().meta["gossamer.invite"]) is None:
+        return None
+    from mesh.cli.key_files import read_invite
+
+    return read_invite(given)
 
 
 def client_of(data: Path | None, mesh: str | None, *, is_any: bool = False) -> Any:
@@ -137,7 +177,7 @@ def client_of(data: Path | None, mesh: str | None, *, is_any: bool = False) -> A
 
         if ctx.get_parameter_source("data") is ParameterSource.COMMANDLINE:
             raise click.UsageError("--join and --data cannot be combined")
-        return RemoteControl(join, mesh or "default", ctx.meta["gossamer.secret_file"])
+        return RemoteControl(join, mesh, ctx.meta["gossamer.secret_file"], client_invite())
     from mesh.control.connection import connect
 
     is_any = is_any or (ctx is not None and ctx.find_root().invoked_subcommand in ANY_NODE)

@@ -13,7 +13,12 @@ import msgspec
 
 from mesh.core.control_request import ControlRequest
 
-CORE = ("mesh.control.node_requests", "mesh.control.state_requests", "mesh.control.message_requests")
+CORE = (
+    "mesh.control.node_requests",
+    "mesh.control.state_requests",
+    "mesh.control.message_requests",
+    "mesh.control.trust_requests",
+)
 
 _WRONG_CHOICE = re.compile(r"Invalid enum value (.*) - at `\$\.(\w+)`")
 
@@ -42,8 +47,14 @@ def decode(raw: bytes, modules: tuple[str, ...]) -> ControlRequest:
         raise
 
 
+def caller_in(raw: bytes) -> str:
+    """For whom the page sends this request to the control socket, or ""."""
+    return msgspec.msgpack.decode(raw, type=_Named).acting_for
+
+
 class _Named(msgspec.Struct):
     do: str
+    acting_for: str = ""
 
 
 def _choices(types: Iterable[Any]) -> Iterator[str]:

@@ -6,13 +6,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeAlias, TypeVar
 
-from mesh.base.errors import Closed, RequestTimeout
+from mesh.base.callbacks import Callbacks
+from mesh.base.errors import Closed, MeshError, RequestTimeout
 from mesh.base.messages import Note
 from mesh.core.config import NodeConfig
 from mesh.core.handles import OWN_SPACES
@@ -22,6 +23,7 @@ from mesh.core.node_metrics import declare_metrics, declare_queues
 from mesh.core.runtime import Runtime
 from mesh.core.table import Table
 from mesh.messaging.calls.hooks import OWN
+from mesh.messaging.content.guard import Who
 from mesh.messaging.content.handler import RequestHandler
 from mesh.messaging.content.spans import Spans, outside_spans
 from mesh.protocol.effects import Announce
@@ -33,11 +35,16 @@ from mesh.state.store import Store
 from mesh.transport.base import MILLISECOND, SECOND, Hint, Link, Timer
 from mesh.transport.identity import Mesh, NodeId
 from mesh.transport.offload import offloaded
+from mesh.trust import privacy
+from mesh.trust.policy import Need
 
 if TYPE_CHECKING:
+    from mesh.core.admission import Admission
     from mesh.core.node import CoreNode
+    from mesh.trust.trust import Trust
 
 T = TypeVar("T")
+E = TypeVar("E", bound="Extension")
 
 Spawn: TypeAlias = Callable[[Coroutine[Any, Any, None], str], Any]
 """Runs a coroutine under a name until it ends or the node stops. What it returns has ``cancel()``."""
@@ -91,6 +98,10 @@ class Extension:
         """This extension of ``node``. One that ``Node._EXTENSIONS`` does not list is created and opened now."""
         return node._extension(cls)
 
+    def within(self, namespace: str) -> Self:
+        """The instance that serves ``namespace``: see ``Context.within``."""
+        return self.context.within(namespace).extension(type(self))
+
     @staticmethod
     def control_of(node: CoreNode) -> tuple[str, ...]:
         """The modules with the control requests of all extensions of ``node``."""
@@ -135,6 +146,8 @@ class Context:
     ``remembers``: it has such addresses on its disk.
     """
 
+    namespace: str | None = None  # the private one that it serves: see ``mesh/private/context.py``
+
     def __init__(
         self, node: CoreNode, runtime: Runtime, config: NodeConfig, exits: AsyncExitStack, *,
         discovers: bool, joins: bool, remembers: bool,
@@ -144,10 +157,15 @@ class Context:
         self.node, self.config, self.metrics = node, config, Metrics()
         declare_metrics(self.metrics, runtime)
         declare_queues(self.metrics, runtime, config)
-        self.id = runtime.identity.id
+        self.id, self.identity = runtime.identity.id, runtime.identity
         self.spawn: Spawn = outside_spans()(runtime.env.spawn)
+        self.guard = runtime.guard  # None without invitations: every member then has every right
         self.began = self.clock()
         self.joins = joins
+        self.root = self
+        self.private: dict[str, Context] = {}  # of the private namespaces that this node is in
+        self.entered: set[str] = set()  # those that it has been in since it started
+        self.on_rights = Callbacks[Callable[[], object]]()  # see ``rights_changed``
         self._alone_at = self.began + (JOIN_S if joins else DISCOVERY_S if discovers or remembers else 0.0)
         self._peers: dict[NodeId, Peer] | None = None
         self._last_peers: dict[NodeId, Peer] = {}  # only the members that have changed are made anew
@@ -199,11 +217,17 @@ class Context:
         """Log an event, and pass it to ``node.events()`` and the observers."""
         self._runtime.tell(event)
 
+    def observe(self, callback: Callable[[Fact], None]) -> Callable[[], None]:
+        """Like ``node.observe``. In ``open``, it first passes the events since the node began to start."""
+        for event in [*(self._runtime.early or ())]:
+            callback(event)
+        return self.node.observe(callback)
+
     # -- storage and requests, under names that programs do not see ---------------------------------------------------
 
     def store(self, name: str) -> Store:
         """A key-value store on this node's disk. Its name begins with "mesh."."""
-        return self.node.store(_own(name, OWN_SPACES))
+        return self.node.store(self.title(_own(name, OWN_SPACES)))
 
     def table(self, name: str) -> Table:
         """Raw records on this node's disk, for a log that is written too often for a ``store``."""
@@ -211,19 +235,28 @@ class Context:
 
     def space(self, name: str) -> Space:
         """Shared state that ``node.spaces()`` does not list. Its name begins with "mesh."."""
-        return self.node.space(_own(name, OWN_SPACES))
+        return self.node.space(self.title(_own(name, OWN_SPACES)))
 
     def has_space(self, name: str) -> bool:
         """Whether this node has that space. ``space`` would create it."""
-        return name in self._runtime.spaces.names
+        return self.title(name) in self._runtime.spaces.names
+
+    def title(self, name: str) -> str:
+        """The whole name of a ``space`` or a ``store``."""
+        return name if self.namespace is None else f"{self.namespace}/{name}"
 
     def serve(self, name: str, handler: RequestHandler, *, timeout: float | None = None) -> None:
-        """Answer requests, as ``node.on`` does. The name begins with "mesh/", so ``node.instrument`` skips them."""
+        """Answer requests, as ``node.on`` does. The name begins with "mesh/", so ``node.instrument`` skips them. In a
+        mesh by invitation the sender needs the role writer, unless ``OPEN_TO_READERS`` has the name."""
         self.node.on(_own(name, OWN), timeout=timeout)(handler)
 
     def request(self, to: NodeId, name: str, body: Any = None, *, timeout: float | None) -> Coroutine[Any, Any, Any]:
         """Ask what ``serve`` has registered on a member. Raises what ``node.request`` raises."""
         return self.node.request(to, _own(name, OWN), body, timeout=timeout)
+
+    def stream(self, to: NodeId, name: str, body: Any) -> AsyncGenerator[Any, None]:
+        """The same for a handler that is an async generator."""
+        return self.node.stream(to, _own(name, OWN), body)
 
     async def query(self, to: NodeId, name: str, body: Any = None, *, timeout: float) -> Any:
         """A ``request`` that changes nothing. A loss among relays is not reported, so without a link to the member it
@@ -253,6 +286,80 @@ class Context:
     def mesh(self) -> Mesh:
         """The name and the keys of the mesh."""
         return self._runtime.mesh
+
+    @property
+    def trust(self) -> Trust | None:
+        """Who is invited, and with which rights. None in a mesh without invitations."""
+        return self._runtime.trust
+
+    @property
+    def admission(self) -> Admission | None:
+        """What acts on ``trust``."""
+        return self._runtime.admission
+
+    def require(self, need: Need, who: Who | None = None) -> None:
+        """Raise ``AccessDenied`` unless ``who`` has this right. The default is this node."""
+        if self.guard is not None:
+            self.guard.require(need, who)
+
+    def allows(self, who: Who, need: Need) -> bool:
+        """Whether ``who`` has this right."""
+        return self.guard is None or self.guard.allows(who, need)
+
+    def principal(self, client: NodeId) -> NodeId:
+        """The key whose rights a client has: its own, or this node's if it got its key from the control socket."""
+        admission = self._runtime.admission
+        return self.id if admission is not None and client == admission.gate.local_client else client
+
+    # -- private namespaces ------------------------------------------------------------------------------------------
+
+    def extension(self, kind: type[E]) -> E:
+        """The instance of an extension that runs on this context."""
+        return kind.of(self.node)
+
+    def is_private(self, namespace: str) -> bool:
+        return self.trust is not None and namespace in self.trust.private
+
+    def within(self, namespace: str) -> Context:
+        """The context that serves ``namespace``. Raises ``AccessDenied`` unless this node, and the caller for which it
+        acts, may read it."""
+        if self.guard is None or not self.is_private(namespace):
+            return self.root
+        for who in (self.guard.actor, self.id):
+            self.guard.require(Need("namespace", namespace, access="read"), who)
+        if namespace not in self.private:
+            raise Closed(f"the namespace {namespace!r}")
+        return self.private[namespace]
+
+    def may_see(self, namespace: str, who: Who | None = None) -> bool:
+        """Whether data of ``namespace`` may go to ``who``: by default the caller for which this node acts."""
+        if self.guard is None or not self.is_private(namespace):
+            return True
+        return self.guard.allows(who or self.guard.actor, Need("namespace", namespace, access="read"))
+
+    def require_still_inside(self, namespace: str | None, who: Who) -> None:
+        """Before an answer goes to ``who``, which had the right when it asked. Raises ``MeshError``."""
+        if namespace is not None and not self.may_see(namespace, who):
+            raise MeshError(f"the caller has lost its right to the private namespace {namespace!r} during the request")
+
+    def require_clearance(self, who: Who | None = None) -> None:
+        """Before data goes out that mixes all namespaces of this node, such as spans. Raises ``AccessDenied``."""
+        if self.guard is not None and (asker := who or self.guard.actor) != self.id:
+            for each in sorted(self.entered):
+                self.guard.require(Need("namespace", each, access="read"), asker)
+
+    def may_write(self, member: NodeId) -> bool:
+        """Whether the copies and the agents of ``member`` count."""
+        return (trust := self._runtime.trust) is None or privacy.may_write(trust, member, self.namespace)
+
+    def may_keep(self, member: NodeId) -> bool:
+        """Whether ``member`` may be chosen as a keeper."""
+        return (trust := self._runtime.trust) is None or privacy.may_keep(trust, member, self.namespace)
+
+    def rights_changed(self) -> None:
+        """Report that these answers may have changed, to ``on_members`` and ``on_rights``."""
+        self._runtime.on_members()
+        self.on_rights()
 
     # -- members -----------------------------------------------------------------------------------------------------
 

@@ -147,8 +147,10 @@ class Membership:
         from mesh.core.diagnosis import diagnose
 
         members = [{"id": each.id, "name": each.name, "state": each.state} for each in self.members()]
-        status = {"id": self.id, "loopback_only": self.is_loopback_only}
-        _, *causes = diagnose(status, members, self.explain())
+        explained = self.explain()
+        registries = [{**each, "kind": "registry"} for each in explained if each.get("adapter") == "registry"]
+        status = {"id": self.id, "loopback_only": self.is_loopback_only, "adapters": registries}
+        _, *causes = diagnose(status, members, explained)
         cause = next((each.text for each in causes if each.level == "bad"), "no other node was found")
         if self.is_loopback_only:
             cause += "; it talks to nodes of this machine only: give secret=… (or listen=…) to reach others"
@@ -208,7 +210,8 @@ class Membership:
         ]
         fault = runtime.spaces.journal.fault
         disk = [{"kind": "disk", "refused": str(fault)}] if fault else []
-        return [*sources, *candidates, *copies, *disk, *_limited_members(runtime)]
+        trust = [runtime.admission.explain()] if runtime.admission else []
+        return [*sources, *candidates, *copies, *disk, *trust, *_limited_members(runtime)]
 
     def chaos_cut(self, nodes: Iterable[NodeId]) -> None:
         """For demos and tests: close the links to ``nodes`` and refuse new ones, until ``chaos_heal``."""

@@ -29,19 +29,23 @@ from mesh.base.messages import (
     Relayed,
     SnapshotPart,
     SnapshotPull,
+    Statements,
     UnknownKind,
     Vector,
     Want,
 )
 from mesh.base.wire import KindUnknown, decode, encode
+from mesh.core.admission import Admission
 from mesh.core.config import NodeConfig
 from mesh.core.delivery import Delivery
 from mesh.core.serving import Serving
 from mesh.core.timers import Timers
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.content.drops import Drops
+from mesh.messaging.content.guard import Guard
 from mesh.messaging.routing.tunnel import Tunnel
 from mesh.messaging.topics.direct_sender import Reach
+from mesh.messaging.topics.envelopes import Envelopes
 from mesh.messaging.topics.group import Groups
 from mesh.messaging.topics.topic import Topics
 from mesh.protocol import effects as do
@@ -61,10 +65,11 @@ from mesh.transport.dialer import Dialer
 from mesh.transport.errors import KeyCopied, PeerFault
 from mesh.transport.frame import KIND_TOPIC, is_signed_frame, kind_of
 from mesh.transport.identity import Identity, Mesh, NodeId
-from mesh.transport.link import EstablishedLink
+from mesh.transport.link import EstablishedLink, ignore
 from mesh.transport.offload import offloaded
 from mesh.transport.opening import Refusal
 from mesh.transport.switch_interval import SHARING
+from mesh.trust.trust import Trust
 
 HELD_NS = SECOND  # a loop that stood still for longer is told of: others begin to doubt the node (a probe's time)
 COPIES_MAX = 8  # of those that have a copy of this node's key, the latest are named
@@ -98,14 +103,15 @@ class Runtime:
         "_tell_node",
         "_timers",
         "_tunes",
+        "admission",
         "compared",
         "copies",
         "delivery",
         "dialer",
-        "dropped",
+        "dropped", "early",
         "env",
         "event_counts",
-        "groups",
+        "groups", "guard",
         "identity",
         "is_joining",
         "mesh",
@@ -117,6 +123,7 @@ class Runtime:
         "stack",
         "storage",
         "topics",
+        "trust",
         "tunnel",
     )  # fmt: skip
 
@@ -134,10 +141,14 @@ class Runtime:
         tell: Callable[[Fact], None],
         dropped: Counter[DropReason],
         registry: Registry,
+        trust: Trust | None = None,
     ) -> None:
         self.env, self.identity, self.mesh, self.storage = env, identity, mesh, storage
+        self.trust, self.admission = trust, None if trust is None else Admission(self, trust)
+        self.guard = registry.guard = None if trust is None else Guard(env, identity.id, trust, self.tell)
         self._tell_node = tell
         self.dropped = dropped
+        self.early: deque[Fact] | None = deque(maxlen=config.events_max)  # until the extensions are open
         self.event_counts = Counter[str]()  # by name
         self.reported_drops = Counter[DropReason]()  # some reasons are only reported as events
         self._tunes = config.tune_interpreter
@@ -162,14 +173,16 @@ class Runtime:
         self.dialer = Dialer(
             env, identity, mesh, config=config.dialer,
             on_link=self._on_link, on_lost=self._on_lost, on_refused=self._on_refused, on_unreached=self._on_unreached,
-            is_served=self.stack.overlay.serves,
+            is_served=self.stack.overlay.serves, gate=self.admission.gate if self.admission else None,
         )  # fmt: skip
         self.spaces = Spaces(
             services := Services(
                 env=env, identity=identity, mesh=mesh, storage=storage, config=config.state, tell=self.tell,
-                feed=self._on_space_event, send=self._ask, reach=self._report, on_fault=self._on_fault,
+                feed=self._on_space_event, send=self._ask, reach=self._report, on_fault=self._on_fault, trust=trust,
             )
         )  # fmt: skip
+        if services.rights is not None and self.guard is not None:
+            services.rights.on_denied = self.guard.report
         self.delivery = Delivery(
             env, identity, mesh, storage, config.messaging, durable=durable, dialer=self.dialer,
             neighbours=self.neighbours, is_current=self._is_current,
@@ -199,7 +212,8 @@ class Runtime:
         self.topics = Topics(
             env, identity, mesh, config.messaging, config.state, feed=self.feed, tell=self.tell,
             on_fault=self._on_fault, send=self._send, outlets=self.neighbours.values, is_asked=self._is_asked,
-            forget=self.stack.forget, on_broadcast=self.delivery.handlers.on_send_of, drop=drop, reach=reach,
+            forget=self.stack.forget, on_broadcast=self.delivery.handlers.on_send_of, drop=drop, guard=self.guard,
+            envelopes=None if trust is None else Envelopes(env, identity, mesh, trust), reach=reach,
         )  # fmt: skip
         self.on_members.add(self.topics.members_changed)
         self.serving = Serving(
@@ -215,6 +229,7 @@ class Runtime:
         self._handlers: Handled = join(
             {**dict.fromkeys(self.stack.handles, self._receive), **seen_by_others}, self.spaces.handles,
             self.topics.handles, self.serving.handles, self.tunnel.handles, self.delivery.handles,
+            {Statements: self.admission.on_statements if self.admission else ignore},
             {Neighbour: self._on_neighbour},
             {Evidence: self._on_evidence, UnknownKind: lambda peer, message: drop(DropReason.UNKNOWN_TO_PEER)},
         )  # fmt: skip
@@ -225,6 +240,8 @@ class Runtime:
         self.delivery.load()
         await offloaded(self.env, self.spaces.read, Thread.LONG, to_end=True)  # called off, the disk is closed next
         self.spaces.open()
+        if self.admission is not None:
+            self.admission.open()
         self.delivery.linked(self.identity.id)
         self.delivery.outbox.look()
 
@@ -248,6 +265,8 @@ class Runtime:
         self.topics.close()
         self._closed = True
         self._timers.close()
+        if self.admission is not None:
+            self.admission.close()
         if self._recount is not None:
             self._recount.cancel()
         self.delivery.close()
@@ -255,6 +274,8 @@ class Runtime:
         self.tunnel.close()
         self.dialer.close()
         self._drop.close()
+        if self.guard is not None:
+            self.guard.flush()
 
     async def _drain(self) -> None:
         """Let the lanes take what was queued for them, for a moment: a program that publishes and ends is heard."""
@@ -328,6 +349,8 @@ class Runtime:
     def tell(self, fact: Fact) -> None:
         """Log a fact, and pass it to the node's observers."""
         self.event_counts[fact.name] += 1
+        if self.early is not None:
+            self.early.append(fact)
         if isinstance(fact, Dropped):
             self.reported_drops[fact.reason] += fact.count
         if events.isEnabledFor(level := LEVELS[fact.level]):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate
 
 from prometheus_client import generate_latest
@@ -19,21 +19,23 @@ PREFIX = "gossamer_"
 class NodeCollector(Collector):
     """Reads the metrics of one node, on the node's loop."""
 
-    def __init__(self, metrics: Metrics) -> None:
-        self._metrics = metrics
+    def __init__(self, metrics: Metrics, may_see: Callable[[str], bool] = lambda namespace: True) -> None:
+        self._metrics, self._may_see = metrics, may_see
 
     def collect(self) -> Iterator[Family]:
         for name, metric in sorted(self._metrics.declared.items()):
-            yield _family(PREFIX + name, metric)
+            yield _family(PREFIX + name, metric, self._may_see)
 
 
-def prometheus_text(metrics: Metrics) -> str:
+def prometheus_text(metrics: Metrics, may_see: Callable[[str], bool] = lambda namespace: True) -> str:
     """Version 0.0.4 of the format."""
-    return generate_latest(NodeCollector(metrics)).decode()
+    return generate_latest(NodeCollector(metrics, may_see)).decode()
 
 
-def _family(name: str, metric: Metric) -> Family:
+def _family(name: str, metric: Metric, may_see: Callable[[str], bool]) -> Family:
     series = [(_encodable(labels), value) for labels, value in sorted(metric.read().items())]
+    if metric.labels[:1] == ("namespace",):
+        series = [(labels, value) for labels, value in series if may_see(labels[0])]
     if metric.kind == "histogram":
         histograms = HistogramMetricFamily(name, metric.description, labels=metric.labels)
         for labels, each in series:

@@ -27,6 +27,7 @@ class DropReason(StrEnum):
 
     # messages to a handler here
     NO_HANDLER = "no_handler", "this node has no handler for messages: register one with @node.on_message", "no handler"
+    DENIED = "denied", "the sender has no right to send this: see `gossamer audit show`"
     HANDLERS_BUSY = "handlers_busy", "too many handlers were running already", "handlers busy"
     HANDLER_FAILED = "handler_failed", "the handler raised an exception; the log has it", "handler failed"
     HANDLER_TIMEOUT = "handler_timeout", "the handler took longer than it may, and was cancelled", "handler out of time"
@@ -86,6 +87,10 @@ class DropReason(StrEnum):
         "a space is larger than this node takes from a peer: raise StateConfig.snapshot_bytes_max",
     )
     SNAPSHOT_TOO_SLOW = "snapshot_too_slow", "a snapshot arrived too slowly", "a snapshot that came too slowly"
+    SNAPSHOT_OF_READER = (
+        "snapshot_of_reader",
+        "only a reader offered a compacted space: this node waits for a link to a member that may write it",
+    )
     DISK_UNREADABLE = (
         "disk_unreadable", "reading from disk failed, so that what peers sent or asked for had to wait",
         "request: the disk cannot be read", "snapshot: the disk cannot be read", "frame: the disk cannot be read",

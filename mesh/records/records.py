@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from mesh.base.callbacks import Callbacks
 from mesh.base.errors import Closed, StorageFault, ValueRefused
 from mesh.core.extension import JOIN_S, Context
-from mesh.core.node import CoreNode
 from mesh.keepers.batcher import Batcher, encode_reply
 from mesh.keepers.errors import KeepersUnreachable
 from mesh.messaging.content.received import Request
@@ -22,7 +21,7 @@ from mesh.records.extension import ASK, STORE
 from mesh.records.keeper import Keeper
 from mesh.records.listing import Listing
 from mesh.records.log import LACKING, NONCE_BITS, birth_of, copies_in, extended, is_majority, pages, rank
-from mesh.records.members import Members
+from mesh.records.members import VERSION, Members
 from mesh.records.reader import Reader
 from mesh.records.repair import Repair
 from mesh.records.twins import Twins
@@ -43,12 +42,15 @@ from mesh.records.wire import (
     Note,
     Place,
     Question,
+    Read,
+    Time,
     Withdraw,
     decode_answers,
     decode_questions,
 )
 from mesh.records.writer import Writer
 from mesh.transport.identity import NodeId
+from mesh.trust.policy import WRITE_RECORDS
 
 CREATE_S = 15.0  # how long a creation is tried without progress
 PLACED_MS = 4000  # a client waits longer than this for a silent member before it turns to another
@@ -71,13 +73,14 @@ class Found:
 class Records:
     """The records of the mesh, from one node. ``has_old`` says whether this node stores records of format 2."""
 
-    def __init__(self, node: CoreNode, context: Context, has_old: Callable[[], bool]) -> None:
+    def __init__(self, context: Context, has_old: Callable[[], bool]) -> None:
         self._context, self._rng = context, context.rng("records")
+        self.namespace = context.namespace  # the private one whose records these are
         self.members = Members(context)
         self.batcher = Batcher(context, ASK, self._ask, decode_answers)
         self._client = Client(self.batcher, self.members)
         self._watches = Watches(self._client)
-        self.keeper = Keeper(context, node.store(STORE), self.members, self._watches, has_old)
+        self.keeper = Keeper(context, context.store(STORE), self.members, self._watches, has_old)
         self.repair = Repair(context, self._client, self.keeper, self._watches, self.writer)
         self.clock = SharedClock(context, self._client)
         self.repair.on_tick = self.clock.check
@@ -106,7 +109,10 @@ class Records:
 
     async def answer(self, request: Request[bytes]) -> bytes:
         """Answer another node. Raises ``Closed``."""
-        return encode_reply(await self._ask(decode_questions(request.body), request.sender))
+        questions = decode_questions(request.body)
+        if self._context.guard is not None and not all(isinstance(each, Read | Find | Time) for each in questions):
+            self._context.require(WRITE_RECORDS, request.sender)
+        return encode_reply(await self._ask(questions, request.sender))
 
     async def _ask(self, questions: list[Question], asker: NodeId) -> list[Answer]:
         try:
@@ -228,7 +234,9 @@ class Records:
         if not keepers:
             raise self.no_quorum(id, members.present(), "a new task", may_take_effect=False)
         is_alone = keepers == (members.me,) and all(
-            each == members.me or members.is_stopping(each) for each in members.present()
+            each.id == members.me or each.status == "stopping"
+            for each in self._context.root.peers.values()
+            if each.is_present and each.version >= VERSION
         )
         if is_alone and self._context.joins and not self._context.peers[self._context.id].has_disk:
             unreached = KeepersUnreachable(id, [*map(NodeId, members.away())])
@@ -312,6 +320,7 @@ class Records:
     async def note(self, header: Header, name: str, body: bytes) -> bytes:
         """Leave a note in the header, and return what is under that name: an earlier one stays. This is no decision
         of a majority: in a cut each side may keep its own."""
+        self._context.require(WRITE_RECORDS)
         keepers = [*header.config.members]
         while keepers:
             answer = await self._client.ask(keepers.pop(0), Note(header.key, name, body))

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
+from itertools import filterfalse
 
 from mesh.base.dispatch import Handled
 from mesh.base.errors import Closed, SpaceDropped, TooManySpaces
@@ -22,6 +23,7 @@ from mesh.state.holders.directory import Directory, may_be_partial
 from mesh.state.holders.holders import STAY_NS, Holders
 from mesh.state.holders.holding import Holding
 from mesh.state.holders.placement import SINCE_VERSION
+from mesh.state.intake.authorization import Authorization
 from mesh.state.intake.reception import Reception
 from mesh.state.intake.snapshot_transfers import Transfers
 from mesh.state.members.confirm import Confirmations
@@ -30,7 +32,7 @@ from mesh.state.members.decisions import Decisions
 from mesh.state.members.quorum import LEVELS, PRESENT, Quorum
 from mesh.state.members.reports import Reports
 from mesh.state.members.upkeep import Upkeep
-from mesh.state.replica import forks
+from mesh.state.replica import forks, revocation
 from mesh.state.replica.held_logs import HeldLogs
 from mesh.state.replica.joining import join
 from mesh.state.replica.replica import Replica
@@ -42,6 +44,10 @@ from mesh.state.store import Store
 from mesh.transport.base import SECOND, Cut, Put, StorageFault
 from mesh.transport.frame import STREAM_BYTES_MAX
 from mesh.transport.identity import NodeId, Origin
+from mesh.trust import cut
+from mesh.trust.cut import Position
+from mesh.trust.privacy import Insiders
+from mesh.trust.statements import Certificate, Closure, Dismissal, Privacy, Revocation, Signed, Withdrawal
 
 INTERNAL = (DECISIONS, DIRECTORY)  # there is always room for these
 BORROW_S = 8.0  # a command waits this long for a partial space: less than its caller waits for the answer
@@ -60,15 +66,22 @@ class Spaces:
         self.floor_of, self.last_of, self.snapshot = held.floor_of, held.last_of, held.snapshot
         self._ahead: dict[str, Replica] = {}  # read, and not in use yet
         self._decisions = Decisions(
-            services.identity.id, self._decided, on_retired=self._on_retired, on_dropped=self._on_dropped
+            services.identity.id,
+            self._decided,
+            on_retired=self._on_retired,
+            on_dropped=self._on_dropped,
+            trust=services.trust,
         )
         self._is_over = self._decisions.generations.is_over
-        self._quorum = Quorum(services, is_retired=self._decisions.is_retired, recount=self._recount)
+        self._quorum = Quorum(services, is_retired=self._is_removed, recount=self._recount)
         self.why_gone, self.knows = self._quorum.why_gone, self._quorum.__contains__
         self.leads, self.shown_as, self.counted = self._quorum.leads, self._quorum.shown_as, self._quorum.counted
         self.unheard, self.counts = self._quorum.unheard, self._quorum.counts
         self.holders = Holders(services, self._replicas, self, Directory(self._directory), self._quorum)
         self._audience, self._holdings = self.holders.audience, self.holders.holdings
+        if services.rights is not None:
+            self._audience.may_keep = services.rights.vouches
+            self._audience.members = Insiders(services.rights.trust).of_space
         self._deleting: list[str] = []  # copies whose removal is not on disk yet
         self._members = 1  # known now, this node among them
         services.holders = self._count_holders
@@ -78,10 +91,15 @@ class Spaces:
         self._upkeep = Upkeep(services, self._replicas, self._quorum, self._reports, self._decisions, self.holders)
         self.on_recount: Callable[[], None] = nothing  # whoever else waits for members that may not come back
         self._spaces: dict[str, Space] = {}
-        self.reception = Reception(services, self._replicas, self._claim, self._is_elsewhere)
-        self._verifier, self.receive = self.reception.verifier, self.reception.receive
         self._linked: dict[NodeId, None] = {}
-        self._transfers = Transfers(services, self._on_snapshot)
+        self._authorization: Authorization | None = None
+        if services.rights is not None:
+            self._authorization = Authorization(
+                services, services.rights, self._decisions.generations, self._quorum.present, self._linked
+            )
+        self.reception = Reception(services, self._replicas, self._claim, self._is_elsewhere, self._authorization)
+        self._verifier, self.receive = self.reception.verifier, self.reception.receive
+        self._transfers = Transfers(services, self._on_snapshot, self._authorization)
         self._batch = Batch(services.env, self.journal, self._seal_all)
         services.before_seal = self._batch.commit
         self.commit: Commit = self._batch.add  # another room's records, in one commit with all that spaces wrote so far
@@ -126,6 +144,8 @@ class Spaces:
                 self._replica(name)
         self._ahead.clear()
         self._upkeep.open()
+        if self._services.trust is not None:
+            self._services.trust.on_change.add(self._on_statements)
         if damaged := len(storage.damaged()):
             self._services.tell(StateDamaged(damaged))
         for replica in self._replicas.values():
@@ -137,8 +157,11 @@ class Spaces:
     def retire(self, node: NodeId) -> None:
         """``node`` does not come back: it counts no more, and all its logs in all spaces are closed, but for what it
         decided for all. Raises what a write raises."""
+        rights, me = self._services.rights, self._services.identity.id
+        if rights is not None and not rights.writes(me, DECISIONS):
+            raise rights.denial(me, DECISIONS)
         for stream, replica in self._replicas.items():
-            if stream != DECISIONS:
+            if stream != DECISIONS and (rights is None or rights.writes(me, replica.title)):
                 with replica.writer.resumed():
                     retire(replica.state, node)
         self._decisions.retire(node)
@@ -207,6 +230,8 @@ class Spaces:
             stream = self._decisions.generations.stream_of(name)
             if replicas is not None:
                 self._check_replicas(name, stream, replicas)
+                if not self._audience.may_keep(self._services.identity.id, name):
+                    replicas = None  # only a writer makes a space partial
             replica = self._replica(stream)
             if replica is None:
                 raise TooManySpaces(name, self._services.config.spaces_max)
@@ -315,6 +340,9 @@ class Spaces:
         stream = self._decisions.generations.stream_of(name)
         if stream not in self._replicas and stream not in self._audience.partial:
             return False
+        rights, me = self._services.rights, self._services.identity.id
+        if rights is not None and not rights.writes(me, name):
+            raise rights.denial(me, name)
         await self._decisions.drop(name)
         return True
 
@@ -382,9 +410,95 @@ class Spaces:
         """Records of this node alone. ``check`` raises unless it may be used now."""
         return Store(name, self._services, check)
 
+    # -- rights ------------------------------------------------------------------------------------------------------
+
+    def authors(self) -> set[NodeId]:
+        """The keys that have written to a space that is held here."""
+        return {origin.node for each in self._replicas.values() for origin, log in each.logs.items() if log.head.seq}
+
+    def positions(self, keys: Collection[NodeId], asker: NodeId) -> list[Position]:
+        """How far this node holds the logs of ``keys``, in the spaces that ``asker`` may read."""
+        rights, is_own = self._services.rights, asker == self._services.identity.id
+        assert rights is not None
+        replicas = [each for each in self._replicas.values() if is_own or rights.reads(asker, each.title)]
+        logs = (log for each in replicas for log in each.logs.values())
+        return [(*log.slot, log.head.seq) for log in logs if log.head.seq and log.slot.origin.node in keys]
+
+    def cut(self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]] | None = None) -> bytes:
+        """The cut for a statement that ends a right of ``keys``. A position that was ``heard`` counts if it comes from
+        another writer of that space: a false one would let the keys write on."""
+        self._seal_all()
+        rights, heads = self._services.rights, self.positions(keys, self._services.identity.id)
+        assert rights is not None and self._authorization is not None
+        self._authorization.hold_back(keys)
+        for member, positions in (heard or {}).items():
+            if member not in keys:
+                heads += [each for each in positions if rights.vouches(member, read_stream(each[0])[0])]
+        return cut.pack(keys, heads)
+
+    def unreported(self, keys: Collection[NodeId], heard: Collection[NodeId]) -> tuple[str, list[NodeId]] | None:
+        """A partial space that ``keys`` may write and that a cut would miss, and its holders: none was ``heard``."""
+        may_keep, me = self._audience.may_keep, self._services.identity.id
+        for stream, entries in sorted(self.holders.directory.holders.items()):
+            name, _ = read_stream(stream)
+            others = [each for each in entries if each not in keys and may_keep(each, name)]
+            if me in entries or self._is_over(stream) or any(each in heard for each in others):
+                continue
+            if (awaited := [*filterfalse(self.why_gone, others)]) and any(may_keep(each, name) for each in keys):
+                return name, awaited
+        return None
+
+    def cut_of_namespace(
+        self, namespace: str, heard: Mapping[NodeId, Sequence[Position]]
+    ) -> tuple[bytes, list[tuple[str, int]]]:
+        """For ``Privacy``: the cut of all logs in a namespace, and how often its spaces were dropped. Raises
+        ``LookupError`` if one is partial, since only outsiders may hold it."""
+        prefix, rights, generations = f"{namespace}/", self._services.rights, self._decisions.generations
+        assert rights is not None
+        if partial := sorted(read_stream(each)[0] for each in self._audience.partial if each.startswith(prefix)):
+            raise LookupError(
+                f"only some members hold {partial[0]!r}: copy it to a space without replicas, and drop it"
+            )
+        self._seal_all()
+        heads = self.positions(self.authors(), self._services.identity.id)
+        heads += [each for member, theirs in heard.items() if rights.vouches(member, prefix) for each in theirs]
+        heads = [each for each in heads if each[0].startswith(prefix)]
+        dropped = sorted((each, generations[each]) for each in generations if each.startswith(prefix))
+        return cut.pack({origin.node for _, origin, _ in heads}, heads), dropped
+
+    def _on_statements(self, added: list[Signed]) -> None:
+        assert self._authorization is not None
+        if self.journal.is_closed or all(isinstance(each.statement, Certificate) for each in added):
+            return
+        self.holders.audience_changed()  # first, so that what follows goes to no former member
+        for replica in list(self._replicas.values()):
+            replica.perform(revocation.on_statements(replica.state))
+        if any(isinstance(each.statement, Revocation | Withdrawal | Closure | Privacy | Dismissal) for each in added):
+            self._authorization.hold_back(())
+            self._decisions.look()
+            self._undo_drops()
+            self._recount()
+
+    def _undo_drops(self) -> None:
+        """Fetch the spaces again whose drop does not count any more, unless they were written to since."""
+        for name, generation in self._decisions.undecided():
+            stream = self._decisions.generations.stream_of(name)
+            if (replica := self._replicas.get(stream)) is None or not replica.doc.clock:
+                self._decisions.generations[name] = generation
+                self._on_dropped(name, generation)
+                if replica is not None:
+                    self._end(stream, SpaceDropped(name))
+
+    def _is_removed(self, node: NodeId) -> bool:
+        trust = self._services.trust
+        return self._decisions.is_retired(node) or (trust is not None and trust.is_revoked(node))
+
     # -- partial spaces ----------------------------------------------------------------------------------------------
 
     def create(self, stream: str) -> Replica | None:
+        name, generation = read_stream(stream)
+        if self._authorization is not None and generation > self._decisions.generations[name]:
+            return None  # this would drop the space, and a reader may have named it
         return self._replica(stream)
 
     def delete(self, stream: str) -> None:

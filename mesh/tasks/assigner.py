@@ -30,6 +30,7 @@ from mesh.messaging.content.received import Request
 from mesh.records.members import UNKNOWN_S, VERSION
 from mesh.records.wire import CREATED, Header, Row, encode
 from mesh.tasks import format_2
+from mesh.tasks.audit_entries import audit_end
 from mesh.tasks.decisions import Assign, Decision, Finish, Owner, Situation, decide
 from mesh.tasks.end_log import log_end
 from mesh.tasks.entries import StateChanged
@@ -125,7 +126,7 @@ class Assigner:
         self._wake.set()
         self._has_other_members, self._asked_at = True, 0.0
         self._ends = [self._records.on_change.add(self._on_copy), context.on_members(self._on_members)]
-        directory.on_change = self._on_agents
+        self._ends.append(directory.watchers.add(self._on_agents))
         context.serve(FREE, self._on_free)
 
     def watch_old(self, records: Format2Records) -> None:
@@ -308,6 +309,7 @@ class Assigner:
             is_delayed=is_delayed,
             can_run=head.request != "cancel" or task.kind in self._agents(),
             is_early=task.is_early,
+            is_exposed=self._context.namespace is None and self._context.is_private(head.namespace),
         )
         decision = decide(head, known)
         if is_delayed or head.request == "cancel" or self._is_orphaned(task, owner, decision):
@@ -425,6 +427,7 @@ class Assigner:
                 return
         if await journal.finish(entry, is_as_judged) and entry is not None and head.state not in ENDED:
             self._metrics.other_ends[entry.state] += 1
+            audit_end(self._store.audit, journal.status, entry)
         if entry is not None and head.state not in ENDED and journal.status.end == entry:
             with task_span(self._context.spans, journal):
                 log_end(journal.status, entry)

@@ -43,7 +43,7 @@ from mesh.transport.tasks import start_later
 
 QUESTION_CHARS_MAX = 16_000  # a longer question with a name is cut
 SLEEP_RECORDED_S = 1.0  # a shorter sleep that is cut short begins anew
-CALL_MODULES = ("mesh.work", "mesh.node", "mesh.agents.namespace")  # their methods return the type of ``returns=``
+CALL_MODULES = ("mesh.work", "mesh.node", "mesh.namespace")  # their methods return the type of ``returns=``
 CONFIRM_AFTER_S = (0.1, 1.0, 1.0)  # a ``once`` whose start was committed longer ago asks the majority again
 
 log = escaping_logger("gossamer.tasks")

@@ -14,6 +14,7 @@ from mesh.agents import threads
 from mesh.agents.agent import HERE
 from mesh.agents.parameters import ArgumentsRefused
 from mesh.agents.task_function import TaskFunction, choose
+from mesh.audit.extension import AuditExtension
 from mesh.base.errors import Closed
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
@@ -22,6 +23,7 @@ from mesh.keepers.errors import KeepersUnreachable, UnknownRecord
 from mesh.messaging.content.part import is_parts
 from mesh.tasks import failures, values
 from mesh.tasks.attempt import CATCH_UP_S, CLEANUP_S, SLOW_WRITE_S, Attempt
+from mesh.tasks.audit_entries import audit_end
 from mesh.tasks.children import Children
 from mesh.tasks.context import TaskContext
 from mesh.tasks.decisions import canceled
@@ -74,7 +76,7 @@ class Run:
         offer: Offer,
         me: str,
     ) -> None:
-        self._node, self._context, self._functions, self._offer, self._me = node, context, functions, offer, me
+        self._node, self._context, self._functions, self.offer, self._me = node, context, functions, offer, me
         self._engine = engine
         self.metrics = engine.metrics.functions.of(offer.namespace, offer.name)  # an agent here has that name
         self._children: Children | None = None
@@ -138,11 +140,11 @@ class Run:
                 if await self.own.wait(lambda: self.own.is_leaving, AGAIN_S):
                     return False
         status = self.status
-        is_taken = status.epoch[0] >= self._offer.epoch and status.epoch[1] != self._me and not status.left
+        is_taken = status.epoch[0] >= self.offer.epoch and status.epoch[1] != self._me and not status.left
         return not status.is_over and (self._journal.is_format_2 or not is_taken or status.is_retried)
 
     async def _own(self, *, must_record_start: bool) -> None:
-        own, journal, cause = self.own, self._journal, self._offer.cause
+        own, journal, cause = self.own, self._journal, self.offer.cause
         version = self.status.version
         function = choose(self._functions, version or None, has_started=self.status.starts > 0 or version == "")
         if function is None:
@@ -223,6 +225,7 @@ class Run:
         await self._unhurried(written)
         if isinstance(entry, Ended):
             self.metrics.ends[entry.state] += 1
+            audit_end(AuditExtension.of(self._context.node), self.status, entry)
             if not entry.traceback:  # else ``_judge`` has logged it
                 log_end(self.status, entry)
 

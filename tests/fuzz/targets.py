@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from mesh.transport.frame import array_header
-from tests.fuzz import documents, histories, wire
+from tests.fuzz import documents, histories, trust, wire
 
 
 @dataclass(frozen=True)
@@ -36,4 +36,7 @@ TARGETS: dict[str, Target] = {
     "member": Target(wire.member, lambda: list(wire.records())),
     "folded": Target(wire.folded, wire.snapshots),
     "handshake": Target(wire.handshake, lambda: list(wire.talk())),
+    "statement": Target(trust.statement, trust.statements),
+    "invitation": Target(trust.invitation, trust.invitations),
+    "credential": Target(trust.credential, trust.credentials),
 }

@@ -18,6 +18,7 @@ SLOW = {
     "size",
     "few-subscribers",
     "partial-spaces",
+    "private-namespace",
     "consensus-chaos",
     "task-scale-down",
     "quota-retired",

@@ -2,23 +2,33 @@
 
 from __future__ import annotations
 
+import re
+from base64 import b64decode
+from codecs import BOM_UTF8, lookup
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from operator import attrgetter
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from mesh.adapters.bridges.broker import Record
 from mesh.adapters.bridges.errors import NotNow, Unusable
 
 CONTENT_TYPE = "content-type"
+FIELDS = "gossamer-fields"  # a header: the body was made of fields. It lists those that are now Base64
 JSON, TEXT, BYTES = "application/json", "text/plain; charset=utf-8", "application/octet-stream"
 ANY_KIND = frozenset(("string", "object", "array", "integer", "number", "boolean", "null"))
 SCHEMA_OPTIONS_MAX = 64  # a peer wrote the schema, and it may refer to itself
 
 _RAW_KINDS = frozenset(("string", "bytes", "null"))
+_FLAGS = {b"true": True, b"false": False, b"1": True, b"0": False}
+_INTEGER = re.compile(rb"[+-]?\d+")
+_DECIMAL = re.compile(rb"[+-]?(\d{1,99}\.\d*|\.\d+)")
 _NOT_JSON = (ValueError, RecursionError)
+_CHARSET = re.compile(r';\s*charset\s*=\s*"?([\w.:-]{1,40})', re.IGNORECASE)
+_NOT_CHARSETS = ("idna", "punycode", "unicode-escape", "raw-unicode-escape")  # Python's own; some take quadratic time
 _headers = attrgetter("headers")
 _parse = msgspec.json.Decoder().decode
 
@@ -35,6 +45,14 @@ def as_bytes(body: bytes | dict[bytes, bytes]) -> bytes:
     if isinstance(body, bytes):
         return body
     return msgspec.json.encode({name.decode(errors="backslashreplace"): _text(raw) for name, raw in body.items()})
+
+
+def fields_header(body: bytes | dict[bytes, bytes]) -> dict[str, str]:
+    """The header with which ``decode`` reads the result of ``as_bytes`` as fields again."""
+    if isinstance(body, bytes):
+        return {}
+    binary = [name.decode(errors="backslashreplace") for name, raw in body.items() if isinstance(_text(raw), bytes)]
+    return {FIELDS: msgspec.json.encode(binary).decode()}
 
 
 class Shape:
@@ -70,6 +88,20 @@ class Shape:
         """The parameter that gets a value which is not an object."""
         return self.field(*self._parts) if self._is_parameters and len(self._parts) == 1 else None
 
+    def object_parameter(self) -> str | None:
+        """The name of the only parameter, if it takes nothing but an object, as a ``dict`` does."""
+        only = self.only_parameter()
+        return next(iter(self._parts)) if only is not None and only.kinds - {"null"} == {"object"} else None
+
+    def null_arguments(self) -> dict[str, None] | None:
+        """The arguments for a body that is empty or ``null``: none, unless the only parameter needs to get None."""
+        only = self.only_parameter()
+        takes_none = only is not None and "null" in only.kinds
+        return dict.fromkeys(self._parts) if takes_none and self._is_required(*self._parts) else None
+
+    def _is_required(self, name: str) -> bool:
+        return all(isinstance(it := each.get("required"), list) and name in it for each, _ in self._options)
+
     def item(self) -> Shape:
         """What each item of the only parameter takes, which is a list."""
         lists = (self.only_parameter() or ANYTHING)._options
@@ -81,11 +113,15 @@ class Shape:
         if arguments is None or isinstance(arguments, dict):
             if self._is_parameters and not (only and "object" in only.kinds):
                 for name in sorted(self._parts.keys() - (arguments or ())):
-                    if all(isinstance(it := each.get("required"), list) and name in it for each, _ in self._options):
+                    if self._is_required(name):
                         raise Unusable(f"its body lacks the field {name!r}")
+                unknown = [name for name in arguments or () if name not in self._parts]
+                if unknown and all(each.get("additionalProperties") is False for each, _ in self._options):
+                    raise Unusable(f"its body has the field {unknown[0]!r:.80}, which the function does not take")
         elif only is None and self.kinds == {"object"}:
             if not self._is_parameters or all(len(each.get("properties") or ()) != 1 for each, _ in self._options):
-                raise Unusable("its body is not a JSON object, and the function takes named arguments")
+                names = f"{[*self._parts]!r:.200}"
+                raise Unusable(f"its body is not a JSON object, and the function takes named arguments: {names}")
         elif only is not None and isinstance(arguments, str | bytes) and not only.kinds & {"string", "bytes"}:
             raise Unusable("its body is not JSON, and the function takes neither text nor bytes")
 
@@ -124,8 +160,20 @@ def decode(records: Sequence[Record], shape: Shape | None) -> list[Any]:
     or a number, which raises ``NotNow``.
     """
     only = shape and shape.only_parameter()
+    if any(map(_headers, records)):
+        records = [_restore_fields(each) if FIELDS in each.headers else each for each in records]
     if shape is not None and (only or shape).kinds <= _RAW_KINDS:
         return [_as_it_is(each, shape, only) for each in records]
+    if shape is not None and (name := shape.object_parameter()):
+        values = [_for_object_parameter(each, shape, name) for each in records]
+    else:
+        values = _values(records, shape)
+    if shape is None or only is None:
+        return values
+    return [shape.null_arguments() if each is None else each for each in values]
+
+
+def _values(records: Sequence[Record], shape: Shape | None) -> list[Any]:
     if not any(map(_headers, records)):
         try:
             return [_parse(each.body) for each in records]  # type: ignore[arg-type]
@@ -139,27 +187,61 @@ def decode(records: Sequence[Record], shape: Shape | None) -> list[Any]:
     ]
 
 
+def _for_object_parameter(record: Record, shape: Shape, name: str) -> Any:
+    """The whole object goes to the parameter ``name``, unless it has only that field."""
+    if not isinstance(record.body, bytes) and record.body.keys() != {name.encode()}:
+        shape = shape.field(name)
+    (value,) = _values((record,), shape)
+    return {name: value} if isinstance(value, dict) and value.keys() != {name} else value
+
+
+def _restore_fields(letter: Record) -> Record:
+    """A dead letter as the entry that it was. One that was edited into other JSON stays as it is."""
+    try:
+        binary = msgspec.json.decode(letter.headers[FIELDS], type=set[str])
+        texts = msgspec.json.decode(as_bytes(letter.body), type=dict[str, str])
+        fields = {name.encode(): b64decode(text) if name in binary else text.encode() for name, text in texts.items()}
+    except _NOT_JSON:
+        return letter
+    return replace(letter, body=fields)
+
+
+def _as_utf8(raw: bytes, content_type: str) -> bytes:
+    """Text in the charset that its content type names, as UTF-8 without a byte order mark. Raises ``Unusable``."""
+    if named := _CHARSET.search(content_type):
+        try:
+            if lookup(named[1]).name in _NOT_CHARSETS:
+                raise LookupError("it is not a charset")
+            raw = raw.decode(named[1]).encode()
+        except (LookupError, ValueError) as wrong:
+            raise Unusable(f"its body cannot be read as {named[1]}: {wrong}") from None
+    return raw.removeprefix(BOM_UTF8)
+
+
 def _as_it_is(record: Record, shape: Shape, only: Shape | None) -> Any:
     """For a function that takes only text or bytes. An object that names its parameter is still its arguments."""
+    body = record.body
+    if isinstance(body, bytes) and "bytes" not in (only or shape).kinds:
+        body = _as_utf8(body, record.headers.get(CONTENT_TYPE, ""))
     if only is not None:
         with suppress(*_NOT_JSON):
-            named = _parse(record.body) if isinstance(record.body, bytes) else _of_fields(record.body, shape)
+            named = _json(body) if isinstance(body, bytes) else _of_fields(body, shape)
             if isinstance(named, dict) and any(shape.field(each) is only for each in named):
                 return named
-    return _plain(as_bytes(record.body), only or shape)
+    return _plain(as_bytes(body), only or shape)
 
 
 def _of_bytes(raw: bytes, content_type: str) -> Any:
     kind = content_type.partition(";")[0].strip().lower()
     try:
         if kind.endswith(("/json", "+json")):
-            return _parse(raw)
+            return _parse(_as_utf8(raw, content_type))
         if kind.startswith("text/"):
-            return raw.decode()
+            return _as_utf8(raw, content_type).decode()
     except _NOT_JSON as wrong:
         raise Unusable(f"its body is not valid {kind[:80]}: {wrong}") from None
     try:
-        return raw if kind else _parse(raw)
+        return raw if kind else _json(raw)
     except _NOT_JSON:
         return _text(raw) if raw else None
 
@@ -177,7 +259,7 @@ def _of_fields(fields: dict[bytes, bytes], shape: Shape | None) -> dict[str, Any
             value[name] = _plain(raw, wanted)
             continue
         try:
-            value[name] = _parse(raw)
+            value[name] = _of_field(raw, wanted)
         except _NOT_JSON:
             if shape is not None:
                 raise Unusable(f"its field {name!r:.80} is not JSON, and the function takes no text there") from None
@@ -186,6 +268,24 @@ def _of_fields(fields: dict[bytes, bytes], shape: Shape | None) -> dict[str, Any
             if shape is None:
                 raise NotNow(f"the type of the field {name!r:.80} is not known until an agent offers the function")
     return value
+
+
+def _of_field(raw: bytes, shape: Shape) -> Any:
+    """JSON, or a flag or number as programs write it into a text. Raises one of ``_NOT_JSON``."""
+    if shape.kinds - {"null"} == {"boolean"} and (flag := _FLAGS.get(raw.lower())) is not None:
+        return flag
+    try:
+        return _json(raw)
+    except _NOT_JSON:
+        if shape.kinds & {"integer", "number"} and _INTEGER.fullmatch(raw):
+            return int(raw)
+        if "number" in shape.kinds and _DECIMAL.fullmatch(raw):
+            return float(raw)
+        raise
+
+
+def _json(raw: bytes) -> Any:
+    return _parse(raw.removeprefix(BOM_UTF8))
 
 
 def _plain(raw: bytes, shape: Shape) -> str | bytes:

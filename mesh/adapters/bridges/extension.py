@@ -13,6 +13,7 @@ from mesh.messaging.content.spans import outside_spans
 
 if TYPE_CHECKING:
     from mesh.adapters.bridges.broker import Broker
+    from mesh.adapters.bridges.ends import MeshEnd
     from mesh.adapters.bridges.route import Route
     from mesh.adapters.bridges.table import RouteTable
 
@@ -25,12 +26,12 @@ class BridgesExtension(Extension):
 
     def __init__(self) -> None:
         self._routes: dict[str, Route] = {}  # also those that have ended, until their place is needed
-        self._table: RouteTable | None = None
-        self._repair: Any = None
+        self._tables: dict[Context, RouteTable] = {}  # each private namespace has its own
+        self._repairs: dict[Context, Any] = {}
 
     def open(self, context: Context) -> None:
         super().open(context)
-        self._routes, self._table, self._repair = {}, None, None
+        self._routes, self._tables, self._repairs = {}, {}, {}
         AdaptersExtension.of(context.node).describe_routes = self._describe
         context.metrics.computed(
             "counter",
@@ -44,15 +45,28 @@ class BridgesExtension(Extension):
             "bridge_blocked",
             "1 while a route waits for its broker or for the mesh, or has stopped with an error, else 0.",
             ("route",),
-            lambda: {(name,): int(bool(each.problem)) for name, each in self._routes.items()},
+            lambda: {(name,): int(bool(each.problem)) for name, each in self._visible().items()},
         )
 
     def start(self) -> None:
-        if self.context.has_space(SPACE):  # it may have routes of an earlier run, for which the others would wait
-            self._keep_table()
+        for each in self._contexts():
+            if each.has_space(SPACE):  # it may have routes of an earlier run, for which the others would wait
+                self._keep_table(each)
 
-    def _keep_table(self) -> None:
-        self._repair = self._repair or self.context.spawn(self.table.repair(), "table of routes")
+    def _contexts(self) -> list[Context]:
+        return [self.context, *(each for name, each in self.context.private.items() if self.context.may_see(name))]
+
+    def _namespace_of(self, end: MeshEnd) -> str:
+        guard = self.context.guard
+        return (guard and end.kind == "topic" and guard.topic(end.name).namespace) or end.namespace
+
+    def _visible(self) -> dict[str, Route]:
+        may_see = self.context.may_see
+        return {name: it for name, it in self._routes.items() if may_see(self._namespace_of(it._flow.ends.mesh))}
+
+    def _keep_table(self, context: Context) -> None:
+        if context not in self._repairs:
+            self._repairs[context] = context.spawn(self._table(context).repair(), "table of routes")
 
     def add(self, source: str | Broker, target: str | Broker, rejected: str | Broker | None) -> Route:
         from mesh.adapters.bridges.ends import Ends
@@ -65,18 +79,18 @@ class BridgesExtension(Extension):
             self._routes = {name: each for name, each in self._routes.items() if each.is_running}
         if len(self._routes) >= ROUTES_MAX:
             raise ValueError(f"a node runs at most {ROUTES_MAX} routes: run this one on another node")
+        inside = self.context.within(self._namespace_of(ends.mesh))
         with outside_spans():
-            route = self._routes[str(ends)] = Route(self.context, ends, self.table)
-        self._keep_table()
+            route = self._routes[str(ends)] = Route(self.context, ends, self._table(inside))
+        self._keep_table(inside)
         return route
 
-    @property
-    def table(self) -> RouteTable:
-        if self._table is None:
+    def _table(self, context: Context) -> RouteTable:
+        if context not in self._tables:
             from mesh.adapters.bridges.table import RouteTable
 
-            self._table = RouteTable(self.context, SPACE)
-        return self._table
+            self._tables[context] = RouteTable(context, SPACE)
+        return self._tables[context]
 
     @property
     def is_idle(self) -> bool:
@@ -87,11 +101,12 @@ class BridgesExtension(Extension):
         return [
             {"kind": "route", "url": route, "state": "down" if row.problem else "up", "detail": f"on {peer.name}",
              "problem": row.problem, "remedy": row.remedy}
-            for peer, route, row in self.table.rows()
+            for each in self._contexts()
+            for peer, route, row in self._table(each).rows()
         ]  # fmt: skip
 
     def _read_counts(self) -> dict[Labels, float]:
-        counts = {name: asdict(each.counts) for name, each in self._routes.items()}
+        counts = {name: asdict(each.counts) for name, each in self._visible().items()}
         return {(name, outcome): count for name, each in counts.items() for outcome, count in each.items()}
 
     async def drain(self, grace_s: float) -> None:
@@ -100,6 +115,6 @@ class BridgesExtension(Extension):
     def close(self) -> None:
         for each in self._routes.values():
             each.abandon()
-        if self._repair is not None:
-            self._repair.cancel()
+        for repair in self._repairs.values():
+            repair.cancel()
         super().close()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import count, repeat
 from typing import Annotated
 
@@ -11,6 +12,8 @@ from msgspec import Meta
 
 from mesh.base.messages import ABOUT, PATTERNS_MAX
 from mesh.messaging.content.drops import Drops
+from mesh.messaging.content.guard import Guard
+from mesh.messaging.topics.envelopes import Envelopes
 from mesh.messaging.topics.pattern import ANY, TOPIC_BYTES_MAX, Pattern
 from mesh.messaging.topics.subscription import Subscription
 from mesh.protocol.reasons import DropReason
@@ -19,6 +22,8 @@ from mesh.transport.frame import SignedFrame
 from mesh.transport.identity import NodeId
 
 ROUTES_MAX = 4096  # topics whose readers are remembered; beyond, they are looked for again
+
+UNREAD = "*"  # stands for the topic of an envelope that is not for this node; no message can have it
 
 _Topic = Annotated[str, Meta(max_length=TOPIC_BYTES_MAX)]
 _Body = Annotated[bytes, Meta(max_length=VALUE_BYTES_MAX)]
@@ -30,13 +35,17 @@ class _Item(msgspec.Struct, frozen=True, array_like=True, gc=False):
     topic: _Topic
     body: _Body
     about: ABOUT = b""
+    summary: msgspec.Raw = msgspec.Raw()  # not for readers
+    envelope: bytes = b""  # with the real item, on a private topic
 
 
 _plain: msgspec.msgpack.Decoder[list[tuple[str, bytes]]] = msgspec.msgpack.Decoder(list[tuple[_Topic, _Body]])
 _whole: msgspec.msgpack.Decoder[list[_Item]] = msgspec.msgpack.Decoder(list[_Item])
 
 
-def _read(body: bytes, first: int) -> tuple[list[tuple[str, bytes]], dict[int, bytes]]:
+def _read(
+    body: bytes, first: int, unseal: Callable[[_Item], _Item]
+) -> tuple[list[tuple[str, bytes]], dict[int, bytes]]:
     """Topics and bodies of a frame, and what travels beside some of them, by sequence. Nothing:
     it is not well formed."""
     try:
@@ -47,6 +56,7 @@ def _read(body: bytes, first: int) -> tuple[list[tuple[str, bytes]], dict[int, b
         items = _whole.decode(body)
     except (msgspec.MsgspecError, UnicodeDecodeError, ValueError):
         return [], {}
+    items = [unseal(each) if each.envelope else each for each in items]
     abouts = {at: each.about for at, each in enumerate(items, first) if each.about}
     return [(each.topic, each.body) for each in items], abouts
 
@@ -58,6 +68,7 @@ class Readers:
     def __init__(
         self, bytes_max: int, *, on_broadcast: Callable[[NodeId, bytes, bytes], None], drop: Drops,
         check: Callable[[], None], mono: Callable[[], int],
+        guard: Guard | None = None, envelopes: Envelopes | None = None,
     ) -> None:  # fmt: skip
         self._bytes_max, self._on_broadcast, self._drop, self._check = bytes_max, on_broadcast, drop, check
         self._readers: dict[Subscription, int] = {}  # and when each was opened
@@ -65,6 +76,9 @@ class Readers:
         self.on_change: Callable[[], None] = lambda: None
         self._routes: dict[str, tuple[Subscription, ...]] = {}
         self._is_over = False
+        self._guard, self._envelopes = guard, envelopes
+        if envelopes is not None:
+            envelopes.on_change.add(lambda _: self.on_change())
 
     @property
     def is_any(self) -> bool:
@@ -75,7 +89,8 @@ class Readers:
         """What other members have to send here, and since when."""
         found: dict[str, int] = {}
         for reader, since in self._readers.items():
-            found.setdefault(reader.pattern.text, since)
+            for each in (reader.pattern.text,) if self._envelopes is None else self._envelopes.listed(reader.pattern):
+                found.setdefault(each, since)
         return found if len(found) <= PATTERNS_MAX else {ANY: min(found.values())}
 
     def wants(self, topics: list[str] | None) -> bool:
@@ -116,13 +131,21 @@ class Readers:
         """Hand the messages of a frame to whom they are for; this node's own broadcasts are not for itself."""
         if is_own and not self._readers:
             return
-        items, abouts = _read(frame.body, frame.first)
+        items, abouts = _read(frame.body, frame.first, lambda item: self._unseal(frame.origin.node, item))
         if len(items) != frame.count:
             self.lose(frame.count, DropReason.INVALID_MESSAGE)
             return
         origin = frame.origin
         topics = dict.fromkeys([topic for topic, _ in items])
-        readers = {self._route(topic): None for topic in topics}
+        if (guard := self._guard) is not None:  # broadcasts are checked with the other messages to handlers
+            denied = {
+                each for each in topics if each not in ("", UNREAD) and guard.denial(origin.node, guard.topic(each))
+            }
+        else:
+            denied = set()
+        if denied:
+            self._drop(DropReason.DENIED, sum(topic in denied for topic, _ in items))
+        readers = {() if topic in denied else self._route(topic): None for topic in topics}
         if len(readers) == 1:  # nearly always: one topic, or the same readers for all of them
             for reader in next(iter(readers)):
                 reader.put(
@@ -133,7 +156,7 @@ class Readers:
                 mine = [
                     (item, origin, at)
                     for at, item in enumerate(items, frame.first)
-                    if reader in self._route(item[0])
+                    if item[0] not in denied and reader in self._route(item[0])
                 ]  # fmt: skip
                 reader.put(iter(mine), len(mine), sum([len(item[1]) for item, _, _ in mine]), abouts)
         if not is_own and "" in topics:
@@ -141,12 +164,23 @@ class Readers:
                 if not topic:
                     self._on_broadcast(origin.node, body, abouts.get(at, b""))
 
+    def _unseal(self, author: NodeId, sealed: _Item) -> _Item:
+        """A member inside misses a message if its author has not heard of the grant yet."""
+        envelopes, cover = self._envelopes, sealed.topic
+        if envelopes is not None and self._readers and envelopes.is_inside(cover):
+            with suppress(msgspec.MsgspecError, RecursionError, ValueError):
+                item = msgspec.msgpack.decode(envelopes.open(author, cover, sealed.envelope) or b"", type=_Item)
+                if envelopes.cover(item.topic) == cover:
+                    return item
+            self.lose(1, DropReason.MISSED)
+        return _Item(UNREAD, b"")
+
     def _route(self, topic: str) -> tuple[Subscription, ...]:
         if (known := self._routes.get(topic)) is not None:
             return known
         if len(self._routes) >= ROUTES_MAX:
             self._routes.clear()
-        found = tuple(each for each in self._readers if topic and each.pattern.matches(topic))
+        found = tuple(each for each in self._readers if topic not in ("", UNREAD) and each.pattern.matches(topic))
         self._routes[topic] = found
         return found
 

@@ -33,11 +33,12 @@ class Summary(NamedTuple):
     topics: Annotated[list[TEXT], Meta(max_length=SUMMARY_TOPICS_MAX)] | None
 
 
-class _Item(msgspec.Struct, array_like=True, gc=False):
+class _Item(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     topic: str
     body: msgspec.Raw
     about: bytes = b""
     summary: Summary | None = None
+    envelope: bytes = b""
 
 
 _item, _items = msgspec.msgpack.Decoder(_Item).decode, msgspec.msgpack.Decoder(list[_Item]).decode

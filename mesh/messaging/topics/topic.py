@@ -26,8 +26,10 @@ from mesh.base.wire import encode
 from mesh.messaging.config import MessagingConfig
 from mesh.messaging.content.body import encode_body
 from mesh.messaging.content.drops import Drops
+from mesh.messaging.content.guard import Guard
 from mesh.messaging.topics.direct_receiver import DirectReceiver
 from mesh.messaging.topics.direct_sender import DirectSender, Reach
+from mesh.messaging.topics.envelopes import Envelopes
 from mesh.messaging.topics.pattern import check_topic
 from mesh.messaging.topics.publisher import OnFull, Outlet, Publisher
 from mesh.messaging.topics.readers import ROUTES_MAX, Readers
@@ -67,13 +69,14 @@ class Topics:
         send: Callable[[NodeId, IHave | Past | Want | Evidence], object], outlets: Callable[[], Iterable[Outlet]],
         is_asked: Callable[[NodeId | None, Slot], bool], forget: Callable[[Slot], None],
         on_broadcast: Callable[[NodeId, bytes, bytes], None], drop: Drops, reach: Reach,
+        guard: Guard | None = None, envelopes: Envelopes | None = None,
     ) -> None:  # fmt: skip
         self._env, self._identity, self._mesh = env, identity, mesh
         self._feed, self._tell, self._on_fault, self._send, self._outlets = feed, tell, on_fault, send, outlets
-        self._is_asked, self._drop = is_asked, drop
+        self._is_asked, self._drop, self._guard, self._envelopes = is_asked, drop, guard, envelopes
         self._readers = Readers(
             config.subscription_bytes_max, on_broadcast=on_broadcast, drop=drop,
-            check=partial(check_home, env, "a subscription"), mono=env.mono,
+            check=partial(check_home, env, "a subscription"), mono=env.mono, guard=guard, envelopes=envelopes,
         )  # fmt: skip
         self._verifier = Verifier(env, mesh, state, accept=self._accept, is_ready=lambda frame: True)
         self._publisher = Publisher(
@@ -97,6 +100,8 @@ class Topics:
         )
         self._publisher.route = self.direct.route
         self._checked: dict[str, None] = {}  # topics published on before, so that checking them is rare
+        if guard is not None:
+            guard.on_change.add(lambda added: self._checked.clear())
         self._joined: int | None = None  # monotonic ns of the first link
         self._is_closed = False
         self.publish_fill, self.subscription_fill = self._publisher.fill, self._readers.fill
@@ -125,11 +130,16 @@ class Topics:
         """Queue ``body`` for all who subscribed, here too. Raises ``ValueError``, ``ValueRefused``, ``PublishFull``."""
         if topic not in self._checked:
             check_topic(topic)
+            if self._guard is not None:
+                self._guard.require(self._guard.topic(topic))
             if len(self._checked) >= ROUTES_MAX:
                 self._checked.clear()
             self._checked[topic] = None
         item = (topic, encode_body(body), about) if about else (topic, encode_body(body))
-        return self._publisher.publish(_item(item), on_full, urgent)
+        raw = _item(item)
+        if self._envelopes is not None and (cover := self._envelopes.cover(topic)):
+            raw = _item((cover, b"", b"", None, self._envelopes.seal(cover, raw)))
+        return self._publisher.publish(raw, on_full, urgent)
 
     def broadcast(self, body: Any, about: bytes) -> Coroutine[Any, Any, None]:
         """Queue ``body`` for the message handlers of all other members."""
@@ -138,7 +148,10 @@ class Topics:
 
     def subscribe(self, pattern: str) -> Subscription:
         """A reader of what matches ``pattern``, from when it is entered."""
-        return self._readers.subscribe(pattern)
+        subscription = self._readers.subscribe(pattern)
+        if self._guard is not None and self._envelopes is not None and self._envelopes.cover(pattern):
+            self._guard.require(self._guard.topic(pattern)._replace(access="read"))
+        return subscription
 
     def finish(self) -> None:
         """Sign and push what waits; take no more of it."""

@@ -12,10 +12,12 @@ from mesh.protocol.facts import Dropped, Fact
 from mesh.protocol.members import MemberTable
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.early_frames import Allowance
+from mesh.state.base.rights import WriteRights
 from mesh.state.disk.journal import Journal
 from mesh.state.disk.sweeper import Sweeper
 from mesh.transport.base import SECOND, Env, Storage
 from mesh.transport.identity import Identity, Mesh, NodeId, Origin
+from mesh.trust.trust import Trust
 
 DROPPED_TOLD_EVERY_NS = 60 * SECOND
 
@@ -52,6 +54,8 @@ class Services:
     send: Callable[[NodeId, LinkMessage], bool]
     reach: Callable[[NodeId, LinkMessage], bool]
     on_fault: Callable[[NodeId, str], None]
+    trust: Trust | None = None  # in a mesh by invitation
+    rights: WriteRights | None = field(init=False)
     journal: Journal = field(init=False)
     network: Network = field(init=False)
     sweeper: Sweeper = field(init=False)
@@ -64,6 +68,7 @@ class Services:
     _dropped_told: int = field(default=0, init=False)  # monotonic ns before which it is not said again
 
     def __post_init__(self) -> None:
+        self.rights = None if self.trust is None else WriteRights(self.trust)
         self.journal = Journal(self.env, self.storage, self.config)
         self.sweeper = Sweeper(self.env, self.storage, self.journal)
         self.early = Allowance(self.config.pending_frames_bytes_max)

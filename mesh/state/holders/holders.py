@@ -19,6 +19,7 @@ from mesh.protocol.generations import read_stream
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.services import Services
 from mesh.state.holders.audience import Audience
+from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.holders.directory import Directory, may_be_partial
 from mesh.state.holders.exchange import Exchange
 from mesh.state.holders.holding import GATHER_NS, Holding
@@ -97,6 +98,8 @@ class Holders:
 
     def audience_changed(self) -> None:
         """``Audience.members`` or ``may_keep`` may give other answers."""
+        for stream in sorted(self.directory.holders.keys() - self.audience.partial):
+            self._on_directory(stream)
         for stream, replica in [*self._replicas.items()]:
             self.add(replica)
             if stream in self.holdings and not self.audience.is_limited(stream):
@@ -111,6 +114,9 @@ class Holders:
         if self._copies.is_dropped(stream) or self._services.journal.is_closed:
             return
         if stream not in self.audience.partial:
+            name, listed = read_stream(stream)[0], self.directory.holders.get(stream, ())
+            if self._services.rights is not None and not any(self.audience.may_keep(each, name) for each in listed):
+                return  # a reader must not make the members delete their copies
             self.audience.partial.add(stream)
             self._services.network.withhold(stream)
         if (replica := self._replicas.get(stream)) is not None:
@@ -228,7 +234,7 @@ class Holders:
                         replica.doc.retire(log.actor)
                         replica.writer.seal()
                         self.directory.set_ended(log.slot, None)
-        if (self.directory.holders or self.directory.readers or self.directory.owed) and self._quorum.leads():
+        if (self.directory.holders or self.directory.readers or self.directory.owed) and self._quorum.leads(DIRECTORY):
             self._tidy()
 
     def _tidy(self) -> None:

@@ -216,9 +216,16 @@ class Quorum:
         disk alone."""
         return [node for node in self._members if node.short == short]
 
-    def leads(self) -> bool:
-        """Whether this node is the first of those that are present: it does what one has to do for all."""
-        return all(self._services.identity.id < node for node in self.counted() if self.is_present(node))
+    def leads(self, space: str | None = None) -> bool:
+        """Whether this node is the first of those that are present: it does what one has to do for all. For work in
+        ``space``, members without the right to write it are passed over."""
+        rights, me = self._services.rights, self._services.identity.id
+        able = (node for node in (me, *self.present()) if rights is None or space is None or rights.writes(node, space))
+        return min(able, default=None) == me
+
+    def present(self) -> list[NodeId]:
+        """The other members that count and are online."""
+        return [node for node in self.counted() if self.is_present(node)]
 
     def why_gone(self, node: NodeId, *, is_replaced: bool = False) -> str:
         """Why ``node`` does not come back under this id; empty: it may, as far as is known. One that keeps nothing on

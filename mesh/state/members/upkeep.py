@@ -56,12 +56,20 @@ class Upkeep:
         self._decisions.look()
         self._decisions.return_()
         self._holders.tend()
-        of_all = self._quorum.leads(), self._quorum.counted()
+        of_all, rights = (self._quorum.leads(), self._quorum.counted()), self._services.rights
         for replica in self._replicas.values():
             state = replica.state
-            if replica.writer.open_transaction is None and not state.is_stale and not state.is_tended:
-                lead, counted = self._holders.census(replica.name) or of_all
+            if replica.writer.open_transaction is not None or state.is_stale or state.is_tended:
+                continue
+            lead, counted = (census := self._holders.census(replica.name)) or of_all
+            if rights is None:
                 replica.perform(retirement.tend(state, lead=lead, counted=counted))
+            elif rights.writes(state.node, state.title):
+                writers = [node for node in counted if rights.writes(node, state.title)]
+                lead = lead if census else self._quorum.leads(state.title)
+                replica.perform(retirement.tend(state, lead=lead, counted=writers))
+            else:
+                replica.perform(retirement.tend_as_reader(state))
 
     def _later(self) -> None:
         when = self._services.env.mono() + int(self._services.config.gc_interval_s * SECOND)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Generator, Hashable, Iterable, Sequence
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from crdt import Event as Changed
+from mesh.base.errors import MeshError
 from mesh.base.messages import LinkMessage
 from mesh.protocol.effects import Event, Slot
 from mesh.protocol.facts import Fact
@@ -97,7 +98,19 @@ class Durable(NamedTuple):
 
 
 class Rebuild(NamedTuple):
-    """Let the document follow, if it shows more than the logs hold."""
+    """Let the document follow, if it shows more than the logs hold, or ``is_forced``."""
+
+    is_forced: bool = False
+
+
+class FailFlushes(NamedTuple):
+    """Those who wait for local writes get ``error``."""
+
+    error: MeshError
+
+
+class Review(NamedTuple):
+    """Let the logs follow the rights of their authors."""
 
 
 class Bridge(NamedTuple):
@@ -159,7 +172,8 @@ class Keep(NamedTuple):
 
 Action: TypeAlias = (
     Write | Sweep | Feed | Tell | TellDropped | Notify | Send | Spread | Seal | Discard | Refuse | EndFlushes | Durable
-    | Rebuild | Bridge | Offer | Retry | Start | Pause | GiveWay | TransactionEnd | Work | Save | Keep
+    | Rebuild | Review | Bridge | Offer | Retry | Start | Pause | GiveWay | TransactionEnd | Work | Save | Keep
+    | FailFlushes
 )  # fmt: skip
 T = TypeVar("T")
 Deciding: TypeAlias = Generator[Action, Any, T]  # actions on the way to an answer

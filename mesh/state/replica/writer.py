@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from crdt import Change, LogClosed
 from crdt.engine.writer import CAUSES_FEW
-from mesh.base.errors import BacklogFull, Closed, MeshError, SpaceDropped, SpaceReadOnly
+from mesh.base.errors import AccessDenied, BacklogFull, Closed, MeshError, SpaceDropped, SpaceReadOnly
 from mesh.base.own_loop import check_home
 from mesh.protocol.effects import Head, Held
 from mesh.state.base import records
@@ -155,7 +155,7 @@ class Writer:
     def _bundle(self) -> None:
         self._bundling = None
         if self.open_transaction is None:
-            with contextlib.suppress(BacklogFull, Closed, LogClosed, SpaceDropped, SpaceReadOnly):
+            with contextlib.suppress(AccessDenied, BacklogFull, Closed, LogClosed, SpaceDropped, SpaceReadOnly):
                 self._state.doc.bundle_causes()  # without it the next changes are larger, no more
 
     def _on_own_saved(self, log: Log, frame: SignedFrame) -> None:
@@ -191,9 +191,9 @@ class Writer:
         """Writes were taken back: say so to all who wait for them."""
         if self._services.journal.fault is not None:
             self._state.fault = lost
-        self._fail_flushes(lost)
+        self.fail_flushes(lost)
 
-    def _fail_flushes(self, lost: MeshError) -> None:
+    def fail_flushes(self, lost: MeshError) -> None:
         while self._flushes:
             _, flush = self._flushes.popleft()
             if not flush.done():
@@ -223,7 +223,7 @@ class Writer:
         self._sealer.take()
         self._over = over
         self._stop()
-        self._fail_flushes(over)
+        self.fail_flushes(over)
 
     async def flush(self) -> None:
         """Return when all local writes so far are on disk. Raises ``SpaceReadOnly`` when they were taken back."""

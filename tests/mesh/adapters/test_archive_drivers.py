@@ -162,6 +162,19 @@ async def test_a_mirror_can_be_queried_in_the_language_of_its_database(archive: 
         assert found == ["k"]
 
 
+async def test_a_database_that_would_lose_rows_by_its_encoding_is_refused(url: Url) -> None:
+    if url.scheme != "postgresql":
+        return
+    import asyncpg
+
+    [(host, port)] = url.hosts
+    db = await asyncpg.connect(host=host, port=port, user=url.user, password=PASSWORD, database=url.path, ssl=url.tls())
+    await db.execute("CREATE DATABASE latin ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0")
+    await db.close()
+    with pytest.raises(AdapterError, match=r"LATIN1.*ENCODING 'UTF8'"):
+        await read_archive(with_options(url, path="latin"), ArchiveQuery())
+
+
 async def test_wrong_credentials_are_refused_and_not_shown(url: Url, tmp_path: Path) -> None:
     if not url.has_tls:
         return
@@ -193,3 +206,17 @@ async def test_wrong_credentials_are_refused_and_not_shown(url: Url, tmp_path: P
 def test_a_wrong_url_names_its_fault(text: str, words: str) -> None:
     with pytest.raises(InvalidUrl, match=words):
         Node(archive=text)
+
+
+async def test_no_row_goes_to_a_sqlite_file_that_has_lost_its_name(tmp_path: Path) -> None:
+    url, moved = (Url.parse(f"sqlite:///{tmp_path}/{name}") for name in ("a.db", "old.db"))
+    async with DRIVERS.create(url) as one, DRIVERS.create(url) as two, DRIVERS.create(url) as again:
+        await one.put([row(1)])
+        await two.put([row(2)])
+        (tmp_path / "a.db").rename(tmp_path / "old.db")
+        for number, each in ((3, one), (4, two)):
+            with pytest.raises(AdapterError, match="removed or replaced"):
+                await each.put([row(number)])
+            await again.put([row(number)])
+    assert await read_archive(moved, ArchiveQuery()) == [row(2), row(1)]
+    assert await read_archive(url, ArchiveQuery()) == [row(4), row(3)]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import socket
 import threading
@@ -45,6 +46,10 @@ def closed_port(monkeypatch: pytest.MonkeyPatch) -> Iterator[socket.socket]:
         reserved.bind(("127.0.0.1", 0))
         monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", f"http://127.0.0.1:{reserved.getsockname()[1]}")
         yield reserved
+    # An exporter's retries outlast its test, and would appear in the logs of later ones.
+    retrying = threads("OtelBatchSpanRecordProcessor") + threads("gossamer traces")
+    exporter = logging.getLogger("opentelemetry.exporter.otlp.proto.http.trace_exporter")
+    exporter.addFilter(lambda line: threading.current_thread() not in retrying)
 
 
 def shop(tracer: Any) -> Agent:
