@@ -5,13 +5,20 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from mesh.transport.identity import NodeId
+    from sim.node import SimNode
     from sim.world import World
+
+
+def _neighbours(node: SimNode) -> set[NodeId]:
+    """All links that it lists, except those in its cache of links on demand."""
+    return node.inside.dialer.links.keys() - node.inside.delivery.out.link_soon.cache.links.keys()
 
 
 def _links(world: World) -> dict[str, set[str]]:
     live = [each for each in world.nodes if each.answers]
     names = {each.node.id: each.name for each in live}
-    return {each.name: {names[peer] for peer in each.inside.neighbours if peer in names} for each in live}
+    return {each.name: {names[peer] for peer in _neighbours(each) if peer in names} for each in live}
 
 
 class Connected:
