@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from asyncio import CancelledError
 from itertools import count
 from typing import Any
 
@@ -31,6 +32,8 @@ class Calls:
         at_ms, trace_id = valid_time(context.now_ms()), "" if span is None else span.trace_id
         state, caller = "completed" if error is None else "failed", context.peers.get(call.sender)
         text = "" if error is None else f"{type(error).__name__}: {message_of(error)}".removesuffix(": ")
+        if isinstance(error, CancelledError):
+            text = "CancelledError: the call timed out, its caller gave up, or its node stopped"
         details = {
             "id": trace_id,
             "name": call.function,

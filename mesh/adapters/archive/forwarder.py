@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from mesh.adapters.archive.database import Database
 from mesh.adapters.archive.drivers import keep_ms_of
-from mesh.adapters.archive.interface import ArchiveQuery, Kind
+from mesh.adapters.archive.interface import ArchiveQuery, HasClock, Kind
 from mesh.adapters.archive.local import LocalArchive
 from mesh.adapters.archive.losses import Losses
 from mesh.adapters.base.errors import AdapterError
@@ -69,5 +69,8 @@ class Forwarder:
             with suppress(AdapterError):
                 for kind in PRUNED:
                     async with self._database.supervisor.use(PRUNE_S) as driver:
-                        await driver.prune(kind, max(0, self._context.now_ms() - keep_ms))
+                        now_ms = self._context.now_ms()
+                        if isinstance(driver, HasClock):
+                            now_ms = min(now_ms, await driver.now_ms())
+                        await driver.prune(kind, max(0, now_ms - keep_ms))
             await asyncio.sleep(PRUNE_EVERY_S)

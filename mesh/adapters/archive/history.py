@@ -6,13 +6,14 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 from datetime import datetime, timedelta
+from math import inf
 from typing import Any
 
 import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from mesh.adapters.archive.interface import ArchiveQuery, ArchiveRow, valid_time
+from mesh.adapters.archive.interface import TIME_MS_MAX, ArchiveQuery, ArchiveRow, valid_time
 from mesh.adapters.archive.items import encode
 from mesh.adapters.archive.wire import FIND, KNOWN, messages
 from mesh.base.durations import seconds
@@ -25,6 +26,7 @@ PAGE = 200  # rows that a member sends at once
 EVENTS_PAGE = 2000  # each page replays a journal, whose size is limited
 MEMBER_S = 10.0  # then a member counts as silent
 RELAYED_S = 3.0  # a relayed request is sent again then, since a loss on its way is not reported
+TIMESTAMP_LEAST_S = 1e9  # the year 2001 as a time, and 31 years as a duration
 
 STATES = {
     "task": ("completed", "failed", "canceled", "rejected"),
@@ -72,6 +74,10 @@ def checked_query(now_ms: int, *, since: float | timedelta | datetime | None = N
     """Raises ``ValueError`` and ``TypeError``."""
     if isinstance(since, datetime):
         fields["since_ms"] = valid_time(round(since.timestamp() * 1000))
+    elif isinstance(since, int | float) and TIMESTAMP_LEAST_S <= since < inf:
+        if 1000 * since > TIME_MS_MAX:
+            raise ValueError(f"since is in seconds, as from time.time(), and {since!r:.80} is too large for that")
+        fields["since_ms"] = int(1000 * since)
     elif since is not None:
         fields["since_ms"] = valid_time(now_ms - round(1000 * seconds("since", since)))
     for name, given in fields.items():

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Annotated, Any, Literal, Protocol, TypeAlias
+from typing import Annotated, Any, Literal, Protocol, TypeAlias, runtime_checkable
 
 import msgspec
 from msgspec import Meta, Struct
@@ -109,6 +109,14 @@ class Archive(Protocol):
 
     async def prune(self, kind: Kind, before_ms: int) -> None:
         """Remove the rows of ``kind`` whose ``at_ms`` is lower than ``before_ms``."""
+
+
+@runtime_checkable
+class HasClock(Protocol):
+    """A driver whose server reports its time. A node whose own clock is ahead then removes no rows too early."""
+
+    async def now_ms(self) -> int:
+        """The server's time, in milliseconds since 1970."""
 
 
 _encode = msgspec.msgpack.Encoder().encode

@@ -90,6 +90,9 @@ class MongoArchive:
         found = self._collection(query.kind).find(where, ["packed"], sort=[("at", -1), ("_id", -1)], limit=query.limit)
         return [ArchiveRow.unpack(each["packed"]) for each in await found.to_list()]
 
+    async def now_ms(self) -> int:
+        return int(DatetimeMS((await self._client.admin.command("hello"))["localTime"]))
+
     async def prune(self, kind: Kind, before_ms: int) -> None:
         await self._collection(kind).delete_many({"at": {"$lt": DatetimeMS(before_ms)}})
 

@@ -101,6 +101,10 @@ class PostgresArchive:
                 return [ArchiveRow.unpack(packed) for (packed,) in await self._db.fetch(statement, *values)]
         return []
 
+    async def now_ms(self) -> int:
+        async with self._turn:
+            return int(1000 * await self._db.fetchval("SELECT extract(epoch FROM now())"))
+
     async def prune(self, kind: Kind, before_ms: int) -> None:
         with suppress(asyncpg.UndefinedTableError):
             while True:

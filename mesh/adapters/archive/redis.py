@@ -129,6 +129,10 @@ class RedisArchive:
         packed = await self._redis.hmget(self._keys(query.kind)[0], [each.partition("/")[2] for each in positions])
         return [*filter(query.matches, map(ArchiveRow.unpack, filter(None, packed)))]
 
+    async def now_ms(self) -> int:
+        seconds, _ = await self._redis.time()
+        return 1000 * int(seconds)
+
     async def prune(self, kind: Kind, before_ms: int) -> None:
         while await self._redis.eval(PRUNE, 3, *self._keys(kind), f"({BY_TIME}{_position(before_ms, '')}") == PAGE:
             pass

@@ -24,6 +24,7 @@ from gossamer import (
     MemoryArchive,
     Node,
     NodeConfig,
+    RequestTimeout,
     RowRefused,
     TaskContext,
     register_archive,
@@ -242,6 +243,56 @@ def test_calls_and_their_bodies_are_archived_only_on_request(world: World, calls
         ("completed", ""),
     ] * bool(calls)
     assert [each["result"] for each in found if "result" in each] == [None, "a\0a\0"] * (calls == "bodies")
+
+
+def test_since_may_be_a_timestamp(world: World) -> None:
+    [node] = start(world, 1)
+    finish(world, node, [1])
+    world.run_for(10)
+    later = finish(world, node, [2])
+    at_ms = history(world, node)[0].at_ms
+    assert ids(history(world, node, since=at_ms / 1000 - 5)) == later
+    with pytest.raises(ValueError, match="in seconds"):
+        history(world, node, since=at_ms)
+
+
+def test_a_clock_that_is_ahead_removes_no_rows_from_the_database(world: World) -> None:
+    class Timed(MemoryArchive):
+        time_ms = 0
+
+        async def now_ms(self) -> int:
+            return self.time_ms
+
+    server = Timed()
+    register_archive("test", lambda _: server)
+    [node] = start(world, 1, archive="test://?keep_days=1")
+    finish(world, node, [1])
+    world.run_for(5)
+    [row] = world.run(server.find(ArchiveQuery()))
+    node.skew(400 * 86_400)
+    for days, left in (0, [row]), (2, []):
+        server.time_ms = row.at_ms + days * 86_400_000
+        node.kill()
+        node.restart()
+        world.run_for(5)
+        assert world.run(server.find(ArchiveQuery())) == left
+
+
+def test_a_call_that_timed_out_is_archived_with_the_cause(world: World) -> None:
+    [node], agent = start(world, 1, archive_calls=True), Agent("slow")
+
+    @agent.capability("wait")
+    async def wait() -> None:
+        await asyncio.Event().wait()
+
+    async def call() -> None:
+        node.node.add(agent)
+        await node.node.call("wait", timeout=1)
+
+    with pytest.raises(RequestTimeout):
+        world.run_in(node, call())
+    world.run_for(1)
+    assert "timed out" in history(world, node, kind="call")[0].value["error"]
 
 
 def test_a_burst_of_large_calls_is_written_early(world: World, monkeypatch: pytest.MonkeyPatch) -> None:

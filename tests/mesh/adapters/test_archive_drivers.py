@@ -6,6 +6,7 @@ import asyncio
 import json
 import re
 import sqlite3
+import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, closing
 from dataclasses import replace as with_options
@@ -18,7 +19,7 @@ from msgspec.structs import replace
 
 from gossamer import AdapterError, Archive, ArchiveQuery, ArchiveRow, InvalidUrl, MemoryArchive, Node, RowRefused, Url
 from mesh.adapters.archive.drivers import DRIVERS
-from mesh.adapters.archive.interface import KINDS, TIME_MS_MAX
+from mesh.adapters.archive.interface import KINDS, TIME_MS_MAX, HasClock
 from mesh.adapters.archive.reader import read_archive
 from tests.mesh.adapters.archives import DATABASES, PASSWORD, TEXTS, VALUE, database
 
@@ -59,6 +60,12 @@ async def test_an_empty_archive_answers(archive: Archive) -> None:
     for kind in KINDS:
         await archive.prune(kind, 5)
         assert await archive.find(ArchiveQuery(kind)) == []
+
+
+async def test_a_server_reports_its_time(archive: Archive, url: Url) -> None:
+    assert isinstance(archive, HasClock) == (url.scheme not in ("memory", "sqlite"))
+    if isinstance(archive, HasClock):
+        assert time.time() - 1 <= await archive.now_ms() / 1000 <= time.time()
 
 
 async def test_any_value_comes_back_unchanged_and_stays_data(archive: Archive) -> None:
