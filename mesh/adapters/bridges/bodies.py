@@ -93,11 +93,17 @@ class Shape:
         only = self.only_parameter()
         return next(iter(self._parts)) if only is not None and only.kinds - {"null"} == {"object"} else None
 
-    def null_arguments(self) -> dict[str, None] | None:
-        """The arguments for a body that is empty or ``null``: none, unless the only parameter needs to get None."""
-        only = self.only_parameter()
-        takes_none = only is not None and "null" in only.kinds
-        return dict.fromkeys(self._parts) if takes_none and self._is_required(*self._parts) else None
+    def null_arguments(self, *, is_empty: bool) -> dict[str, None] | None:
+        """The arguments for a body that is empty or ``null``. Raises ``Unusable``.
+
+        The only parameter gets None if it takes that. An empty body leaves it its default.
+        """
+        only, required = self.only_parameter(), [*filter(self._is_required, self._parts)]
+        if only is not None and "null" in only.kinds and (required or not is_empty):
+            return dict.fromkeys(self._parts)
+        if required:
+            raise Unusable(f"its body is {'empty' if is_empty else 'null'}, and the function needs {required!r:.200}")
+        return None
 
     def _is_required(self, name: str) -> bool:
         return all(isinstance(it := each.get("required"), list) and name in it for each, _ in self._options)
@@ -168,9 +174,12 @@ def decode(records: Sequence[Record], shape: Shape | None) -> list[Any]:
         values = [_for_object_parameter(each, shape, name) for each in records]
     else:
         values = _values(records, shape)
-    if shape is None or only is None:
+    if shape is None or None not in values:
         return values
-    return [shape.null_arguments() if each is None else each for each in values]
+    return [
+        shape.null_arguments(is_empty=not record.body) if value is None else value
+        for record, value in zip(records, values, strict=True)
+    ]
 
 
 def _values(records: Sequence[Record], shape: Shape | None) -> list[Any]:
@@ -235,7 +244,7 @@ def _of_bytes(raw: bytes, content_type: str) -> Any:
     kind = content_type.partition(";")[0].strip().lower()
     try:
         if kind.endswith(("/json", "+json")):
-            return _parse(_as_utf8(raw, content_type))
+            return _parse(_as_utf8(raw, content_type)) if raw else None
         if kind.startswith("text/"):
             return _as_utf8(raw, content_type).decode()
     except _NOT_JSON as wrong:

@@ -11,8 +11,9 @@ import msgspec
 
 from mesh.adapters.bridges.errors import RecordsRefused
 
-__all__ = ["NO_HEADERS", "RECEIVE_S", "Broker", "Record", "RecordsRefused"]
+__all__ = ["ERROR", "NO_HEADERS", "RECEIVE_S", "Broker", "Record", "RecordsRefused"]
 
+ERROR = "gossamer-error"  # the header of a dead letter that has the cause
 NO_HEADERS: Mapping[str, str] = MappingProxyType({})
 RECEIVE_S = 1.0  # how long ``receive`` waits for a record; well below the socket timeouts of the clients
 

@@ -13,7 +13,7 @@ from mesh.adapters.base.errors import AdapterError
 from mesh.adapters.base.extension import AdaptersExtension
 from mesh.adapters.base.supervisor import Supervisor
 from mesh.adapters.bridges.bodies import as_bytes, fields_header
-from mesh.adapters.bridges.broker import Broker, Record, RecordsRefused
+from mesh.adapters.bridges.broker import ERROR, Broker, Record, RecordsRefused
 from mesh.adapters.bridges.ends import BrokerEnd, Ends
 from mesh.adapters.bridges.errors import RouteStopped
 from mesh.adapters.bridges.events import RouteLost, RouteRejected, RouteResumed, RouteWaiting
@@ -36,7 +36,7 @@ class RouteCounts:
     - ``delivered``: the target has them. One that the broker delivers again counts again.
     - ``rejected``: they could not be used, and went to the dead-letter target if the route has one.
     - ``looped``: they were dropped, because they had come from the target.
-    - ``lost``: a topic or channel was faster than the route, or a stream was trimmed.
+    - ``lost``: a topic or channel was faster than the route, a stream was trimmed, or a dead letter was refused.
     """
 
     delivered: int = 0
@@ -134,7 +134,7 @@ class Flow(ABC):
         this returns False."""
         reason, trouble = _line(reason), "the route has no dead-letter target"
         if self._dead_letters is not None:
-            headers = {**record.headers, "gossamer-error": reason, "gossamer-route": self.name}
+            headers = {**record.headers, ERROR: reason, "gossamer-route": self.name}
             before = record.headers.get(REJECTIONS, "")[:9]
             rejections = int(before) + 1 if before.isdecimal() else 1
             headers |= {REJECTIONS: str(rejections), **fields_header(record.body)}
@@ -150,11 +150,13 @@ class Flow(ABC):
                     "Name a dead-letter target that does not lead to the source of the route",
                 )
         if trouble and self.ends.is_inbound and self.ends.broker.is_durable:
-            remedy = ADD_REJECTED if self._dead_letters is None else "Raise the limits of that target"
+            remedy = ADD_REJECTED if self._dead_letters is None else "Correct that, or name another target"
             self.fail(
                 f"the message {record.id or 'without an id'} cannot be used ({reason:.300}), and {trouble}", remedy
             )
             return False
+        if trouble and self._dead_letters is not None:
+            self.lose(1, _line(f"a message was rejected, and {trouble}"))
         self.counts.rejected += 1
         self._report(RouteRejected(self.name, record.id, reason, self.counts.rejected))
         return True

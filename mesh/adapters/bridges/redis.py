@@ -20,7 +20,7 @@ from redis.exceptions import RedisError, ResponseError
 
 from mesh.adapters.base.errors import AdapterError
 from mesh.adapters.base.url import Url
-from mesh.adapters.bridges.broker import NO_HEADERS, RECEIVE_S, Broker, Record
+from mesh.adapters.bridges.broker import ERROR, NO_HEADERS, RECEIVE_S, Broker, Record, RecordsRefused
 from mesh.transport.tasks import start_later
 
 PORT = 6379
@@ -39,6 +39,7 @@ HEADERS_CHANNEL = "gossamer.headers:"
 _REMEDIES = {
     "WRONGTYPE": "That key is no stream, and lists are not supported. Name another one in stream=",
     "DB index is out of range": "Give a lower number of a database in the path of the URL",
+    "'maxmemory'": "The server's memory is full. Trim its streams, or raise maxmemory",
 }
 
 # Creates the group, removes the consumers of ended connections that hold nothing, and returns the id of the stream.
@@ -132,7 +133,7 @@ async def _ask(connection: _Connection, *commands: Sequence[Any]) -> Any:
 
 
 def _raise_with_remedy(failed: BaseException) -> None:
-    """Raise ``AdapterError`` if this is the server's answer to a mistake in the URL."""
+    """Raise ``AdapterError`` if this is an answer of the server that has a known remedy."""
     for words, remedy in _REMEDIES.items():
         if isinstance(failed, ResponseError) and words in str(failed):
             raise AdapterError(str(failed), remedy) from None
@@ -286,7 +287,9 @@ class RedisChannel(_Redis):
         for each in records:
             commands.append(("PUBLISH", HEADERS_CHANNEL + self._channel, msgspec.json.encode(_headers_of(each))))
             commands.append(("PUBLISH", self._channel, each.body))
-        await self._run(("MULTI",), *commands, ("EXEC",))
+        receivers = (await self._run(("MULTI",), *commands, ("EXEC",)))[1::2]
+        if unheard := [at for at, each in enumerate(records) if ERROR in each.headers and not receivers[at]]:
+            raise RecordsRefused(dict.fromkeys(unheard, "the channel has no subscriber; a stream would keep it"))
 
     async def subscribe(self, unacknowledged_max: int, group: str = "gossamer") -> None:
         self._reader, self._clock = await self._connect(), asyncio.get_running_loop().time

@@ -195,3 +195,36 @@ async def test_dead_letters_that_return_stop_the_route_and_can_be_tried_again(se
         client.xadd("orders", letter | {b"body": b'{"id":"7","n":"2"}'})
         await until(lambda: handled)
         assert handled == [("7", 2)]
+
+
+async def test_a_dead_letter_that_nobody_receives_stays_or_is_counted(server: Redis, client: Any) -> None:
+    source, dead = url(server, "stream=orders"), url(server, "channel=dead")
+    async with shop()[0] as node:
+        client.xadd("orders", {"n": "2"})
+        route = node.bridge(source, "task:order", rejected=dead)
+        await until(lambda: not route.is_running or route.counts.rejected)
+        assert "no subscriber" in route.problem
+
+        route = node.bridge(url(server, "channel=orders"), "task:order", rejected=dead)
+        await until(lambda: client.publish("orders", "{}") and route.counts.rejected)
+        await route.stop()
+        assert route.counts.lost >= route.counts.rejected
+
+        with client.pubsub() as reader:
+            reader.subscribe("dead")
+            assert reader.get_message(timeout=60)["type"] == "subscribe"
+            route = node.bridge(source, "task:order", rejected=dead)
+            await until(lambda: route.counts.rejected)
+            assert reader.get_message(timeout=60)["data"] == b'{"n":"2"}'
+
+
+async def test_a_full_server_has_its_own_remedy(server: Redis, client: Any) -> None:
+    from mesh.adapters.bridges.redis import create
+
+    client.config_set("maxmemory", 1)
+    try:
+        with pytest.raises(AdapterError, match="raise maxmemory"):
+            async with create(Url.parse(url(server, "stream=orders"))) as broker:
+                await broker.subscribe(1)
+    finally:
+        client.config_set("maxmemory", 0)

@@ -9,6 +9,8 @@ import pytest
 
 from gossamer import Agent, MemoryBroker, RouteStopped
 from gossamer.sim import World
+from mesh.adapters.bridges.bodies import ANYTHING, CONTENT_TYPE, JSON, decode
+from mesh.adapters.bridges.broker import Record
 from tests.mesh.adapters.test_routes import Machine, bridge
 
 
@@ -66,3 +68,37 @@ def test_a_context_without_its_annotation_is_named_as_an_argument(world: World) 
     queue.put(b"\xff")
     with pytest.raises(RouteStopped, match="'ctx', 'image'"):
         world.run_in(one, bridge(world, one, queue, "task:order").wait())
+
+
+@pytest.mark.parametrize("kind", ["task", "call"])
+@pytest.mark.parametrize(("body", "expected"), [(b"", 5), (b"null", None)])
+def test_null_is_not_replaced_by_a_default(world: World, kind: str, body: bytes, expected: int | None) -> None:
+    (one,), queue, got = world.spawn(1), MemoryBroker(), []
+
+    async def order(limit: int | None = 5) -> None:
+        got.append(limit)
+
+    offer(world, one, order)
+    queue.put(body)
+    bridge(world, one, queue, f"{kind}:order")
+    world.run_until(lambda: got == [expected], within=20)
+
+
+@pytest.mark.parametrize("kind", ["task", "call"])
+@pytest.mark.parametrize("annotation", [int, dict, Row])
+@pytest.mark.parametrize("body", ["", "null"])
+def test_a_missing_body_is_named_as_the_cause(world: World, kind: str, annotation: Any, body: str) -> None:
+    (one,), queue = world.spawn(1), MemoryBroker()
+
+    async def order(row: Any) -> None: ...
+
+    order.__annotations__["row"] = annotation
+    offer(world, one, order)
+    queue.put(body.encode())
+    route = bridge(world, one, queue, f"{kind}:order")
+    world.run_until(lambda: not route.is_running, within=20)
+    assert f"its body is {body or 'empty'}" in route.problem
+
+
+def test_a_tombstone_may_have_a_content_type() -> None:
+    assert decode([Record(b"", headers={CONTENT_TYPE: JSON})], ANYTHING) == [None]
