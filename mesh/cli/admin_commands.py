@@ -68,9 +68,9 @@ def absent_members(client: Any) -> list[str]:
 @click.option("--lifetime", metavar="TIME", default="7d", show_default=True, help="How long a certificate lasts.")
 @_json_option
 def create(key_file: Path, spare: Path | None, mesh: str, lifetime: str, as_json: bool) -> None:
-    """Create the administrator's key of a mesh, and a spare key that can replace it.
+    """Create the administrator's key of a mesh, and a spare key.
 
-    No node needs either of them. Keep the spare key in another place.
+    The spare key can replace the other. No node needs either of them. Keep the spare key in another place.
     """
     from mesh.cli.key_files import write_key
     from mesh.transport.mesh_keys import admission
@@ -101,7 +101,7 @@ def create(key_file: Path, spare: Path | None, mesh: str, lifetime: str, as_json
 @click.option("--force", is_flag=True, help="Also while members are unreachable.")
 @node_options
 def replace(key_file: Path, spare: Path, force: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """Write a new administrator's key to --key, and end the old one, which may be lost or stolen.
+    """Replace the administrator's key, which may be lost or stolen. The new one is written to --key.
 
     The members, grants and revocations that the running node knows stay. Unused invitations end.
     """
@@ -124,7 +124,7 @@ def replace(key_file: Path, spare: Path, force: bool, data: Path | None, mesh: s
 @click.option("--force", is_flag=True, help="Also if that excludes members, or some are unreachable.")
 @node_options
 def close(key_file: Path, force: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """End the change from a secret to invitations: the secret admits no node or client any more."""
+    """End the change from a secret to invitations. The secret admits no node or client any more."""
     from mesh.cli.key_files import read_key
     from mesh.trust.statements import Closure
 
@@ -142,7 +142,7 @@ def close(key_file: Path, force: bool, data: Path | None, mesh: str | None, as_j
 @admin.command("list")
 @node_options
 def list_keys(data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """List every key that has used an invitation: nodes, clients, and the revoked ones."""
+    """List every key that has used an invitation. That includes clients and revoked keys."""
     from mesh.trust.trust import Trust
 
     with client_of(data, mesh, is_any=True) as client:

@@ -178,7 +178,7 @@ def _witnessed(of: str | None, data: Path | None, mesh: str | None) -> tuple[lis
 @audit.command()
 @node_options
 def export(data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """Print the whole log as JSON lines, with its hashes and signatures: gossamer audit export > FILE."""
+    """Print the whole log as JSON lines, with hashes and signatures."""
     import re
 
     for line in _from_node(data, mesh):  # as ASCII, which no terminal obeys and no code page changes

@@ -69,8 +69,9 @@ def _show(trust: Trust, names: list[str], as_json: bool) -> None:
 def give(
     name: str, read_only: bool, key_file: Path, data: Path | None, mesh: str | None, as_json: bool, **patterns: Any
 ) -> None:
-    """Give rights to NAME: a member, a client, or a caller of a gateway or the page. Prints all its grants.
+    """Give rights to NAME, and print all its grants.
 
+    NAME is a member, a client, or a caller of a gateway or the page.
     Each option may be repeated. In a PATTERN, * stands for any text; quote it in a shell.
     """
     from mesh.cli.key_files import read_key

@@ -78,7 +78,7 @@ def private(name: str, key_file: Path, force: bool, data: Path | None, mesh: str
 @namespace.command("list")
 @node_options
 def list_private(data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """List the private namespaces, with those who may write and those who may only read."""
+    """List the private namespaces. Each has those who may write and those who may only read."""
     from mesh.trust.trust import Trust
 
     with client_of(data, mesh, is_any=True) as client:

@@ -14,7 +14,9 @@ from crdt import Document
 from mesh import Member
 from mesh.agents.extension import AgentsExtension
 from mesh.base.errors import HandlerFailed, MeshError, UnknownMember
+from mesh.control.node_requests import Process
 from mesh.control.server import ControlServer
+from mesh.core.metrics import Metrics
 from mesh.keepers.extension import KeepersExtension
 from mesh.tasks.extension import TasksExtension
 from mesh.transport.identity import NodeId
@@ -131,7 +133,11 @@ class FakeNode:
     _extensions: dict[type, Any] = field(default_factory=lambda: dict.fromkeys(EXTENSIONS))
 
     def _extension(self, kind: type) -> Any:
-        return self._extensions.setdefault(kind, kind())
+        if kind not in self._extensions:
+            self._extensions[kind] = kind()
+            if kind is Process:  # of a mesh without invitations
+                self._extensions[kind].open(SimpleNamespace(trust=None, guard=None, metrics=Metrics()))
+        return self._extensions[kind]
 
     def space(self, name: str) -> FakeSpace:
         return self.spaces.setdefault(name, FakeSpace())
