@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from tests.mesh.adapters.brokers.support import Place, kinds, until
-from tests.mesh.cli.nodes import Nodes
+from tests.mesh.cli.nodes import Nodes, read_until
 
 ORDERS = str(Path(__file__).with_name("orders.py"))
 
@@ -79,6 +79,7 @@ async def test_each_message_gives_exactly_one_task(
             async with type(place.plain)(server.address, place.plain.name) as plain:
                 await until(is_drained)
                 await has_news()
+                await asyncio.to_thread(read_until, bridge, "ready")  # the killed one may have left it nothing to do
                 bridge.terminate()
                 assert await asyncio.to_thread(bridge.wait) == 0
                 assert await is_drained(), "the bridge held messages that it had not acknowledged"
