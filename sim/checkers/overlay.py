@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 def _neighbours(node: SimNode) -> set[NodeId]:
     """All links that it lists, except those in its cache of links on demand."""
-    return node.inside.dialer.links.keys() - node.inside.delivery.out.link_soon.cache.links.keys()
+    return set(node.inside.dialer.links).difference(node.inside.delivery.out.link_soon.cache.links)
 
 
 def _links(world: World) -> dict[str, set[str]]:
