@@ -31,8 +31,8 @@ class Wiretap:
     def __init__(self, world: World[Any]) -> None:
         self._world, self._patches = world, ExitStack()
         self.found: dict[str, set[tuple[str, int]]] = defaultdict(set)
-        self._tap(Runtime, "_on_frame", lambda it, link, lane, raw: self.search(it.env.process.name, raw))
-        self._tap(Runtime, "_deliver", lambda it, peer, message: self.search(it.env.process.name, encode(message)))
+        self._tap(Runtime, "_on_frame", lambda it, link, lane, raw: self.search(_name(it), raw))
+        self._tap(Runtime, "_deliver", lambda it, peer, message: self.search(_name(it), encode(message)))
         self._tap(SimStorage, "commit", self._on_commit)
         world.on_end.append(self._patches.close)
 
@@ -65,3 +65,7 @@ def _readings(raw: bytes) -> Iterator[bytes]:
     for each in _DEFLATED.finditer(raw):
         with suppress(zlib.error):
             yield zlib.decompressobj().decompress(raw[each.start() :])
+
+
+def _name(runtime: Any) -> str:
+    return str(runtime.env.process.machine.name)

@@ -433,3 +433,12 @@ def test_a_private_namespace_in_a_large_mesh(team: Team) -> None:
     team.on(team.ann, lambda it: it.add(Agent("first", namespace=HR)), then_s=2.0)
     team.work()
     assert not any(team.tap.kinds(each.name) for each in others)
+
+
+@pytest.mark.parametrize("is_relayed", [False, True])
+def test_the_search_sees_what_is_only_received(team: Team, is_relayed: bool) -> None:
+    if is_relayed:
+        team.world.partition([team.ann], [team.ben])
+        team.world.run_for(8.0)
+    team.on(team.ann, lambda it: it.send("ben", mark("message") * 1000), then_s=5.0)
+    assert (team.tap.kinds("ben"), team.tap.kinds("out")) == ({"message"}, set())
