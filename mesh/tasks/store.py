@@ -10,6 +10,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from msgspec import Raw
+from msgspec.structs import replace
 
 from mesh.agents.directory import Directory
 from mesh.audit.extension import AuditExtension
@@ -200,6 +201,8 @@ class TaskStore:
         """The id and the summary of the newest tasks for ``query``, the members that did not answer, and whether its
         limit may have cut the list. Some may not match it: the caller filters them."""
         stores = self._private(query.namespace)
+        if stores and query.namespace is None:
+            query = replace(query, name=None)  # it may be the name of a private task
         if query.namespace is None or self._context.within(query.namespace) is self._context:
             stores.append(self)
         lists = [await each._list(query) for each in stores]
