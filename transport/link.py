@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from .base import MILLISECOND, Conduit, Env, Lane, Timer
 from .errors import PeerFault
-from .handshake import CLIENT_VERSION, PACKED_SINCE, Proven
+from .handshake import CLIENT_VERSION, ON_DEMAND_VERSION, PACKED_SINCE, Proven
 from .lanes import Lanes, LanesConfig
 
 CONDUIT_BYTES_MAX = 64 << 10  # kept in the conduit at most, that control cannot overtake: 64 ms on a poor radio link
@@ -51,6 +51,7 @@ class EstablishedLink:
         "dialed",
         "fault",
         "is_client",
+        "is_on_demand",
         "on_close",
         "on_frame",
         "on_writable",
@@ -72,6 +73,7 @@ class EstablishedLink:
         self.is_client = proven.version == CLIENT_VERSION  # one of its ends is no member
         if self.is_client:
             conduit.is_client = True
+        self.is_on_demand = proven.version == ON_DEMAND_VERSION  # outside the overlay; its owner may change that
         self.remote, self.rtt_ns = conduit.remote, rtt_ns
         self.on_frame: Callable[[Lane, bytes], None] = ignore
         self.on_writable: Callable[[Lane], None] = ignore

@@ -11,8 +11,9 @@ import msgspec
 
 from mesh.adapters.bridges.errors import RecordsRefused
 
-__all__ = ["NO_HEADERS", "RECEIVE_S", "Broker", "Record", "RecordsRefused"]
+__all__ = ["ERROR", "NO_HEADERS", "RECEIVE_S", "Broker", "Record", "RecordsRefused"]
 
+ERROR = "gossamer-error"  # the header of a dead letter that has the cause
 NO_HEADERS: Mapping[str, str] = MappingProxyType({})
 RECEIVE_S = 1.0  # how long ``receive`` waits for a record; well below the socket timeouts of the clients
 
@@ -29,6 +30,7 @@ class Record(msgspec.Struct, gc=False):
     - ``key``: what the broker chooses a partition by.
     - ``headers``: such as ``content-type``, ``traceparent`` and ``via``. Without ``via`` routes may form a loop.
     - ``receipt``: whatever the driver needs to acknowledge it. Routes do not read it.
+    - ``raw_headers``: the headers as received, where they may be binary or repeated. A dead letter has them too.
     """
 
     body: bytes | dict[bytes, bytes]
@@ -38,6 +40,7 @@ class Record(msgspec.Struct, gc=False):
     key: bytes | None = None
     headers: Mapping[str, str] = NO_HEADERS
     receipt: Any = None
+    raw_headers: Sequence[tuple[str, bytes | None]] | None = None
 
 
 class Broker(ABC):

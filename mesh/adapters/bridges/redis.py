@@ -16,10 +16,11 @@ from typing import Any, Self
 
 import msgspec
 from redis.asyncio.connection import Connection
-from redis.exceptions import RedisError
+from redis.exceptions import RedisError, ResponseError
 
+from mesh.adapters.base.errors import AdapterError
 from mesh.adapters.base.url import Url
-from mesh.adapters.bridges.broker import NO_HEADERS, RECEIVE_S, Broker, Record
+from mesh.adapters.bridges.broker import ERROR, NO_HEADERS, RECEIVE_S, Broker, Record, RecordsRefused
 from mesh.transport.tasks import start_later
 
 PORT = 6379
@@ -34,6 +35,12 @@ ID, SUBJECT = "message.id", "message.subject"
 TRACE = (b"traceparent", b"tracestate")
 PLAIN_HEADERS = frozenset((*TRACE, b"content-type", b"via", ID.encode(), SUBJECT.encode()))
 HEADERS_CHANNEL = "gossamer.headers:"
+
+_REMEDIES = {
+    "WRONGTYPE": "That key is no stream, and lists are not supported. Name another one in stream=",
+    "DB index is out of range": "Give a lower number of a database in the path of the URL",
+    "'maxmemory'": "The server's memory is full. Trim its streams, or raise maxmemory",
+}
 
 # Creates the group, removes the consumers of ended connections that hold nothing, and returns the id of the stream.
 # Redis has no such id, so it is the name of a consumer that never reads: that exists as long as the stream's groups.
@@ -100,8 +107,9 @@ class _Redis(Broker):
         try:
             await made.connect()
             await _ask(made, ("PING",))  # a server that wants a password accepts the connection
-        except BaseException:
+        except BaseException as failed:
             await made.disconnect(nowait=True)
+            _raise_with_remedy(failed)
             raise
         self._opened.append(made)
         return made
@@ -118,9 +126,17 @@ async def _ask(connection: _Connection, *commands: Sequence[Any]) -> Any:
     try:
         await connection.send_packed_command(connection.pack_commands(commands), check_health=False)
         return [await connection.read_response() for _ in commands][-1]
-    except BaseException:
+    except BaseException as failed:
         await connection.disconnect(nowait=True)  # further replies are unread
+        _raise_with_remedy(failed)
         raise
+
+
+def _raise_with_remedy(failed: BaseException) -> None:
+    """Raise ``AdapterError`` if this is an answer of the server that has a known remedy."""
+    for words, remedy in _REMEDIES.items():
+        if isinstance(failed, ResponseError) and words in str(failed):
+            raise AdapterError(str(failed), remedy) from None
 
 
 def _headers_of(record: Record) -> dict[str, str]:
@@ -140,7 +156,7 @@ class RedisStream(_Redis):
     async def __aexit__(self, *error: object) -> None:
         try:
             if self._held:
-                with suppress(RedisError, OSError):
+                with suppress(AdapterError, RedisError, OSError):
                     await self._renew([*self._held], idle_s=CLAIM_AFTER_S)
         finally:
             await super().__aexit__(*error)
@@ -252,6 +268,8 @@ class RedisChannel(_Redis):
         super().__init__(url)
         url.check_options("channel")
         self._channel = url.options["channel"]
+        if "*" in self._channel:
+            raise url.invalid("has a pattern in channel=", "Name one channel, and add a route for each further one")
         self._queued: deque[Record] = deque()
         self._bytes, self._arrived = 0, asyncio.Event()
         self._listening: asyncio.Task[None] | None = None
@@ -269,7 +287,9 @@ class RedisChannel(_Redis):
         for each in records:
             commands.append(("PUBLISH", HEADERS_CHANNEL + self._channel, msgspec.json.encode(_headers_of(each))))
             commands.append(("PUBLISH", self._channel, each.body))
-        await self._run(("MULTI",), *commands, ("EXEC",))
+        receivers = (await self._run(("MULTI",), *commands, ("EXEC",)))[1::2]
+        if unheard := [at for at, each in enumerate(records) if ERROR in each.headers and not receivers[at]]:
+            raise RecordsRefused(dict.fromkeys(unheard, "the channel has no subscriber; a stream would keep it"))
 
     async def subscribe(self, unacknowledged_max: int, group: str = "gossamer") -> None:
         self._reader, self._clock = await self._connect(), asyncio.get_running_loop().time

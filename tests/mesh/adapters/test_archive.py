@@ -24,6 +24,7 @@ from gossamer import (
     MemoryArchive,
     Node,
     NodeConfig,
+    RequestTimeout,
     RowRefused,
     TaskContext,
     register_archive,
@@ -244,6 +245,56 @@ def test_calls_and_their_bodies_are_archived_only_on_request(world: World, calls
     assert [each["result"] for each in found if "result" in each] == [None, "a\0a\0"] * (calls == "bodies")
 
 
+def test_since_may_be_a_timestamp(world: World) -> None:
+    [node] = start(world, 1)
+    finish(world, node, [1])
+    world.run_for(10)
+    later = finish(world, node, [2])
+    at_ms = history(world, node)[0].at_ms
+    assert ids(history(world, node, since=at_ms / 1000 - 5)) == later
+    with pytest.raises(ValueError, match="in seconds"):
+        history(world, node, since=at_ms)
+
+
+def test_a_clock_that_is_ahead_removes_no_rows_from_the_database(world: World) -> None:
+    class Timed(MemoryArchive):
+        time_ms = 0
+
+        async def now_ms(self) -> int:
+            return self.time_ms
+
+    server = Timed()
+    register_archive("test", lambda _: server)
+    [node] = start(world, 1, archive="test://?keep_days=1")
+    finish(world, node, [1])
+    world.run_for(5)
+    [row] = world.run(server.find(ArchiveQuery()))
+    node.skew(400 * 86_400)
+    for days, left in (0, [row]), (2, []):
+        server.time_ms = row.at_ms + days * 86_400_000
+        node.kill()
+        node.restart()
+        world.run_for(5)
+        assert world.run(server.find(ArchiveQuery())) == left
+
+
+def test_a_call_that_timed_out_is_archived_with_the_cause(world: World) -> None:
+    [node], agent = start(world, 1, archive_calls=True), Agent("slow")
+
+    @agent.capability("wait")
+    async def wait() -> None:
+        await asyncio.Event().wait()
+
+    async def call() -> None:
+        node.node.add(agent)
+        await node.node.call("wait", timeout=1)
+
+    with pytest.raises(RequestTimeout):
+        world.run_in(node, call())
+    world.run_for(1)
+    assert "timed out" in history(world, node, kind="call")[0].value["error"]
+
+
 def test_a_burst_of_large_calls_is_written_early(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.adapters.archive.collector.BATCH_BYTES", 1000)
     monkeypatch.setattr("mesh.adapters.archive.collector.WAITING_BYTES_MAX", 8000)
@@ -281,6 +332,43 @@ def test_a_mirror_follows_its_space_through_faults(world: World, server: MemoryA
     assert mirrored() == {**dict.fromkeys(TEXTS[1:], VALUE), "n": 6}
     world.run_in(one, one.node.drop_space("main"))
     assert mirrored() == {}
+
+
+@pytest.mark.parametrize("returns", [True, False])
+def test_a_node_that_restarts_alone_does_not_set_a_mirror_back(
+    world: World, server: MemoryArchive, returns: bool
+) -> None:
+    one, two = start(world, 2, archive="test://", mirror="main")
+    id = one.node.id
+
+    def mirrored() -> dict[str, Any]:
+        world.run_for(15)
+        return {each.id: each.value for each in stored(world, server, "key") if each.state == "present"}
+
+    for value, keys, stopping in ((1, "ab", two), (2, "abc", one)):
+        for key in keys:
+            one.node.register(key).set(value)
+        world.run_for(3)
+        stopping.stop()
+    two.restart()
+    two.node.register("a").set(3)
+    assert mirrored() == {"a": 3, "b": 2, "c": 2}
+    if returns:
+        one.restart()
+    else:
+        world.run_in(two, _call(two.node.retire, id))
+    assert mirrored() == ({"a": 3, "b": 2, "c": 2} if returns else {"a": 3, "b": 1})
+
+
+def test_each_wrong_filter_is_named(world: World) -> None:
+    [node] = start(world, 1)
+    all = finish(world, node, [1])
+    assert ids(history(world, node, state=["failed", "completed"])) == all
+    assert not history(world, node, state={"failed", "canceled"})
+    wrong: dict[str, Any] = {"limit": 0, "kind": "events", "state": 5, "id": None, "name": len}
+    for name, given in wrong.items():
+        with pytest.raises(ValueError, match=f"^{name} is [^;]*, not {given!r}$"):
+            history(world, node, **{name: given})
 
 
 def test_a_new_node_that_is_alone_does_not_empty_a_mirror(world: World, server: MemoryArchive) -> None:
@@ -321,7 +409,7 @@ async def test_the_default_archive_can_be_read_without_a_node_and_is_rebuilt(tmp
     done = await asyncio.to_thread(command, first.id[:8], "--archive", f"sqlite:///{file}", "--json", "--since", "7d")
     [task] = json.loads(done.stdout)
     assert (task["result"], [each["seq"] for each in task["events"]]) == (plain(VALUE), [1, 2, 3])
-    done = await asyncio.to_thread(command, first.id, "--archive", f"sqlite:///{file}")
+    done = await asyncio.to_thread(command, first.id, "--archive", str(file))
     assert "completed" in done.stdout and "\0" not in done.stdout
     with closing(sqlite3.connect(file)) as db, db:
         db.execute("UPDATE node_items SET body = x'c1' WHERE row_id = ?", (second.row_id,))
@@ -336,6 +424,21 @@ def test_a_script_without_a_disk_sends_its_last_task_before_it_ends(tmp_path: Pa
         node.submit("echo", 1).result()
     with Node(archive=url, **LOCAL) as node:
         assert [each.value["result"] for each in node.history()] == [1]
+
+
+def test_an_empty_list_names_its_cause(tmp_path: Path) -> None:
+    with Node(archive=(url := f"sqlite:///{tmp_path}/shared.db"), mirror="orders", **LOCAL) as node:
+        node.space("orders").counter("n").increment()
+    assert "empty or does not exist" in command("--archive", f"{url}?prefix=other").stderr
+    assert "orders" in command("--archive", url, "--mirror", "ordres").stderr
+    assert "--archive-calls" in command("--archive", url, "--calls").stderr
+    done = command("--archive", url, "--mirror", "orders", "--state", "deleted", "--json")
+    assert (json.loads(done.stdout), done.stderr) == ([], "")
+
+
+def test_only_states_that_are_archived_are_suggested() -> None:
+    assert "pending" not in (text := str(command("--state", "faild").exception)) and "canceled" in text
+    assert "canceled" not in str(command("--calls", "--state", "faild").exception)
 
 
 async def test_the_default_archive_is_bounded_in_size_and_age(tmp_path: Path) -> None:

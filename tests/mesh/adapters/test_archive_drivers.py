@@ -6,6 +6,7 @@ import asyncio
 import json
 import re
 import sqlite3
+import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, closing
 from dataclasses import replace as with_options
@@ -18,7 +19,7 @@ from msgspec.structs import replace
 
 from gossamer import AdapterError, Archive, ArchiveQuery, ArchiveRow, InvalidUrl, MemoryArchive, Node, RowRefused, Url
 from mesh.adapters.archive.drivers import DRIVERS
-from mesh.adapters.archive.interface import KINDS, TIME_MS_MAX
+from mesh.adapters.archive.interface import KINDS, TIME_MS_MAX, HasClock
 from mesh.adapters.archive.reader import read_archive
 from tests.mesh.adapters.archives import DATABASES, PASSWORD, TEXTS, VALUE, database
 
@@ -59,6 +60,12 @@ async def test_an_empty_archive_answers(archive: Archive) -> None:
     for kind in KINDS:
         await archive.prune(kind, 5)
         assert await archive.find(ArchiveQuery(kind)) == []
+
+
+async def test_a_server_reports_its_time(archive: Archive, url: Url) -> None:
+    assert isinstance(archive, HasClock) == (url.scheme not in ("memory", "sqlite"))
+    if isinstance(archive, HasClock):
+        assert time.time() - 1 <= await archive.now_ms() / 1000 <= time.time()
 
 
 async def test_any_value_comes_back_unchanged_and_stays_data(archive: Archive) -> None:
@@ -162,6 +169,19 @@ async def test_a_mirror_can_be_queried_in_the_language_of_its_database(archive: 
         assert found == ["k"]
 
 
+async def test_a_database_that_would_lose_rows_by_its_encoding_is_refused(url: Url) -> None:
+    if url.scheme != "postgresql":
+        return
+    import asyncpg
+
+    [(host, port)] = url.hosts
+    db = await asyncpg.connect(host=host, port=port, user=url.user, password=PASSWORD, database=url.path, ssl=url.tls())
+    await db.execute("CREATE DATABASE latin ENCODING 'LATIN1' LOCALE 'C' TEMPLATE template0")
+    await db.close()
+    with pytest.raises(AdapterError, match=r"LATIN1.*ENCODING 'UTF8'"):
+        await read_archive(with_options(url, path="latin"), ArchiveQuery())
+
+
 async def test_wrong_credentials_are_refused_and_not_shown(url: Url, tmp_path: Path) -> None:
     if not url.has_tls:
         return
@@ -193,3 +213,17 @@ async def test_wrong_credentials_are_refused_and_not_shown(url: Url, tmp_path: P
 def test_a_wrong_url_names_its_fault(text: str, words: str) -> None:
     with pytest.raises(InvalidUrl, match=words):
         Node(archive=text)
+
+
+async def test_no_row_goes_to_a_sqlite_file_that_has_lost_its_name(tmp_path: Path) -> None:
+    url, moved = (Url.parse(f"sqlite:///{tmp_path}/{name}") for name in ("a.db", "old.db"))
+    async with DRIVERS.create(url) as one, DRIVERS.create(url) as two, DRIVERS.create(url) as again:
+        await one.put([row(1)])
+        await two.put([row(2)])
+        (tmp_path / "a.db").rename(tmp_path / "old.db")
+        for number, each in ((3, one), (4, two)):
+            with pytest.raises(AdapterError, match="removed or replaced"):
+                await each.put([row(number)])
+            await again.put([row(number)])
+    assert await read_archive(moved, ArchiveQuery()) == [row(2), row(1)]
+    assert await read_archive(url, ArchiveQuery()) == [row(4), row(3)]
