@@ -52,6 +52,7 @@ def ring(world: World) -> None:
             relay = each.inside.delivery.relay
             relay._paths = {across[each].node.id: nearer.node.id}
             relay.heard = lambda member, neighbour: None
+            relay.forget_path = lambda member: None
         with world.bandwidth(500_000):
             for each in world.nodes:
                 world.start_in(each, flood(each))
