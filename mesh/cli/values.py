@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import binascii
 import json
 import math
@@ -75,7 +74,7 @@ def _tagged(fields: dict[str, Any]) -> Any:
     if set(fields) != {"$bytes"}:
         return fields
     try:
-        return base64.b64decode(fields["$bytes"], validate=True)
+        return binascii.a2b_base64(fields["$bytes"], strict_mode=True)
     except (binascii.Error, TypeError, ValueError):
         raise ValueUnreadable('{"$bytes": …} needs base64 text') from None
 
@@ -85,7 +84,7 @@ def plain(value: Any, depth: int = 0) -> Any:
     if depth > DEPTH_MAX:
         return "…"
     if isinstance(value, bytes | bytearray | memoryview):
-        return {"$bytes": base64.b64encode(value).decode("ascii")}
+        return {"$bytes": binascii.b2a_base64(value, newline=False).decode("ascii")}
     if isinstance(value, float) and not math.isfinite(value):
         return {"$float": str(value)}
     if isinstance(value, Mapping):

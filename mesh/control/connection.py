@@ -39,7 +39,7 @@ ANSWER_BYTES_MAX = 256 << 20  # a whole space, dumped
 LENGTH = struct.Struct(">I")
 READS = frozenset((
     "status", "members", "explain", "invite", "get", "keys", "text", "dump", "digest", "dead-letters",
-    "pending-letters", "agents", "pools", "explain-call", "task-list", "task-show",
+    "pending-letters", "agents", "pools", "explain-call", "task-list", "task-show", "trust.statements",
 ))  # fmt: skip
 """Read-only requests. They are retried on a new connection if the first one ended before the answer."""
 MEET_LOOKS, MEET_LOOK_S = 10, 0.1  # nodes that have just started need a moment to find each other
