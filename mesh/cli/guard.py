@@ -16,8 +16,10 @@ It exits with the code of the command, as a shell reports it.
 from __future__ import annotations
 
 import ctypes
+import errno
 import os
 import select
+import shutil
 import signal
 import socket
 import subprocess
@@ -112,8 +114,11 @@ class Guard:
         try:
             process = subprocess.Popen(command, close_fds=False, env=environment(), preexec_fn=_prepare)
         except OSError as failed:
-            self._say(f"failed {failed.strerror}")
-            return NOT_FOUND if isinstance(failed, FileNotFoundError) else NOT_EXECUTABLE
+            # A folder in PATH that may not be searched gives EACCES for a command that is nowhere.
+            is_missing = "/" not in command[0] and not shutil.which(command[0], os.F_OK)
+            code = errno.ENOENT if is_missing else failed.errno or 0
+            self._say(f"failed {os.strerror(code)}")
+            return NOT_FOUND if code == errno.ENOENT else NOT_EXECUTABLE
         self._pid, process.returncode = process.pid, 0  # ``_reap`` waits for it
         os.setpgid(0, 0)  # the command stays in the job of the terminal; Ctrl-Z must not stop its guard
         while self._reap():
