@@ -202,7 +202,7 @@ def revoke(member: str, key_file: Path, unused: bool, data: Path | None, mesh: s
 
     key = read_key(key_file, mesh)
     with administer(key, data) as (client, trust):
-        meant, absent = member if unused else _resolve(member, trust), absent_members(client)
+        meant, absent = _resolve(member, trust, unused), absent_members(client)
         revocation = key.revoke(meant, trust, now_ms(), lambda keys: client.ask("trust.cut", keys=[*map(bytes, keys)]))
         client.ask("trust.publish", statements=[*key.chain, revocation])
     Output(json=as_json).value(True, f"revoked {escape(member)}")
@@ -212,7 +212,7 @@ def revoke(member: str, key_file: Path, unused: bool, data: Path | None, mesh: s
         complain("with the secret it can still join under another key", f"gossamer admin close --key {key_file}")
 
 
-def _resolve(member: str, trust: Trust) -> str | NodeId:
+def _resolve(member: str, trust: Trust, unused: bool) -> str | NodeId:
     from mesh.cli.spelling import choices
 
     names = sorted({each.name for each in trust.standings.values()})
@@ -221,8 +221,12 @@ def _resolve(member: str, trust: Trust) -> str | NodeId:
     keys = [each for each in trust.standings if member.lower() in (str(each), each.short)]
     if len(keys) > 1:
         raise Misused(f"several ids begin with {member}", "give the whole id: gossamer admin list --json")
+    if not keys and unused:
+        return member
     if not keys:
         remedy = f"{choices(member, names, 'members')}. If it has not joined yet, add --unused"
+        if trust.rights(member):
+            remedy += ". For a caller of a gateway or the page, remove its token or use `gossamer grant withdraw`"
         raise ControlError(f"no invited member has the name or id {member!r}", remedy)
     return keys[0]
 

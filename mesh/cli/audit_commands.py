@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 
 LINE_CHARS_MAX = 1 << 16  # far above any entry
 PROBLEMS_MAX = 100
+EVENTS_MAX = 100  # more names than a node records
 WITNESSES_S = 60.0
 IDS = frozenset({"member", "peer", "signer", "key", "origin", "grant"})  # fields that a table abbreviates
 
@@ -97,14 +98,19 @@ def _open(file: Path | None, data: Path | None, mesh: str | None) -> tuple[Head,
 def show(file: Path | None, event: str, since: str | None, limit: int, as_json: bool, **node: Any) -> None:
     """List the latest entries of the node's log, or of the export FILE."""
     from mesh.audit.chain import Entry, read_entry
+    from mesh.cli.spelling import choices
     from mesh.cli.times import read_since
 
     since_ms = 0 if since is None else read_since(since)
     latest, matching, unreadable = deque[Entry](maxlen=limit), 0, 0
+    events = set[str]()
     for entry in map(read_entry, _open(file, **node)[1]):
         if entry is None:
             unreadable += 1
-        elif event in entry.event and entry.at_ms >= since_ms:
+            continue
+        if len(events) < EVENTS_MAX:
+            events.add(entry.event)
+        if event in entry.event and entry.at_ms >= since_ms:
             matching += 1
             latest.append(entry)
     rows, full = [], []
@@ -116,6 +122,8 @@ def show(file: Path | None, event: str, since: str | None, limit: int, as_json: 
         rows.append({"seq": each.seq, "time": f"{time.astimezone():%F %T}", "event": each.event, "details": details})
         full.append({"seq": each.seq, "at_ms": each.at_ms, "event": each.event, "fields": each.fields})
     Output(json=as_json).table(rows, ("seq", "time", "event", "details"), full=full)
+    if event and not matching and not any(event in each for each in events):
+        complain(f"no event of this log has {event!r} in its name", choices(event, sorted(events), "events"))
     if matching > limit:
         complain(f"these are the latest {limit} of {matching} entries", "raise --limit to see more")
     if unreadable:

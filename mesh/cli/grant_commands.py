@@ -15,7 +15,7 @@ from mesh.cli.times import now_ms
 from mesh.control.errors import ControlError
 
 if TYPE_CHECKING:
-    from mesh.trust.statements import Kind
+    from mesh.trust.statements import Access, Kind
     from mesh.trust.trust import Right, Trust
 
 KINDS: dict[Kind, str] = {
@@ -53,6 +53,16 @@ def _valid(trust: Trust, name: str) -> list[Right]:
     return [each for each in trust.rights(name) if not each.cuts]
 
 
+def _report_overlaps(trust: Trust, name: str, named: list[tuple[Kind, str]], access: Access) -> None:
+    """Names the grants that still give what the administrator meant to take away."""
+    for held in (each.grant for each in _valid(trust, name)):
+        for kind, pattern in named:
+            is_whole = kind == "namespace"  # only there does reading need a grant
+            if held.covers(kind, pattern, access) if is_whole else held.covers(kind, pattern, "write", "default"):
+                text = f"{name} still has the {kind} {pattern!r} by its grant for the {held.kind} {held.pattern!r}"
+                complain(text, "withdraw that too, and give narrower grants")
+
+
 def _show(trust: Trust, names: list[str], as_json: bool) -> None:
     columns = ("name", "kind", "pattern", "access")
     grants = (each.grant for name in names for each in _valid(trust, name))
@@ -75,7 +85,7 @@ def give(
     Each option may be repeated. In a PATTERN, * stands for any text; quote it in a shell.
     """
     from mesh.cli.key_files import read_key
-    from mesh.trust.statements import Access, Grant
+    from mesh.trust.statements import Grant
 
     _check(name, "NAME")
     if not (named := _named(patterns)):
@@ -89,12 +99,19 @@ def give(
         client.ask("trust.publish", statements=[*key.chain, *signed])
         trust.add(signed)
     _show(trust, [name], as_json)
+    for kind, pattern in named:
+        if "," in pattern:
+            complain(f"{pattern!r} is one pattern, not a list", f"for several, repeat --{kind}")
     if trust.named(name).is_revoked:
         complain(f"{name} is revoked", "its grants count when it is invited again")
+    elif "*" in name:
+        complain(f"this counts only for the exact name {name!r}", "give the grant to each name")
     elif all(each.name != name for each in trust.standings.values()):
         complain(f"no member or client is called {name} yet", "that is fine for a caller of a gateway or the page")
     if read_only and any((*each, "write") in held for each in named):
         complain(f"{name} still has the grant to write", "withdraw that first, then give this again")
+    elif read_only:
+        _report_overlaps(trust, name, named, "write")
 
 
 @grant.command("list")
@@ -142,6 +159,7 @@ def withdraw(
             client.ask("trust.publish", statements=[*key.chain, signed := key.sign(Withdrawal(right.id, cut))])
             trust.add([signed])
     _show(trust, [name], as_json)
+    _report_overlaps(trust, name, named, "read")
     if (role := trust.named(name).role) != "reader":
         complain(f"{name} keeps the rights of its role {role}", "to limit it, revoke it and invite it as a reader")
 

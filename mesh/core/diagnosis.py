@@ -95,7 +95,7 @@ def diagnose(
         names = ", ".join(each["name"] for each in alive[:8]) + (" …" if len(alive) > 8 else "")
         findings.append(Finding("ok", f"{counted(len(alive), 'other member is', 'other members are')} alive: {names}"))
     else:
-        findings.append(Finding("bad", "no other member is alive", "" if away else _first_remedy(status)))
+        findings.append(Finding("bad", "no other member is alive", "" if away else _first_remedy(status, explained)))
     findings += [
         Finding(
             "bad" if not alive else "note", f"{each['name']} is {each['state']}", "this node tries to reach it again"
@@ -113,10 +113,11 @@ def diagnose(
     return findings
 
 
-def _first_remedy(status: Row) -> str:
+def _first_remedy(status: Row, explained: Sequence[Row]) -> str:
     if not status.get("loopback_only"):
         return ""
-    secret = "" if status.get("has_secret_file") else "with --secret-file, and "
+    is_invited = any(row["kind"] == "trust" for row in explained)
+    secret = "" if is_invited or status.get("has_secret_file") else "with --secret-file, and "
     return (
         f"this node listens on this machine only. To reach others, start it {secret}without a loopback address in "
         "--listen"

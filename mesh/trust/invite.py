@@ -29,9 +29,11 @@ class Invite:
     @classmethod
     def parse(cls, text: str, suite: Suite = ED25519) -> Invite:
         try:
-            return cls(*from_text(PREFIX, text), suite)
+            return cls(*from_text(PREFIX, str(text)), suite)
         except ValueError as wrong:
             remedy = "copy the whole line that `gossamer invite` printed"
+            if PREFIX not in str(text).lower():
+                remedy += ", not a path"
             raise ValueError(f"the invitation is invalid: {wrong}; {remedy}") from None
 
     def check_mesh(self, name: str | None) -> None:

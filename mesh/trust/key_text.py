@@ -32,6 +32,8 @@ def from_text(prefix: str, text: str) -> tuple[bytes, tuple[bytes, ...]]:
     _, found, rest = re.sub(r"#.*", "", text[:TEXT_CHARS_MAX]).lower().partition(prefix)
     if not found:
         raise ValueError(f"it does not begin with {prefix!r}")
+    if prefix in rest:
+        raise ValueError("it holds several, and must hold one")
     letters = re.sub(r"[\W_]", "", rest)
     try:
         seed, chain = _decode(base64.b32decode(letters.upper() + "=" * (-len(letters) % 8))[:-_CHECK_BYTES])
