@@ -72,6 +72,10 @@ class DirectReceiver:
             self._reach.tunnel.post(origin.node, TopicFetch(origin, log.head.seq, 0, []))
         self._await(log)
 
+    def expects(self, log: TopicLog) -> bool:
+        """Whether the publisher may still fill a gap. If it does not, the gap is counted after ``RETURN_NS``."""
+        return log.slot.origin in self._awaited and self._reach.table.is_present(log.slot.origin.node)
+
     def on_resume(self, peer: NodeId, resume: TopicResume) -> None:
         if (log := self._log(peer, resume.origin)) is not None and resume.after <= log.head.seq:
             log.more_after = resume.more_after

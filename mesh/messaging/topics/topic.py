@@ -430,6 +430,8 @@ class Topics:
             upto = min(seq, min(log.aside, default=seq + 1) - 1)
             if (run := self._run_before(log)) is not None and run.after > log.head.seq:
                 upto = min(upto, run.after)
+            elif run is not None and is_shared and self._receiver.expects(log):
+                return  # the neighbours never had this run, but its publisher does
             if upto > log.head.seq:
                 if log.head.seq or self._age >= JOINING_NS:  # else it was published before this node joined
                     self._readers.lose(upto - log.head.seq, DropReason.MISSED)

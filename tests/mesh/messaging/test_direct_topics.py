@@ -105,6 +105,23 @@ def test_what_a_cut_off_subscriber_missed_of_an_ended_publisher_is_counted(
     assert (reader.numbers, reader.messages.dropped) == ([1, *later], 2)
 
 
+@pytest.mark.parametrize("away_s", [1.0, 5.0])
+def test_a_subscriber_waits_for_the_publisher_when_no_neighbour_has_its_messages(world: World, away_s: float) -> None:
+    reader = Subscriber(world, world.nodes[1], "a")
+    publish(world, "a", 1)
+    with pytest.MonkeyPatch.context() as patch:  # the direct way loses frames, and the overlay works
+        patch.setattr(world.nodes[0].inside.tunnel, "send", lambda *_: True)
+        patch.setattr(world.nodes[0].inside.tunnel, "post", lambda *_: None)
+        world.partition(world.nodes[:1], world.nodes[1:2])
+        publish(world, "a", 2, 3)
+        world.run_for(3.0)
+        publish(world, "a", 4)
+        assert not is_direct(world)
+        world.run_for(away_s)
+    world.run_until(lambda _: 4 in reader.numbers, within=5.0)
+    assert (reader.numbers, reader.messages.dropped) == ([1, 2, 3, 4], 0)
+
+
 @pytest.mark.usefixtures("version_1")
 def test_with_an_older_member_all_topics_go_to_all(world: World) -> None:
     start(world, 1, names=["old"])
