@@ -6,13 +6,10 @@ import click
 
 from mesh.cli import agent_commands, blob_commands, message_commands, node_commands, state_commands, task_commands
 from mesh.cli.admin_commands import admin, invite, revoke
-from mesh.cli.audit_commands import audit
-from mesh.cli.grant_commands import grant
 from mesh.cli.group import Group, Lazy
 from mesh.cli.history_command import history
 from mesh.cli.kv_commands import kv
 from mesh.cli.lock_commands import leader, lock
-from mesh.cli.namespace_commands import namespace
 from mesh.cli.options import ANY_MEMBER, join_options
 from mesh.cli.output import Output
 from mesh.cli.trace_command import trace
@@ -34,6 +31,9 @@ gossamer = Group(
         ),
         "bridge": Lazy("mesh.cli.bridge_command", "bridge", "Forward messages between a broker and the mesh."),
         "mcp": Lazy("mesh.cli.gateway_commands", "mcp", "Offer all agents as tools to an editor or assistant."),
+        "audit": Lazy("mesh.cli.audit_commands", "audit", "Show, verify and export the audit log of a node."),
+        "grant": Lazy("mesh.cli.grant_commands", "grant", "Give, list and withdraw rights beyond a role."),
+        "namespace": Lazy("mesh.cli.namespace_commands", "namespace", "Make namespaces private, and list them."),
         "sim": Lazy("sim.tools.cli", "group", "Run the same nodes in a simulated world that obeys a seed."),
     },
     sections={
@@ -83,7 +83,7 @@ for _module in (node_commands, state_commands, message_commands, agent_commands)
             gossamer.add_command(_each)
 gossamer.add_command(task_commands.task)  # groups: their commands are below them
 gossamer.add_command(blob_commands.blob)
-for _each in (audit, history, trace, voters, lock, leader, kv, admin, invite, revoke, grant, namespace):
+for _each in (history, trace, voters, lock, leader, kv, admin, invite, revoke):
     gossamer.add_command(_each)
 for _name in ANY_MEMBER & gossamer.commands.keys():
     _each = gossamer.commands[_name]
