@@ -16,8 +16,9 @@ One writer may not have seen it: who had never been heard of, with an old copy o
 forgotten element is read as if put into an empty sequence, whichever came first: misplaced, but the same for all. So
 an operation that forgets names the actors that have something hanging there, and up to where it has seen them.
 
-A dishonest author may not have asked at all. So the result never depends on what else has arrived: what a purge names
-goes even if it still shows, and all that its author had not seen there is such a stray.
+A dishonest author may not have asked at all. So what a purge names goes even if it still shows, and all that its
+author had not seen there is such a stray. Two concurrent purges do not commute: the first deletes the element by which
+the second would find its strays. ``docs/guarantees.md`` lists the cases that depend on the order.
 """
 
 from __future__ import annotations
@@ -51,6 +52,8 @@ class Purge(Erase):
 
     def perform(self, store: Any, dot: Dot, refs: Sequence[int], stamp: int) -> bool:
         known = read_limits(self.known, dot, refs)
+        if known.get(dot & INDEX_MASK, 0) >= dot >> INDEX_BITS:
+            return not store.authors  # forged: it claims to have seen its own future, so every replica skips it
 
         def is_stray(span: Span, is_own: bool) -> bool:
             author = store.authors[span.first & INDEX_MASK]
