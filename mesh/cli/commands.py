@@ -6,6 +6,7 @@ import click
 
 from mesh.cli import agent_commands, blob_commands, message_commands, node_commands, state_commands, task_commands
 from mesh.cli.admin_commands import admin, invite, revoke
+from mesh.cli.audit_commands import audit
 from mesh.cli.group import Group, Lazy
 from mesh.cli.history_command import history
 from mesh.cli.kv_commands import kv
@@ -31,7 +32,6 @@ gossamer = Group(
         ),
         "bridge": Lazy("mesh.cli.bridge_command", "bridge", "Forward messages between a broker and the mesh."),
         "mcp": Lazy("mesh.cli.gateway_commands", "mcp", "Offer all agents as tools to an editor or assistant."),
-        "audit": Lazy("mesh.cli.audit_commands", "audit", "Show, verify and export the audit log of a node."),
         "grant": Lazy("mesh.cli.grant_commands", "grant", "Give, list and withdraw rights beyond a role."),
         "namespace": Lazy("mesh.cli.namespace_commands", "namespace", "Make namespaces private, and list them."),
         "sim": Lazy("sim.tools.cli", "group", "Run the same nodes in a simulated world that obeys a seed."),
@@ -83,7 +83,7 @@ for _module in (node_commands, state_commands, message_commands, agent_commands)
             gossamer.add_command(_each)
 gossamer.add_command(task_commands.task)  # groups: their commands are below them
 gossamer.add_command(blob_commands.blob)
-for _each in (history, trace, voters, lock, leader, kv, admin, invite, revoke):
+for _each in (audit, history, trace, voters, lock, leader, kv, admin, invite, revoke):
     gossamer.add_command(_each)
 for _name in ANY_MEMBER & gossamer.commands.keys():
     _each = gossamer.commands[_name]
