@@ -424,8 +424,12 @@ class Context:
         return self._runtime.topics.has_readers or any(each.is_present for each in others)
 
     def is_retired(self, member: NodeId) -> bool:
-        """Whether ``member`` was retired, and has not returned."""
-        return self._runtime.spaces.is_retired(member) and not self.is_present(member)
+        """Whether ``member`` was retired or revoked, and has not returned."""
+        return (self._runtime.spaces.is_retired(member) or self.is_revoked(member)) and not self.is_present(member)
+
+    def is_revoked(self, member: NodeId) -> bool:
+        """Whether an administrator has removed ``member`` for good."""
+        return (trust := self._runtime.trust) is not None and trust.is_revoked(member)
 
     def voters(self) -> list[NodeId]:
         """The other members that count for ``space.confirm``, also those that this node knows only from its disk."""

@@ -73,6 +73,8 @@ class Directory:
         """Why ``voter`` takes no part, given the report of its node. Empty if it does."""
         if report is not None:
             return report.problem if report.voter == voter or report.successor else LOST
+        if self._context.is_revoked(node_of(voter)):
+            return "was revoked"
         name = self.name(voter)
         present = [each.id for each in self._context.peers.values() if each.is_present and each.name == name]
         return "runs with a new data directory" if present and node_of(voter) not in present else "does not answer"

@@ -249,6 +249,7 @@ class Voters:
             raise AmbiguousName(str(name), [each.id for each in present])
         peer = (present or known)[0]
         for is_unfit, why in (
+            (self._context.is_revoked(peer.id), "it was revoked. Invite it again, with a new data directory"),
             (not peer.is_present, "it is not online. Start it first"),
             (peer.version < FIRST_VERSION, "it runs an older release. Upgrade it first"),
             (not self._context.allows(peer.id, VOTE), "it is a reader. Invite it as a writer"),
