@@ -185,7 +185,7 @@ class DataOfAnotherMesh(MeshError):
 
 class NotAdmitted(MeshError):
     """A mesh by invitation does not admit this node, so it did not start. ``reason`` is "not-invited", "expired",
-    "revoked", "invitation-used", "bad-certificate" or "wrong-mesh"."""
+    "revoked", "invitation-used", "bad-certificate", "lower-role" or "wrong-mesh"."""
 
     def __init__(self, reason: str, trouble: str, remedy: str) -> None:
         super().__init__(f"{trouble}; {remedy}")

@@ -98,6 +98,13 @@ class Admission:
     def _on_refused(self, error: HandshakeError) -> None:
         self._failure = NotAdmitted(error.reason, f"a member refused this node: {error.reason}", error.remedy)
         self._is_answered.set()
+        # A refusal is no proof, so it counts only from a member that may write, and only until the next link.
+        if error.reason == "revoked" and error.peer in self._writers() and not self._runtime.dialer.links:
+            self._shut_out(True)
+
+    def _shut_out(self, is_out: bool) -> None:
+        assert self._runtime.guard is not None
+        self._runtime.guard.is_shut_out = is_out
 
     def _on_other_id(self, mesh_id: bytes) -> None:
         if self._runtime.mesh.proof_key is None:
@@ -108,6 +115,8 @@ class Admission:
 
     def linked(self, link: EstablishedLink) -> None:
         """A link to a member or a client is up, and nothing was sent on it yet."""
+        if not link.is_client:
+            self._shut_out(False)
         if not link.is_client and not link.credential:
             self._is_answered.set()
         if link.credential:

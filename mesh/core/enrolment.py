@@ -13,6 +13,7 @@ from mesh.state.replica.secret_change import KEY, META, Record
 from mesh.transport.base import MILLISECOND, Env, Storage
 from mesh.transport.identity import Identity, Mesh
 from mesh.trust.invite import Invite
+from mesh.trust.statements import ROLES
 from mesh.trust.trust import Trust
 
 STATEMENTS = "statements"  # a table, by id
@@ -46,6 +47,12 @@ def enrol(
     trust.had_secret = mesh.id != trust.id
     trust.add(raw for _, raw in storage.scan(STATEMENTS, b""))
     if invite is not None:
+        held, role = trust.standing(identity.id), invite.invitation.role
+        is_new = identity.id not in trust.users(invite.invitation.ticket)
+        if held is not None and not held.is_revoked and is_new and ROLES.index(role) < ROLES.index(held.role):
+            why = f"the key in {data} has the role {held.role}, which an invitation as a {role} cannot lower"
+            remedy = "revoke the node, invite it again, and use a new data directory"
+            raise NotAdmitted("lower-role", why, remedy)
         trust.add(invite.accept(identity, env.now() // MILLISECOND))
     if identity.id not in trust.standings:
         raise NotAdmitted("not-invited", f"the key in {data} has no valid invitation", "ask for one: gossamer invite")

@@ -43,6 +43,7 @@ class Guard:
         self._topics = lru_cache(CACHED_MAX)(lambda topic, version: topic_need(topic, trust.private))
         self._repeats: dict[tuple[str, str], int] = {}
         self._timer: Timer | None = None
+        self.is_shut_out = False  # members refuse this node as revoked, so what it accepts would reach none of them
 
     def allows(self, who: Who, need: Need) -> bool:
         """Whether ``who`` has this right now. Nothing is reported."""
@@ -73,6 +74,9 @@ class Guard:
         """Raise ``AccessDenied`` unless ``who`` has this right. The default is this node."""
         if (denial := self.denial(self._me if who is None else who, need)) is not None:
             raise denial
+        if self.is_shut_out and who in (None, self._me) and need.access != "read" and need.role != "reader":
+            remedy = "Members refuse it as revoked: ask for a new invitation, and use a new data directory"
+            raise AccessDenied(self._trust.standings[self._me].name, need.action, remedy)
 
     def topic(self, topic: str) -> Need:
         """What a message on ``topic`` needs."""

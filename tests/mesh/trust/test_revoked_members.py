@@ -1,0 +1,88 @@
+"""What becomes of the duties and the calls of a member whose rights are taken away."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from gossamer import AccessDenied, Agent, ConsensusRefused, NoQuorum, NotAdmitted, TaskContext
+from sim import World
+
+
+@pytest.fixture
+def world() -> Iterator[World]:
+    with World(1, invited=True) as made:
+        yield made
+
+
+@pytest.mark.parametrize("are_down", [False, True])
+def test_a_task_continues_when_most_of_its_keepers_are_revoked(world: World, are_down: bool) -> None:
+    *out, last = world.spawn(3)
+    agent = Agent("clerk")
+
+    @agent.task("ask")
+    async def ask(ctx: TaskContext) -> int:
+        return await ctx.ask("How many?", returns=int)
+
+    last.process.context.copy().run(last.node.add, agent)
+    world.run_for(2.0)
+    task = world.run_in(last, last.node.submit("ask"))
+    world.run_for(1.0)
+    if are_down:
+        for each in out:
+            each.crash()
+        world.run_for(30.0)
+    for each in out:
+        world.revoke(each.name, at=last)
+    world.run_for(10.0)
+    world.run_in(last, task.answer(7))
+    assert world.run_in(last, task.result(timeout=30)) == 7
+
+
+def test_errors_name_a_revoked_voter(world: World) -> None:
+    a, _ = world.spawn(2)
+    world.run_for(2.0)
+    world.run_in(a, a.node.voters.found("n1", "n2"))
+    world.revoke("n2", at=a)
+    world.run_for(3.0)
+    with pytest.raises(NoQuorum, match="n2 was revoked"):
+        world.run_in(a, a.node.kv("keys").put("key", 1))
+    world.run_in(a, a.node.voters.recover())
+    with pytest.raises(ConsensusRefused, match="was revoked"):
+        world.run_in(a, a.node.voters.add("n2"))
+
+
+def test_a_node_that_was_revoked_while_offline_accepts_no_work(world: World) -> None:
+    a, out = world.spawn(2)
+    world.run_for(2.0)
+    out.crash()
+    world.revoke("n2", at=a)
+    out.restart()
+    world.run_for(5.0)
+    for call in (lambda: out.node.submit("job"), lambda: out.node.blobs.put(b"x"), lambda: out.node.publish("news", 1)):
+        with pytest.raises(AccessDenied, match="revoked"):
+            world.run_in(out, call())
+
+
+def test_a_false_refusal_ends_with_the_next_link(world: World) -> None:
+    liar, b = world.spawn(2)
+    world.run_for(2.0)
+    b.crash()
+    liar.inside.trust.is_void = lambda signed: True
+    b.restart()
+    world.run_for(5.0)
+    with pytest.raises(AccessDenied):
+        world.run_in(b, b.node.publish("news", 1))
+    liar.crash()
+    world.spawn()
+    world.run_for(5.0)
+    world.run_in(b, b.node.publish("news", 1))
+
+
+def test_an_invitation_that_cannot_lower_the_role_is_refused(world: World) -> None:
+    a, _ = world.spawn(2)
+    world.run_for(2.0)
+    a.crash()
+    with pytest.raises(NotAdmitted, match="cannot lower"):
+        a.restart(invite=world.invite("n1", "reader"))
