@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 
 from mesh.base.messages import TopicFetch, TopicOffer, TopicResume
 from mesh.messaging.topics.direct_sender import OFFER_NS, Reach
 from mesh.messaging.topics.readers import Readers
-from mesh.messaging.topics.runs import DIRECT, first_item
+from mesh.messaging.topics.runs import DIRECT, first_item, topics_in
 from mesh.messaging.topics.subscribers import Subscribers
 from mesh.messaging.topics.topiclog import TOPICS, TopicLog
 from mesh.messaging.topics.topiclogs import TopicLogs
 from mesh.messaging.topics.window import Window
 from mesh.protocol.effects import Slot
 from mesh.transport.base import SECOND, Env, Lane
-from mesh.transport.frame import parse
+from mesh.transport.frame import SignedFrame, parse
 from mesh.transport.identity import NodeId, Origin
 
 CLOCK_MAX = (1 << 63) - 1  # on the wire
+SUPPLIERS_MAX = 256  # whose copies are taken at one time; the others offer theirs again
 WITNESS_NS = 5 * SECOND  # between two frames of a publisher that are shown to another subscriber
 RETURN_NS = 10 * SECOND  # without progress, after which missing direct messages are counted as lost
 
@@ -35,6 +37,7 @@ class DirectReceiver:
         self._me = reach.table.me
         self._awaited: set[Origin] = set()
         self._witnessed: set[Origin] = set()
+        self._suppliers: deque[tuple[NodeId, Origin]] = deque(maxlen=SUPPLIERS_MAX)
         self._is_closed = False
         reach.directory.on_owed.add(self._on_owed)
 
@@ -46,7 +49,9 @@ class DirectReceiver:
         return None if log.fork else log
 
     def on_offer(self, peer: NodeId, offer: TopicOffer) -> None:
-        if (log := self._log(peer, offer.origin)) is not None:
+        if Origin(offer.origin).node not in (peer, self._me):
+            self._fetch_copies(peer, offer)
+        elif (log := self._log(peer, offer.origin)) is not None:
             log.offered, log.clock_offset = offer.seq, offer.clock - self._env.mono()
             self.fetch(log)
 
@@ -56,11 +61,12 @@ class DirectReceiver:
             self._witnessed.add(log.slot.origin)
             self._env.call_at(self._env.mono() + WITNESS_NS, partial(self._witness, log))
 
-    def fetch(self, log: TopicLog) -> None:
+    def _patterns(self, clock_offset: int) -> list[tuple[str, int]]:
         """The offer took time to arrive, so the publisher takes the subscriptions for older, never for newer."""
-        patterns = [
-            (text, max(0, min(since + log.clock_offset, CLOCK_MAX))) for text, since in self._readers.patterns().items()
-        ]
+        return [(text, max(0, min(at + clock_offset, CLOCK_MAX))) for text, at in self._readers.patterns().items()]
+
+    def fetch(self, log: TopicLog) -> None:
+        patterns = self._patterns(log.clock_offset)
         log.more_after = 0
         self._reach.tunnel.post(log.slot.origin.node, TopicFetch(log.slot.origin, log.head.seq, log.offered, patterns))
 
@@ -73,11 +79,15 @@ class DirectReceiver:
         self._await(log)
 
     def expects(self, log: TopicLog) -> bool:
-        """Whether the publisher may still fill a gap. If it does not, the gap is counted after ``RETURN_NS``."""
-        return log.slot.origin in self._awaited and self._reach.table.is_present(log.slot.origin.node)
+        """Whether the publisher or a copy may still fill a gap. If not, it is counted after ``RETURN_NS``."""
+        return log.slot.origin in self._awaited
 
     def on_resume(self, peer: NodeId, resume: TopicResume) -> None:
-        if (log := self._log(peer, resume.origin)) is not None and resume.after <= log.head.seq:
+        if (origin := Origin(resume.origin)).node not in (peer, self._me):
+            if resume.more_after:
+                self._suppliers.append((peer, origin))
+            self._skip_to_copy(resume)
+        elif (log := self._log(peer, resume.origin)) is not None and resume.after <= log.head.seq:
             log.more_after = resume.more_after
             self._pass_over(log, resume.skip, resume.lost)
 
@@ -92,6 +102,27 @@ class DirectReceiver:
             self._reach.tunnel.post_frame(next((it for it in online if it > self._me), online[0]), Lane.SYNC, raw)
 
     # -- publishers that do not return -------------------------------------------------------------------------------
+
+    def is_only_copy(self, log: TopicLog, frame: SignedFrame) -> bool:
+        """Whether this node got a direct frame only to keep it, and so does not miss those before it."""
+        is_behind = log.offered > log.head.seq or bool(log.aside)
+        return not is_behind and not (self._readers.is_any and self._readers.wants(topics_in(frame)))
+
+    def is_supplier(self, peer: NodeId, origin: Origin) -> bool:
+        """Whether ``peer`` has said that it sends copies of that log."""
+        return (peer, origin) in self._suppliers
+
+    def _fetch_copies(self, peer: NodeId, offer: TopicOffer) -> None:
+        origin, patterns = Origin(offer.origin), self._patterns(offer.clock - self._env.mono())
+        log = self._logs.get(Slot(TOPICS, origin))
+        after = 0 if log is None else offer.seq if log.fork else log.head.seq
+        self._reach.tunnel.post(peer, TopicFetch(origin, after, offer.seq, patterns))
+
+    def _skip_to_copy(self, resume: TopicResume) -> None:
+        """Another member cannot move a log beyond a frame that its publisher has signed."""
+        log = self._logs.get(Slot(TOPICS, Origin(resume.origin)))
+        if log is not None and log.aside and resume.after <= log.head.seq:
+            self._pass_over(log, min(resume.skip, min(log.aside) - 1), 0)
 
     def _on_owed(self, subscriber: str, origin: Origin) -> None:
         # A note that arrives with the directory, at the start, is about an earlier run of this node.

@@ -7,6 +7,7 @@
 
 The offer is repeated until it is acknowledged. So a subscription counts from when it was opened, however late the
 publisher learns of it. In any other case a frame goes to the overlay, where a subscriber's neighbours keep it.
+One neighbour gets a copy of each direct frame, so that the frame outlasts its publisher (``copies.py``).
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from mesh.protocol.members import LEFT, MemberTable
 from mesh.state.holders.directory import Directory
 from mesh.state.holders.placement import SINCE_VERSION
 from mesh.transport.base import MILLISECOND, SECOND, Env, Lane, Timer
-from mesh.transport.frame import SignedFrame, span_of
+from mesh.transport.frame import SignedFrame, parse, span_of
 from mesh.transport.identity import NodeId
 
 DIRECT_ABOVE = 20  # members online; in a smaller mesh the overlay costs little more
@@ -71,9 +72,12 @@ class _Follower:
 class DirectSender:
     """Of one node."""
 
-    def __init__(self, env: Env, reach: Reach, subscribers: Subscribers, logs: TopicLogs, window: Window) -> None:
+    def __init__(
+        self, env: Env, reach: Reach, subscribers: Subscribers, logs: TopicLogs, window: Window,
+        neighbours: Callable[[], Iterable[Outlet]],
+    ) -> None:  # fmt: skip
         self._env, self._reach, self._subscribers, self._logs, self._window = env, reach, subscribers, logs, window
-        self._table, self._tunnel = reach.table, reach.tunnel
+        self._table, self._tunnel, self._neighbours = reach.table, reach.tunnel, neighbours
         self._runs = Runs()
         self._followers: dict[NodeId, _Follower] = {}
         self._last = self._last_at = 0  # the last direct message, and its time
@@ -174,6 +178,9 @@ class DirectSender:
                 if not each.unsent_bytes:
                     self._offer(each)
                 each.unsent_bytes += len(frame.raw)
+        for neighbour in self._neighbours() if is_direct else ():
+            if neighbour.peer not in self._followers and self._tunnel.push(neighbour.peer, frame.raw):
+                break
 
     def _send(self, follower: _Follower, raw: bytes) -> bool:
         return self._tunnel.send(follower.peer, Lane.BROADCAST, raw)
@@ -249,6 +256,14 @@ class DirectSender:
             await self._env.sleep(STOP_LOOK_S)
         for each in behind:
             self._note(each, is_owed=True)
+        if behind:
+            self._leave_copies(min(each.acknowledged for each in behind))
+
+    def _leave_copies(self, after: int) -> None:
+        """The neighbour with the copies may be cut off together with the subscribers."""
+        for raw in self._window.after(self._logs.own.slot, after, BATCH_BYTES)[1]:
+            for neighbour in self._neighbours() if parse(raw).hlc & DIRECT else ():
+                self._tunnel.push(neighbour.peer, raw)
 
     def close(self) -> None:
         self.renew()

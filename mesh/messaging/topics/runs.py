@@ -49,6 +49,14 @@ def topics_of(items: Iterable[bytes]) -> list[str]:
     return [*dict.fromkeys([_item(each).topic for each in items])]
 
 
+def topics_in(frame: SignedFrame) -> list[str]:
+    """The distinct topics of another node's frame. Empty, if it is not well formed."""
+    try:
+        return [*dict.fromkeys([each.topic for each in _items(frame.body)])]
+    except (msgspec.MsgspecError, ValueError, RecursionError):
+        return []
+
+
 def with_summary(item: bytes, summary: Summary) -> bytes:
     return msgspec.msgpack.encode(msgspec.structs.replace(_item(item), summary=summary))
 

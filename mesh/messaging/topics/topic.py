@@ -27,6 +27,7 @@ from mesh.messaging.config import MessagingConfig
 from mesh.messaging.content.body import encode_body
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.guard import Guard
+from mesh.messaging.topics.copies import Copies
 from mesh.messaging.topics.direct_receiver import DirectReceiver
 from mesh.messaging.topics.direct_sender import DirectSender, Reach
 from mesh.messaging.topics.envelopes import Envelopes
@@ -94,7 +95,8 @@ class Topics:
             self._window, tell=tell, feed=feed, ask=send, spread=self._spread, forked=self._on_forked
         )
         self._subscribers = Subscribers(env, reach.table, reach.directory, self._readers)
-        self.direct = DirectSender(env, reach, self._subscribers, self._logs, self._window)
+        self.direct = DirectSender(env, reach, self._subscribers, self._logs, self._window, outlets)
+        self._copies = Copies(env, reach, self._subscribers, config.window_bytes)
         self._receiver = DirectReceiver(
             env, reach, self._subscribers, self._readers, self._logs, self._window, self._pass_over
         )
@@ -110,7 +112,7 @@ class Topics:
             Gone: self._on_gone,
             Past: self._on_past,
             TopicOffer: self._receiver.on_offer,
-            TopicFetch: self.direct.on_fetch,
+            TopicFetch: self._on_fetch,
             TopicResume: self._receiver.on_resume,
         }
 
@@ -163,6 +165,7 @@ class Topics:
         self._verifier.close()
         self._subscribers.close()
         self.direct.close()
+        self._copies.close()
         self._receiver.close()
         self._readers.end()
 
@@ -188,7 +191,7 @@ class Topics:
         if log is not None and log.fork:
             self._drop(DropReason.LOG_FORKED, frame.count)
             self._env.call_at(self._env.mono(), done)
-        elif frame in self._verifier or (log is not None and self._has(log, frame)):
+        elif frame in self._verifier or (log is not None and self._has(log, frame) and not self._is_copy(peer, frame)):
             self._on_repeated(peer, slot, frame)
             self._env.call_at(self._env.mono(), done)
         elif self._is_witness(peer, slot, frame) and (log is None or frame.first > log.head.seq):
@@ -206,7 +209,12 @@ class Topics:
 
     def _is_witness(self, peer: NodeId, slot: Slot, frame: SignedFrame) -> bool:
         """Whether another subscriber shows it only for comparison."""
-        return bool(frame.hlc & DIRECT) and peer != frame.origin.node and not self._is_asked(peer, slot)
+        is_shown = bool(frame.hlc & DIRECT) and peer != frame.origin.node
+        return is_shown and not self._is_asked(peer, slot) and not self._receiver.is_supplier(peer, slot.origin)
+
+    def _is_copy(self, peer: NodeId, frame: SignedFrame) -> bool:
+        """Whether it has yet to be kept for other subscribers."""
+        return bool(frame.hlc & DIRECT) and peer == frame.origin.node and frame not in self._copies
 
     def _is_proven_by_link(self, log: TopicLog, frame: SignedFrame, peer: NodeId) -> bool:
         """Whether readers need not wait for the signature: the link has proven who speaks, and it is the origin.
@@ -232,7 +240,10 @@ class Topics:
         if not pending.is_genuine:
             self._on_fault(peer, "a frame is signed by its origin")
         else:
-            self._take(self._logs.use(Slot(TOPICS, frame.origin)), pending)
+            log = self._logs.use(Slot(TOPICS, frame.origin))
+            if self._is_copy(peer, frame):
+                self._copies.keep(frame, log.shared.seq)
+            self._take(log, pending)
         pending.done()
 
     def _take(self, log: TopicLog, pending: Pending) -> None:
@@ -246,7 +257,7 @@ class Topics:
         elif frame.first <= log.head.seq + 1:
             self._grow(log, frame, peer, is_told=pending.is_told)
             self._take_aside(log)
-        else:
+        elif not (frame.hlc & DIRECT and self._receiver.is_only_copy(log, frame)):
             self._logs.set_aside(log, pending)
             if frame.hlc & SUMMARISES:
                 self._take_aside(log)
@@ -356,6 +367,10 @@ class Topics:
     def members_changed(self) -> None:
         self._subscribers.members_changed()
         self.direct.members_changed()
+        self._copies.wake()
+
+    def _on_fetch(self, peer: NodeId, fetch: TopicFetch) -> None:
+        (self.direct if fetch.origin == self._logs.own.slot.origin else self._copies).on_fetch(peer, fetch)
 
     # -- neighbours --------------------------------------------------------------------------------------------------
 
@@ -431,7 +446,7 @@ class Topics:
             if (run := self._run_before(log)) is not None and run.after > log.head.seq:
                 upto = min(upto, run.after)
             elif run is not None and is_shared and self._receiver.expects(log):
-                return  # the neighbours never had this run, but its publisher does
+                return  # the neighbours never had this run, but its publisher does, or a member with copies
             if upto > log.head.seq:
                 if log.head.seq or self._age >= JOINING_NS:  # else it was published before this node joined
                     self._readers.lose(upto - log.head.seq, DropReason.MISSED)

@@ -89,20 +89,55 @@ def test_a_publisher_that_stops_at_once_is_heard_by_a_new_subscription(world: Wo
 
 
 @pytest.mark.parametrize("later", [[], [4]])
-@pytest.mark.parametrize("end", ["stop", "crash"])
-def test_what_a_cut_off_subscriber_missed_of_an_ended_publisher_is_counted(
-    world: World, end: str, later: list[int]
+@pytest.mark.parametrize("end", ["stop", "crash", "restart"])
+@pytest.mark.parametrize("begins", ["before the cut", "in the cut"])
+def test_a_cut_off_subscriber_gets_what_it_missed_of_an_ended_publisher(
+    world: World, begins: str, end: str, later: list[int]
 ) -> None:
-    reader = Subscriber(world, world.nodes[1], "a")
-    publish(world, "a", 1)
-    with world.partition(world.nodes[1:2], [world.nodes[0], *world.nodes[2:]]):
+    publisher, away = world.nodes[0], world.nodes[-1]
+    publish(world, "a", 0)
+    reader = Subscriber(world, away, "a") if begins == "before the cut" else None
+    publish(world, "b", 1)
+    with world.partition([away], world.nodes[:-1]):
+        reader = reader or Subscriber(world, away, "a")
         publish(world, "a", 2, 3)
-        world.run_for(3.5 if later or end == "crash" else 0.1)
+        world.run_for(3.5 if later else 0.0)
         publish(world, "a", *later)
-        getattr(world.nodes[0], end)()
-    world.run_until(lambda _: reader.messages.dropped > 0, within=30.0)
-    world.run_for(0.1)
-    assert (reader.numbers, reader.messages.dropped) == ([1, *later], 2)
+        publisher.stop() if end == "stop" else publisher.crash()
+        if end == "restart":
+            publisher.restart()
+        late = Subscriber(world, world.nodes[2], "a")
+        world.run_for(5.0)
+    world.run_for(20.0)
+    assert (reader.numbers, late.numbers) == ([2, 3, *later], [])
+    assert not reader.messages.dropped and not late.messages.dropped
+
+
+def test_what_no_member_has_any_more_of_a_crashed_publisher_is_counted(world: World) -> None:
+    reader, other = (Subscriber(world, each, "a") for each in world.nodes[1:3])
+    publish(world, "a", 0)
+    with world.partition(world.nodes[1:2], [world.nodes[0], *world.nodes[2:]]):
+        publish(world, "a", *range(1, 20), padding=100_000)
+        world.run_until(lambda _: len(other.numbers) == 20, within=1.5)
+        world.nodes[0].crash()
+        world.run_for(5.0)
+    world.run_until(lambda _: 19 in reader.numbers, within=30.0)
+    assert 0 < reader.messages.dropped == 20 - len(reader.numbers)
+
+
+@pytest.mark.parametrize("size", [6, pytest.param(25, marks=pytest.mark.slow)])
+def test_a_script_that_publishes_and_exits_reaches_the_far_side_of_a_cut(world: World, size: int) -> None:
+    start(world, size - len(world.nodes))
+    script, far = world.nodes[0], world.nodes[1 : size // 2 + 1]
+    readers = [Subscriber(world, each, "a") for each in far[-2:]]
+    world.run_for(3.0)
+    with world.partition(far, [each for each in world.nodes if each not in far]):
+        publish(world, "a", 1)
+        assert is_direct(world)
+        world.run_in(script, script.node.publish("a", [2, b""]))
+        script.stop()
+    world.run_until(lambda _: all(each.numbers == [1, 2] for each in readers), within=30.0)
+    assert not any(each.messages.dropped for each in readers)
 
 
 @pytest.mark.parametrize("away_s", [1.0, 5.0])

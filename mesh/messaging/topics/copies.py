@@ -1,0 +1,130 @@
+"""Keeps the direct frames of other publishers, and supplies them when their publisher has ended.
+
+Subscribers have such frames, and so has one neighbour of the publisher. Each of them then takes the publisher's part in
+the exchange of ``direct_sender.py``, until every subscriber has answered that it lacks none of its copies.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cached_property
+
+from mesh.base.messages import TopicFetch, TopicOffer, TopicResume
+from mesh.messaging.topics.direct_sender import BATCH_BYTES, OFFER_NS, Reach
+from mesh.messaging.topics.pattern import Pattern
+from mesh.messaging.topics.runs import topics_in
+from mesh.messaging.topics.subscribers import Subscribers
+from mesh.transport.base import Env, Lane, Timer
+from mesh.transport.frame import SignedFrame, parse
+from mesh.transport.identity import NodeId, Origin
+
+LOGS_MAX = 256  # beyond that, the copies of the log that has been quiet longest are dropped
+COPY_EXTRA = 512  # bytes of memory that a copy costs beside its frame (guess)
+
+
+@dataclass
+class _Copy:
+    first: int
+    last: int
+    raw: bytes
+    received_at: int
+    shared: int  # how far the overlay had the log then
+
+    @cached_property
+    def topics(self) -> list[str]:
+        return topics_in(parse(self.raw))
+
+    def matches(self, wants: list[tuple[Pattern, int]]) -> bool:
+        return any(since <= self.received_at and any(map(pattern.matches, self.topics)) for pattern, since in wants)
+
+
+@dataclass(slots=True)
+class _Log:
+    incarnation: int | None = None  # of the publisher, when it last sent a frame itself
+    copies: dict[int, _Copy] = field(default_factory=dict)  # by first sequence
+    supplied: set[NodeId] = field(default_factory=set)
+    topics: list[str] | None = None  # not read before they are needed
+
+
+class Copies:
+    """At most ``bytes_max`` of them. A frame that is also in the window is in memory once."""
+
+    def __init__(self, env: Env, reach: Reach, subscribers: Subscribers, bytes_max: int) -> None:
+        self._env, self._table, self._tunnel, self._subscribers = env, reach.table, reach.tunnel, subscribers
+        self._room = bytes_max
+        self._logs: dict[Origin, _Log] = {}  # least recently used first
+        self._timer: Timer | None = None
+        self._is_closed = False
+        reach.directory.on_readers.add(lambda _: self.wake())
+
+    def __contains__(self, frame: SignedFrame) -> bool:
+        return frame.origin in self._logs and frame.first in self._logs[frame.origin].copies
+
+    def keep(self, frame: SignedFrame, shared: int) -> None:
+        """``frame`` is direct, verified, and came from its publisher."""
+        if frame in self:
+            return
+        log = self._logs[frame.origin] = self._logs.pop(frame.origin, _Log())
+        log.copies[frame.first] = _Copy(frame.first, frame.last, frame.raw, self._env.mono(), shared)
+        log.incarnation, log.topics = self._incarnation(frame.origin.node), None
+        log.supplied.clear()
+        self._room -= len(frame.raw) + COPY_EXTRA
+        while self._room < 0 or len(self._logs) > LOGS_MAX:
+            origin, oldest = next(iter(self._logs.items()))
+            self._room += len(oldest.copies.pop(next(iter(oldest.copies))).raw) + COPY_EXTRA
+            if not oldest.copies:
+                del self._logs[origin]
+        if log.incarnation is None:
+            self.wake()
+
+    def _incarnation(self, node: NodeId) -> int | None:
+        """None: offline. A publisher that restarts at once is never offline, but has a new incarnation."""
+        member = self._table.get(node)
+        return member.record.incarnation if member is not None and member.state.is_present else None
+
+    def wake(self) -> None:
+        """A publisher may have ended, or a subscriber returned."""
+        if self._timer is None and self._logs and not self._is_closed:
+            self._timer = self._env.call_at(self._env.mono() + OFFER_NS, self._offer)
+
+    def _offer(self) -> None:
+        self._timer = None
+        for origin, log in self._logs.items():
+            if log.incarnation is not None and log.incarnation == self._incarnation(origin.node):
+                continue
+            if log.topics is None:
+                log.topics = [*dict.fromkeys(topic for copy in log.copies.values() for topic in copy.topics)]
+            nodes = dict.fromkeys(node for topic in log.topics for node in self._subscribers.of(topic))
+            log.supplied.intersection_update(nodes)
+            for node in nodes:
+                if node not in log.supplied and node != origin.node and self._table.is_present(node):
+                    self._tunnel.post(node, TopicOffer(origin, log.copies[max(log.copies)].last, self._env.mono()))
+                    self.wake()
+
+    def on_fetch(self, peer: NodeId, fetch: TopicFetch) -> None:
+        if (log := self._logs.get(Origin(fetch.origin))) is None:
+            return
+        wants = []
+        with suppress(ValueError):  # no correct member sends such a pattern
+            wants = [(Pattern(text), since) for text, since in fetch.patterns]
+        newer = [log.copies[first] for first in sorted(log.copies) if first > fetch.after]
+        begin = next((at for at, copy in enumerate(newer) if copy.matches(wants)), len(newer))
+        skip, opened, room = fetch.after, min((since for _, since in wants), default=0), BATCH_BYTES
+        for copy in newer[:begin]:  # over a hole only if it is direct, and older than all subscriptions
+            if copy.first == skip + 1 or (copy.received_at < opened and copy.shared <= skip):
+                skip = copy.last
+        if newer:
+            upto = newer[-1].last if begin < len(newer) else 0
+            self._tunnel.post(peer, TopicResume(fetch.origin, fetch.after, skip, skip, upto))
+        for copy in newer[begin:]:
+            if room <= 0 or not self._tunnel.send(peer, Lane.BROADCAST, copy.raw):
+                break
+            room -= len(copy.raw)
+        if begin == len(newer):
+            log.supplied.add(peer)
+
+    def close(self) -> None:
+        self._is_closed = True
+        if self._timer is not None:
+            self._timer.cancel()
