@@ -56,10 +56,12 @@ class RemoteControl(Client):
 
         return self._run(answer)
 
+    def _blobs(self, fields: dict[str, Any]) -> RemoteBlobs:
+        return RemoteBlobs(lambda: self._connection, fields.get("namespace", "default"))
+
     async def _answer(self, do: str, fields: dict[str, Any]) -> Any:
         if do == "blob-put":  # the member cannot read the files of this machine
-            blobs = RemoteBlobs(lambda: self._connection, fields.get("namespace", "default"))
-            ref = await blobs.put(fields["path"], fields["copies"], keep=fields["keep"])
+            ref = await self._blobs(fields).put(fields["path"], fields["copies"], keep=fields["keep"])
             return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
         attempt = Attempt()
         while True:
@@ -80,7 +82,7 @@ class RemoteControl(Client):
     async def _stream(self, do: str, fields: dict[str, Any]) -> AsyncGenerator[Any, None]:
         """The events of a task and the parts of a blob continue at another member."""
         if do == "blob-get":
-            async with aclosing(RemoteBlobs(lambda: self._connection).read(fields["ref"])) as parts:
+            async with aclosing(self._blobs(fields).read(fields["ref"])) as parts:
                 async for part in parts:
                     yield part
             return
@@ -105,7 +107,7 @@ class RemoteControl(Client):
         except MeshUnreachable as failed:
             if failed.may_take_effect:
                 raise Unanswered(failed.why, "the command may have taken effect") from None
-            raise NoNode(failed.why, "check --join, --secret-file and --mesh") from None
+            raise NoNode(failed.why, "check --join, --mesh, and --secret-file or --invite") from None
         except (*EXPECTED, NotSo) as failed:
             raise Refused(type(failed).__name__, str(failed)) from None
 

@@ -29,6 +29,8 @@ def test_a_namespace_is_made_private(nodes: Nodes) -> None:
     ref = nodes.json("blob", "put", str(file), "--namespace", "hr", *script)["ref"]
     nodes.run("blob", "get", ref, "--namespace", "hr", "-o", str(copy := nodes.folder / "copy"), *office)
     assert copy.read_text() == "private-value"
+    nodes.run("blob", "get", ref, "--namespace", "hr", "-o", str(remote := nodes.folder / "remote"), *script)
+    assert remote.read_text() == "private-value"
     assert sorted(nodes.json("dump", "--space", "hr/main", *script)["value"]) == ["after", "before"]
     assert "--namespace hr" in nodes.run("get", "after", "--space", "hr/main", "--data", "hall").stderr
     for name, has_it in (("office", True), ("hall", False)):
