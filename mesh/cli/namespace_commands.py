@@ -72,7 +72,8 @@ def private(name: str, key_file: Path, force: bool, data: Path | None, mesh: str
             trust.add([signed])
     _show(trust, [name], as_json)
     if not any(trust.allows(each, "namespace", name) for each in trust.standings.keys() - trust.issuers):
-        complain("no member has a grant for it yet", f"gossamer grant give MEMBER --namespace {name} --key {key_file}")
+        give = f"gossamer grant give MEMBER --namespace {name} --key {key_file}"
+        complain("no member with a grant for it has joined yet", f"start one, or run: {give}")
 
 
 @namespace.command("list")

@@ -38,7 +38,7 @@ def own_client(data: Path | None, mesh: str | None) -> Iterator[Client]:
         if failed.may_take_effect:
             raise Unanswered(failed.why, "the command may have taken effect") from None
         why = failed.why.replace('join="HOST:PORT"', "--join HOST:PORT").replace("data=", "--data ")
-        raise NoNode(why, "check --join, --secret-file and --mesh" if join else "") from None
+        raise NoNode(why, "check --join, --mesh, and --secret-file or --invite" if join else "") from None
     except ValueError as wrong:
         raise Misused(str(wrong)) from None
     except MeshError as failed:

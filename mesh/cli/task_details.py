@@ -32,6 +32,10 @@ def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None
             value = value.replace(RETRY_IN_PYTHON, "")
         elif field == "state" and task.get("provisional"):
             value = f"{value} (provisional: {PROVISIONAL})"
+        elif field == "pause_requested":
+            if not value or task["state"] == "paused":
+                continue
+            field, value = "pause", "requested"
         _print_field(out, field, value)
 
     print_history(out, task)

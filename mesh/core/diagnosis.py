@@ -245,7 +245,7 @@ def _scout(row: Row, *, found_somebody: bool, refused: bool) -> Iterator[Finding
         (
             "not_loopback",
             "found nodes on the network, but this node is limited to this machine",
-            "start it with --secret-file",
+            "start it with --secret-file or --invite, and without a loopback address in --listen",
         ),
     ):
         if row.get(key) and not found_somebody:

@@ -153,7 +153,9 @@ class Membership:
         _, *causes = diagnose(status, members, explained)
         cause = next((each.text for each in causes if each.level == "bad"), "no other node was found")
         if self.is_loopback_only:
-            cause += "; it talks to nodes of this machine only: give secret=… (or listen=…) to reach others"
+            is_invited = any(each["kind"] == "trust" for each in explained)
+            remedy = "leave out listen=…" if is_invited else "give secret=… (or listen=…)"
+            cause += f"; it talks to nodes of this machine only: {remedy} to reach others"
         return cause
 
     def retire(self, member: NodeId | str) -> None:

@@ -210,6 +210,8 @@ class TopicTarget(Target):
             body = Encoded(encode_value(value))
         except (ValueError, ValueRefused) as wrong:
             raise Unusable(wrong) from None
+        if (guard := self._context.guard) is not None:  # `publish` checks only after the acknowledgement
+            guard.require(guard.topic(topic))
         marks = via.with_mark(headers.get(via.VIA, ""), self._mark)
         cause = Forwarded(self._context.id, headers.get("traceparent", ""), headers.get("tracestate", ""), marks)
         return Publication(topic, body, cause)
