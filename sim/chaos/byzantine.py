@@ -32,6 +32,7 @@ Manner = Literal[
     "forge", "mutate", "equivocate", "replay", "withhold", "flood", "insult", "future", "contradict", "overstep",
     "smuggle",
 ]  # fmt: skip
+AGAINST_RIGHTS = "overstep", "smuggle"
 ONE_IN = 3  # of relayed frames it mutates
 REPLAYED_MAX = 2000  # frames it remembers; the oldest are forgotten first
 REPLAY_EVERY_NS = 50 * MILLISECOND
@@ -56,6 +57,8 @@ def corrupt(world: World, node: SimNode, manner: Manner) -> Fault:
     - "overstep": in a mesh by invitation, it writes, accepts and relays as if all members had all rights.
     - "smuggle": in such a mesh, it sends writes under rights that it lacks, false proofs, and its snapshots.
     """
+    if manner in AGAINST_RIGHTS and node.inside.trust is None:
+        raise ValueError(f"{manner!r} needs a mesh with rights: use World(invited=True)")
     fault = world.fault("byzantine", f"{node.name} {manner}")
     if fault.muted:
         return fault

@@ -8,7 +8,7 @@ from typing import Any, get_args
 import pytest
 
 from sim import World
-from sim.chaos.byzantine import Manner, corrupt, swap
+from sim.chaos.byzantine import AGAINST_RIGHTS, Manner, corrupt, swap
 
 
 class WithMethod:
@@ -40,13 +40,14 @@ def test_swaps_are_undone_in_any_order(kind: Any) -> None:
 
 
 @pytest.mark.parametrize("manner", get_args(Manner))
-def test_a_node_that_is_honest_again_serves_a_new_member(world: World, manner: Manner) -> None:
+def test_a_node_that_is_honest_again_serves_a_new_member(manner: Manner) -> None:
     """``byzantine-relay`` broke with most seeds: removing the fault deleted the function that reads stored frames."""
-    (liar,) = world.spawn(1)
-    liar.node.counter("n").increment()
-    world.run_for(1.0)
-    fault = corrupt(world, liar, manner)
-    fault.asked = False
-    fault.remove()
-    (new,) = world.spawn(1)
-    world.run_until(lambda: new.node.counter("n").value == 1, within=10.0)
+    with World(0, invited=manner in AGAINST_RIGHTS) as world:
+        (liar,) = world.spawn(1)
+        liar.node.counter("n").increment()
+        world.run_for(1.0)
+        fault = corrupt(world, liar, manner)
+        fault.asked = False
+        fault.remove()
+        (new,) = world.spawn(1)
+        world.run_until(lambda: new.node.counter("n").value == 1, within=10.0)
