@@ -131,7 +131,7 @@ class Submit(ControlRequest, frozen=True, tag="client-submit"):
 
     async def answer(self, node: CoreNode) -> Any:
         engine = TasksExtension.of(node).engine
-        task = await engine.create(self.submission, is_first=self.is_first)
+        task = await engine.create(self.submission, is_first=self.is_first, unread=self.is_first)
         return task.id, task.copies, _plain(await Reader(engine, task.id, new_source(task)).page(0))
 
 

@@ -141,18 +141,18 @@ class Engine(Reasons):
 
     async def create(
         self, submission: Submission, returns: Any = None, *, is_first: bool = False, is_admitted: bool = False,
-        keepers: tuple[bytes, ...] = (),
+        keepers: tuple[bytes, ...] = (), unread: bool = False,
     ) -> TaskHandle:  # fmt: skip
         """Store a task on a majority of its keepers. With a key or a given id, this may be repeated on any node.
 
         ``is_first``: the given id was never sent before, so no member that is down can have it. ``is_admitted``:
-        ``admit`` was called for it. ``keepers``: instead of the usual ones. Raises ``KeyTaken``, ``TasksFull``,
-        ``UnfitValue`` and ``KeepersUnreachable``.
+        ``admit`` was called for it. ``keepers``: instead of the usual ones. ``unread``: the handle of a new task leaves
+        its journal to the caller. Raises ``KeyTaken``, ``TasksFull``, ``UnfitValue`` and ``KeepersUnreachable``.
         """
         if self._context.trust is not None:
             await self._context.wait_for_mesh()  # the first member may bring the news that the namespace is private
         if (engine := self.within(submission.namespace)) is not self:
-            return await engine.create(submission, returns, is_first=is_first)
+            return await engine.create(submission, returns, is_first=is_first, unread=unread)
         name, namespace, key = submission.name, submission.namespace, submission.key
         if (guard := self._context.guard) is not None:
             guard.require(Need("task", name, namespace))
@@ -208,7 +208,8 @@ class Engine(Reasons):
                 **caller_fields(self.store.audit),
             )
         handle: TaskHandle = TaskHandle(self, id, source, copies, returns)
-        await handle.read_on()
+        if not (unread and is_new):
+            await handle.read_on()
         if key is not None and not is_new:
             found = handle.known.task
             if submission.fingerprint != found.fingerprint and (

@@ -415,9 +415,10 @@ class TaskHandle(Generic[Result]):
 
 
 def new_source(task: TaskHandle) -> Source:
-    """Another reader of the journal that ``task`` has read."""
-    assert task._history.source is not None
-    return task._history.source.again()
+    """A reader at the beginning of the journal of a task that was just submitted. An unread one needs no keeper."""
+    source = task._history.source
+    assert source is not None
+    return source if source.is_behind else source.again()
 
 
 async def _loaded(event: TaskEvent, source: Source) -> TaskEvent:

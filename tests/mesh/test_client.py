@@ -146,6 +146,25 @@ def test_a_client_sees_what_a_node_sees(world: World, members, monkeypatch, read
     assert expected[2:6] == [Point(1), "BodyInvalid", "NoProvider", "RequestTimeout"]
 
 
+@pytest.mark.parametrize("key", [None, "k"])
+@pytest.mark.parametrize("size", [1, 300_000])
+def test_a_submit_succeeds_although_its_task_is_forgotten_before_the_answer(world: World, monkeypatch, key, size):
+    runs, create = [], Records.create
+
+    def define_brief(agent: Agent) -> None:
+        @agent.task("brief", keep=0.01)
+        async def brief(ctx: TaskContext, text: str) -> None:
+            runs.append(len(text))
+
+    async def create_slowly(*given, **named):
+        return await asyncio.sleep(3.0, await create(*given, **named))
+
+    user = connect(world, start(world, 3, define_brief)[0])
+    monkeypatch.setattr(Records, "create", create_slowly)
+    task = world.run_in(user, user.node.submit("brief", {"text": "x" * size}, key=key))
+    assert (runs, world.run_in(user, caught(task.result()))) == ([size], "UnknownTask")
+
+
 def test_every_error_keeps_its_class_text_and_fields() -> None:
     id = NodeId(bytes(32))
     samples = {"NodeId": id, "Sequence[NodeId]": [id], "int": 3, "float": 0.5, "bool": True, "Sequence[str]": ["a"]}
