@@ -134,6 +134,7 @@ def longest_step(shape, size):
 
 
 @pytest.mark.parametrize("shape", WRITES)
+@pytest.mark.slow
 def test_no_step_grows_with_the_document(shape):
     assert longest_step(shape, 9_000) < 1.5 * longest_step(shape, 3_000)
 

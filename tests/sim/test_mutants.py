@@ -37,6 +37,7 @@ def test_every_mutant_breaks_something_that_exists() -> None:
 
 
 @pytest.mark.parametrize("name", FAST)
+@pytest.mark.slow
 def test_a_mutant_is_caught(name: str) -> None:
     seeds, outcome = MUTANTS[name].hunt()
     assert outcome is not None, f"{name} lives after {seeds} seeds of {MUTANTS[name].story}"

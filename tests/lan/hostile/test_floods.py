@@ -137,6 +137,7 @@ def _early(liar: Liar, rng: random.Random, host: Host) -> Iterator[bytes]:
 
 
 @pytest.mark.parametrize("name", FLOODS)
+@pytest.mark.slow
 async def test_floods_from_a_member(shared: Loopback, env: SystemEnv, name: str) -> None:
     """As fast as its link takes it, for half a second: users wait no longer, and memory stays."""
     victim, mesh = shared.hosts[0], secret_mesh(shared.mesh, SECRET)

@@ -56,6 +56,7 @@ def running(home: dict[str, str], *arguments: str) -> Iterator[dict[str, Any]]:
         process.communicate()
 
 
+@pytest.mark.slow
 async def test_a_gateway_joins_as_the_node_beside_it_did(home: dict[str, str], tmp_path: Path) -> None:
     program, secret = tmp_path / "worker.py", tmp_path / "mesh.secret"
     program.write_text(AGENT)

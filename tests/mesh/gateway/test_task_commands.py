@@ -58,6 +58,7 @@ def next_call(result: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("streaming", [True, False])
+@pytest.mark.slow
 async def test_a2a_asks_one_question_after_the_other(nodes: Nodes, streaming: bool) -> None:
     nodes.start("ann", *GATEWAYS)
     async with await a2a_client(nodes.ready["ann"]["a2a"], streaming=streaming) as client:
@@ -130,6 +131,7 @@ async def test_an_executor_asks_the_same_twice_and_makes_a_large_artifact() -> N
 
 
 @pytest.mark.parametrize("transport", ["http", "stdio"])
+@pytest.mark.slow
 async def test_mcp_asks_one_question_after_the_other(nodes: Nodes, transport: str) -> None:
     nodes.start("ann", *GATEWAYS)
     stdio = StdioServerParameters(command=sys.executable, args=["-m", "mesh.cli", "mcp"], env=nodes.home)

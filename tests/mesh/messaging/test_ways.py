@@ -206,6 +206,7 @@ class Lossy:
 
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("loss", [0.0, 0.2])
+@pytest.mark.slow
 def test_a_stream_over_others_is_whole_whatever_gets_lost(seed: int, loss: float) -> None:
     with World(seed=seed) as world:
         a, b, c = world.spawn(3)
