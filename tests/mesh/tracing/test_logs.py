@@ -119,7 +119,7 @@ def test_lines_name_their_trace_and_task(
 
     (node,) = (each.node for each in start(world, 1, define))
     node.on("divide")(lambda request: 1 // 0)
-    caplog.handler.setFormatter(EcsFormatter())
+    monkeypatch.setattr(caplog.handler, "formatter", EcsFormatter())
     task = world.run(node.submit("work"))
     world.run(task.result())
     logging.getLogger("own").warning("outside")
@@ -138,7 +138,7 @@ def test_lines_name_their_trace_and_task(
 
 
 def test_a_failed_step_and_its_task_have_the_fields_of_the_error(
-    world: World, caplog: pytest.LogCaptureFixture
+    world: World, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def define(agent: Agent) -> None:
         async def divide() -> float:
@@ -149,7 +149,7 @@ def test_a_failed_step_and_its_task_have_the_fields_of_the_error(
             await ctx.step("divide", divide)
 
     (node,) = (each.node for each in start(world, 1, define))
-    caplog.handler.setFormatter(EcsFormatter())
+    monkeypatch.setattr(caplog.handler, "formatter", EcsFormatter())
     task = world.run(node.submit("work"))
     world.run_for(1.0)
     lines = [*map(checked, caplog.text.splitlines())]
