@@ -92,6 +92,7 @@ def test_the_command_has_its_own_environment_and_exit_code(mesh: Nodes) -> None:
     done = subprocess.run(
         words, env={key: each for key, each in mesh.home.items() if not key.startswith(("LC_", "LANG"))},
         preexec_fn=lambda: signal.signal(signal.SIGCHLD, signal.SIG_IGN), capture_output=True, check=False,
+        process_group=0,
     )  # fmt: skip
     assert done.returncode == 7 and (done.stdout == b"none\n" or sys.platform != "linux")
 

@@ -26,7 +26,9 @@ def guarded(*command: str, notice_s: float = 0.01) -> Iterator[tuple[subprocess.
     settings = map(str, (theirs.fileno(), time.monotonic() + 2 * NEVER_S, notice_s))
     words = [sys.executable, "-I", "-S", guard.__file__, *settings, *command]
     with theirs:
-        process = subprocess.Popen(words, pass_fds=[theirs.fileno()], stdout=subprocess.PIPE, text=True)
+        process = subprocess.Popen(
+            words, pass_fds=[theirs.fileno()], stdout=subprocess.PIPE, text=True, process_group=0
+        )
     with process, ours:
         yield process, ours
 
