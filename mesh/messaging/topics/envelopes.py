@@ -2,7 +2,7 @@
 
 A publisher has a random key for each namespace, and makes another when the members inside change. Each envelope has
 that key once for each of them, under the key of the pair. So no member has to fetch or store a key. Both layers are
-XChaCha20-Poly1305. As with relays, whoever learns a node's key later can read what was recorded.
+XChaCha20-Poly1305. As with relays, an attacker who learns a node's key later can read what was recorded.
 """
 
 from __future__ import annotations
