@@ -13,6 +13,7 @@ from msgspec import Raw
 
 from mesh.agents import threads
 from mesh.agents.waiting import HOLDER
+from mesh.base.loggers import escaping_logger
 from mesh.tasks.call_order import CallOrder
 from mesh.tasks.entries import TIMER, AnyEntry, BackingOff, Busy, Cancelled, Cleared, StateChanged, large_of
 from mesh.tasks.errors import TookTooLong
@@ -32,8 +33,11 @@ SLOW_WRITE_S = 1.0  # a write that takes longer counts as a wait
 CATCH_UP_S = 60.0  # a canceled task is replayed up to its last recorded operation, for at most this long,
 REPLAY_S = 1.0  # and from there until it has called nothing for this long
 RECANCEL_S = 5.0  # see ``_wait_for_cancel``
+RECANCEL_LOGGED_S = 60.0  # a longer such wait is logged, since the task seems to hang meanwhile
 
 T = TypeVar("T")
+
+log = escaping_logger("gossamer.tasks")
 
 STEP: ContextVar[Operation | None] = ContextVar("gossamer.step", default=None)
 """The step whose function is running."""
@@ -172,7 +176,7 @@ class Attempt:
                 for task in dict.fromkeys(self._branches[each] for each in inner()):
                     task.cancel()
                 await self.own.wait(lambda: not inner(), UNWIND_S)
-        for each in self.errors.last_cancels({*step.names}):
+        for each in self.errors.last_cancels(step):
             await self.write(step, Cleared(each, "cancel"))
 
     # -- interruptions -----------------------------------------------------------------------------------------------
@@ -393,6 +397,7 @@ class Attempt:
             self.check(operation)
         self._unpause()
         self.check(operation)
+        self.errors.unused_cancels.clear()
 
     def add(self, entry: AnyEntry) -> None:
         """Write an entry soon."""
@@ -468,8 +473,18 @@ class Attempt:
     async def _wait_for_cancel(self, operation: Operation) -> None:
         """The function cancelled this operation before, so it waits to be cancelled again. If that takes longer than it
         did then, the function has taken another path, and the operation runs after all."""
-        seconds = self.status.cancelled[operation.name].after_ms / 1000
-        await self.wait(operation, lambda: False, seconds + RECANCEL_S)
+        seconds = self.status.cancelled[operation.name].after_ms / 1000 + RECANCEL_S
+        if seconds > RECANCEL_LOGGED_S:
+            await self.wait(operation, lambda: False, RECANCEL_LOGGED_S)
+            seconds -= RECANCEL_LOGGED_S
+            log.warning(
+                "the task %s cancelled its call %.200r in an earlier attempt, and waits to cancel it again; "
+                "if it does not, the call runs in %.0f s",
+                self.status.id,
+                operation.name,
+                seconds,
+            )
+        await self.wait(operation, lambda: False, seconds)
         await self.write(operation, Cleared(operation.name, "cancel"))
 
     async def recorded(self, operation: Operation, work: Coroutine[Any, Any, T]) -> T:
@@ -493,6 +508,7 @@ class Attempt:
                 self.own.flush_reports()
                 after_ms = round((self._loop.time() - self._began) * 1000)
                 self._cancelled = self.journal.write(Cancelled(operation.name, after_ms, self.own.wall_ms()))
+                self.errors.unused_cancels.add(operation.name)
             self._replay_on()
             await self.resume(operation)
             raise

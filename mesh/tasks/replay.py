@@ -238,6 +238,7 @@ class Errors:
         self.began = 0
         self._last_call = 0  # as of an ``Operation``, for the function itself
         self.unseen: dict[str, None] = {}  # steps and waits for children whose failure is recorded, and not raised yet
+        self.unused_cancels: set[str] = set()  # recorded in this attempt, and no new work has begun since
         self._raised: list[Raised] = []
 
     def begin(self, operation: Operation) -> None:
@@ -253,10 +254,15 @@ class Errors:
         self.unseen.pop(operation.name, None)
         self._raised.append(Raised(operation.name, error, kind, self.began, name or operation.name, operation.parent))
 
-    def _is_last(self, raised: Raised) -> bool:
-        """Whether no code that could see this error has begun anything since. Steps that run beside it cannot."""
+    def _is_last(self, raised: Raised, failed: Operation | None = None) -> bool:
+        """Whether no code that could see this error has begun anything since. Steps that run beside it cannot, nor can
+        the code around the step ``failed``, whose try has ended with it."""
+        if raised.kind == "cancel" and raised.operation in self.unused_cancels:
+            return True
         caller = raised.caller
         while caller is not None and caller.last_call <= raised.began:
+            if caller is failed:
+                return True
             caller = caller.parent
         return caller is None and self._last_call <= raised.began
 
@@ -267,10 +273,11 @@ class Errors:
             each.operation for each in self._raised if each.operation in names and id(each.error) in chain
         )
 
-    def last_cancels(self, among: Collection[str]) -> list[str]:
-        """Those of these operations that were cancelled after the last call: nothing recorded follows from that."""
-        last = (each.operation for each in self._raised if each.kind == "cancel" and each.began == self.began)
-        return [*dict.fromkeys(each for each in last if each in among)]
+    def last_cancels(self, step: Operation) -> list[str]:
+        """The operations below ``step`` that were cancelled after its last call: nothing recorded follows from that."""
+        names = {*step.names}
+        cancels = (each for each in self._raised if each.kind == "cancel" and each.operation in names)
+        return [*dict.fromkeys(each.operation for each in cancels if self._is_last(each, step))]
 
     def judge(
         self, error: BaseException, status: Status, *, retries: int, now_ms: int, jitter: float, trace: str = ""
@@ -288,7 +295,7 @@ class Errors:
             each
             for at, each in enumerate(self._raised)
             if id(each.error) in chain
-            or (each.kind == "cancel" and (at > first or (is_timeout_or_group and each.began == self.began)))
+            or (each.kind == "cancel" and (at > first or (is_timeout_or_group and self._is_last(each))))
         ]
         final = {id(each.error) for each in causes if each.kind == "step"}
         text, origin = failures.describe(error).text, next((each for each in causes if each.kind != "cancel"), None)

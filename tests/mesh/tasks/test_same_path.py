@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 from collections import Counter
 from itertools import count
@@ -462,3 +463,79 @@ def test_a_plain_step_of_an_async_task_cannot_forget_await(call) -> None:
         node.add(agent)
         with pytest.raises(TaskFailed, match="without `await`"):
             node.submit("job").result(timeout=60)
+
+
+CALLS = {
+    "step": lambda ctx, name: ctx.step(name, work, name, 1.0),
+    "question": lambda ctx, name: ctx.ask(name, timeout=1.0),
+    "sleep": lambda ctx, name: ctx.sleep(1.0, name=name),
+}
+
+
+@settings(max_examples=25, deadline=None)
+@given(st.sampled_from([*CALLS]), st.sampled_from([*CALLS]), st.integers(0, 8), st.booleans(), st.integers(0, 99))
+@example("question", "question", 3, False, 0)
+@example("step", "step", 8, True, 0)
+def test_what_a_failed_group_cancelled_runs_at_once_in_the_next_try(
+    inside: str, beside: str, turns: int, is_in_step: bool, seed: int
+) -> None:
+    """The task is two minutes old when its group fails. Another branch makes a call ``turns`` of the loop later."""
+    tries = count()
+
+    async def job(ctx: TaskContext) -> str:
+        async def call(kind: str, name: str) -> None:
+            with contextlib.suppress(TimeoutError):
+                await CALLS[kind](ctx, name)
+
+        async def glitch() -> None:
+            await asyncio.sleep(0.5)
+            failing.set()
+            if not next(tries):
+                raise ConnectionError
+
+        async def group() -> None:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(call(inside, "inside"))
+                tasks.create_task(glitch())
+
+        async def other() -> None:
+            await failing.wait()
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            await call(beside, "beside")
+
+        failing = asyncio.Event()
+        await ctx.sleep(120.0)
+        await asyncio.gather(ctx.step("group", group) if is_in_step else group(), other())
+        return "done"
+
+    with World(seed=seed) as world:
+        node = OneNode(world, job)
+        world.run_for(120.0)
+        assert world.run(node.task.result(), within=10.0) == "done"
+    assert next(tries) == 2
+
+
+def test_a_long_wait_for_a_second_cancel_is_logged_and_ends(world: World, caplog) -> None:
+    """A step has followed from the cancel, so the next attempt cannot know that no timeout is still to come."""
+    tries = count()
+
+    async def job(ctx: TaskContext) -> str:
+        async def book() -> str:
+            try:
+                return await ctx.step("book", work, "booked", 1.0)
+            finally:
+                await ctx.step("release", work, None)
+
+        await ctx.sleep(100.0)
+        async with asyncio.TaskGroup() as tasks:
+            booking = tasks.create_task(book())
+            await asyncio.sleep(0.5)
+            if not next(tries):
+                raise ConnectionError
+        return booking.result()
+
+    node = OneNode(world, job)
+    world.run_for(170.0)
+    assert "cancelled its call 'book' in an earlier attempt" in caplog.text
+    assert world.run(node.task.result(), within=45.0) == "booked"
