@@ -35,7 +35,7 @@ class Document(Intake, Objects):
     in a transfer, or raises ``ValueError``. ``hlc.ahead_ms_max`` is how many milliseconds a timestamp may be ahead of
     the wall clock and still advance this document's clock.
 
-    Internal: ``conflicts_below``, ``collect``.
+    Internal: ``conflicts_below``, ``collect``, ``state_in_steps``, ``is_in_transaction``.
     """
 
     def __init__(
@@ -144,6 +144,16 @@ class Document(Intake, Objects):
         """Yield the bytes of ``snapshot`` in parts, for a file or a socket. Do not write to the document meanwhile."""
         self._settled()
         return snapshots.write_parts(self._root, self.actors, self._clock, self.hlc.now)
+
+    def state_in_steps(self, *, live: bool) -> Iterator[bytes]:
+        """Like ``snapshot_parts``, with a few milliseconds for each part. ``live``: the input of a ``Fingerprint``."""
+        self._settled()
+        return snapshots.write_steps(self._root, self.actors, self._clock, self.hlc.now, live=live)
+
+    @property
+    def is_in_transaction(self) -> bool:
+        """Whether a transaction is open."""
+        return self._transaction is not None
 
     def join(self, snapshot: bytes | memoryview, *, events: bool = True, admitted: bool = False) -> list[Event]:
         """Merge ``snapshot`` into this document, which then has all changes of both (the least upper bound).

@@ -23,12 +23,13 @@ class ActorTable:
     """Name to number and back. Numbers follow order of arrival, so they differ between replicas: **never order by
     them**; order by the name's bytes."""
 
-    __slots__ = ("indices", "names", "unasked")
+    __slots__ = ("indices", "names", "skipped", "unasked")
 
     def __init__(self) -> None:
         self.names: list[str] = []
         self.indices: dict[str, int] = {}
         self.unasked: set[str] = set()  # actors that have purged elements which still showed
+        self.skipped: set[str] = set()  # actors of which a forged purge was skipped
 
     def __len__(self) -> int:
         return len(self.names)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from heapq import merge
 from itertools import groupby, islice
 from typing import Annotated, Any
 
@@ -28,6 +29,9 @@ from crdt.types.map import Entries, MapStore
 
 VERSION = 2
 PART_OBJECTS = 16  # 4 MiB of the largest registers
+STEP_OBJECTS = 512  # encoded in one step, in about 2 ms
+STEP_BYTES = 1 << 20
+SORTED_KEYS = 4096  # in one step
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -169,16 +173,59 @@ def _map_parts(entries: list[tuple[str, str, Any]]) -> Iterator[bytes]:
                 yield part
 
 
+def write_steps(root: Root, table: ActorTable, clock: Sequence[int], hlc: int, *, live: bool) -> Iterator[bytes]:
+    """The same bytes, with little work between two parts. Only maps are divided: any other object is one step.
+
+    ``live``: for a hash only. It leaves out the HLC and what removals have left behind.
+    """
+    names = _names(root, table, clock)
+    parts = [_encode((*_outside(root, table, names, clock, 0 if live else hlc), None)).removesuffix(_NOTHING)]
+    size = 0
+    for part in _map_steps(root, names, live):
+        parts.append(part or b"")
+        size += len(parts[-1])
+        if part is None or len(parts) >= STEP_OBJECTS or size >= STEP_BYTES:
+            yield b"".join(parts)
+            parts, size = [], 0
+    yield b"".join(parts)
+
+
+def _map_steps(store: MapStore, names: Names, live: bool) -> Iterator[bytes | None]:
+    """One part for each object. ``None`` ends a step."""
+    keys, runs, count = list(store.children), [], 0
+    for at in range(0, len(keys), SORTED_KEYS):
+        runs.append(sorted_keys(keys[at : at + SORTED_KEYS]))
+        count += sum(len(store.at(key)) for key in runs[-1])
+        if len(keys) > STEP_OBJECTS:
+            yield None
+    if not live:
+        yield array_header(count)
+    for key in merge(*runs, key=_encode):
+        for each in store.at(key):
+            if live and not each.is_live():
+                yield b""
+            elif isinstance(each, MapStore):
+                yield _encode((key, each.kind, None)).removesuffix(_NOTHING)
+                yield from _map_steps(each, names, live)
+            else:
+                yield _encode((key, each.kind, each.freeze(names, live=live)))
+    if live:
+        yield _NOTHING  # in place of the count, which includes removed objects
+
+
 def _fields(root: Root, table: ActorTable, clock: Sequence[int], hlc: int) -> tuple[Any, ...]:
     names = _names(root, table, clock)
+    return *_outside(root, table, names, clock, hlc), root.freeze(names, live=False)
+
+
+def _outside(root: Root, table: ActorTable, names: Names, clock: Sequence[int], hlc: int) -> tuple[Any, ...]:
     counts = [clock[table.intern(name)] for name in names.names]
     closed: list[int] = []
     last = -1
     for place, end in sorted((names.ranks[index], end) for index, end in root.closed.items()):
         closed += (place - last - 1, counts[place] - end)
         last = place
-    tree = root.freeze(names, live=False)
-    return VERSION, _write_names(names.names), counts, closed, root.forgets, hlc, tree
+    return VERSION, _write_names(names.names), counts, closed, root.forgets, hlc
 
 
 def weights(root: MapStore, table: ActorTable, clock: Sequence[int]) -> dict[str, dict[str, Any]]:

@@ -18,7 +18,7 @@ an operation that forgets names the actors that have something hanging there, an
 
 A dishonest author may not have asked at all. So what a purge names goes even if it still shows, and all that its
 author had not seen there is such a stray. Two concurrent purges do not commute: the first deletes the element by which
-the second would find its strays. ``docs/guarantees.md`` lists the cases that depend on the order.
+the second would find its strays. Replicas that differ after that find it by their ``fingerprint``.
 """
 
 from __future__ import annotations
@@ -53,7 +53,8 @@ class Purge(Erase):
     def perform(self, store: Any, dot: Dot, refs: Sequence[int], stamp: int) -> bool:
         known = read_limits(self.known, dot, refs)
         if known.get(dot & INDEX_MASK, 0) >= dot >> INDEX_BITS:
-            return not store.authors  # forged: it claims to have seen its own future, so every replica skips it
+            store.names.skipped.add(store.names.names[dot & INDEX_MASK])  # it claims to have seen its own future
+            return not store.authors
 
         def is_stray(span: Span, is_own: bool) -> bool:
             author = store.authors[span.first & INDEX_MASK]

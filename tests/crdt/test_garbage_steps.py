@@ -46,6 +46,7 @@ def replayed(changes):
     return doc
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", FORGETFUL)
 @pytest.mark.parametrize("seed", range(6))
 def test_writes_between_the_steps_of_a_collection_change_no_value(kind, seed):

@@ -71,6 +71,7 @@ def test_a_snapshot_is_the_same_in_parts_and_is_read_from_a_view(history: Histor
         assert state(twin) == state(doc)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", [15, 16, 65_535, 65_536])
 def test_the_parts_of_a_snapshot_are_small_however_long_a_map_is(keys: int) -> None:
     doc = Document.from_value({"above": {str(key): key for key in range(keys)}}, actor="ann")
@@ -114,6 +115,7 @@ def test_the_order_of_interning_does_not_matter(history: History, order: list[st
     require_same([history.docs[0], doc])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 @settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(data=st.data())

@@ -42,6 +42,7 @@ def test_whatever_happens_each_shows_what_it_has_seen(kind: str) -> None:
     assert happened >= {"_write", "_arrive", "_repair", "_fold", "_send_snapshot", "_restart", "_return"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [*(kind for kind in FORGETFUL if kind != "inside"), "all"])
 def test_what_is_forgotten_and_whose_log_is_closed_changes_nothing_that_shows(kind: str) -> None:
     happened: dict[str, int] = {}

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any
 
 import msgpack
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -89,6 +90,7 @@ def forged(snapshot: bytes, rng: random.Random) -> bytes:
     return msgpack.packb(parts)  # type: ignore[no-any-return]
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(st.randoms(use_true_random=False), st.booleans())
 def test_a_join_is_that_of_a_checked_snapshot(rng: random.Random, is_forged: bool) -> None:
