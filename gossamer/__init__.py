@@ -208,7 +208,9 @@ __all__ = [
     "StackConfig",
     "StateConfig",
     "StateDamaged",
+    "StateDiverged",
     "StateLost",
+    "StateRepaired",
     "StepOptions",
     "StorageFailed",
     "StorageFault",
@@ -263,6 +265,7 @@ __all__ = [
     "Watch",
     "WritesLost",
     "WritesRefused",
+    "WritesUndone",
     "register_archive",
     "register_broker",
     "register_registry",
@@ -358,6 +361,7 @@ if TYPE_CHECKING:
         UnknownDataFormat,
         UnknownMember,
         ValueRefused,
+        WritesUndone,
     )
     from mesh.base.state_config import StateConfig
     from mesh.blocking_types import BlockingClient, BlockingNode
@@ -433,7 +437,9 @@ if TYPE_CHECKING:
         SpaceRemoved,
         SpaceStalled,
         StateDamaged,
+        StateDiverged,
         StateLost,
+        StateRepaired,
         WritesLost,
         WritesRefused,
     )

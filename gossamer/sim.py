@@ -4,6 +4,7 @@ Start with ``World``, which runs nodes and injects faults. ``@scenario`` turns a
 replayed from its seed. ``schedules`` needs the package ``hypothesis``.
 """
 
+from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
 from mesh.base.messages import LinkMessage
@@ -92,6 +93,8 @@ __all__ = [
 if TYPE_CHECKING:
     from sim.chaos.strategies import schedules
 else:
+    if find_spec("hypothesis") is None:
+        __all__.remove("schedules")
 
     def __getattr__(name):
         if name != "schedules":

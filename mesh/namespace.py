@@ -17,6 +17,7 @@ from mesh.core.node import CoreNode
 from mesh.keepers.extension import KeepersExtension
 from mesh.messaging.topics.subscription import Subscription
 from mesh.state.space import Space
+from mesh.trust.policy import USE_QUOTAS, Need
 
 if TYPE_CHECKING:
     from mesh.keepers.blobs import Blobs
@@ -65,6 +66,11 @@ class Namespace:
         return KeepersExtension.of(self._node).within(self.name).shards.blobs
 
     def quota(self, name: str, *, per: float | timedelta | None = None) -> Quota:
-        """Return the quota ``name``: a limit that all nodes share. With ``per`` seconds, it is a rate limit."""
-        quotas = QuotaExtension.of(self._node).within(self.name).quotas
-        return quotas.quota(f"{self.name}/{check_word('quota', name)}", to_seconds(per))
+        """Return the quota ``name``: a limit that all nodes share. With ``per`` seconds, it is a rate limit.
+
+        Raises ``AccessDenied`` if this node may not use quotas.
+        """
+        extension = QuotaExtension.of(self._node).within(self.name)
+        context = extension.context
+        context.require(Need("namespace", self.name) if context.is_private(self.name) else USE_QUOTAS)
+        return extension.quotas.quota(f"{self.name}/{check_word('quota', name)}", to_seconds(per))

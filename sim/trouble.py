@@ -104,8 +104,8 @@ class Trouble:
     def partition(self, *groups: Iterable[SimNode[Any] | str] | shapes.Shape) -> Rule:
         """Cut the network between the groups of nodes, until the fault is removed.
 
-        A single group is cut off from all other nodes. Instead of groups, you can pass a shape from ``bridge`` or
-        ``ring``.
+        A single group is cut off from all other nodes so far. A node that is spawned later reaches all sides, unless a
+        group has its name. Instead of groups, you can pass a shape from ``bridge`` or ``ring``.
         """
         if len(groups) == 1 and isinstance(groups[0], shapes.Shape):
             return self._rule(Cut(groups[0].text, groups[0].pairs))

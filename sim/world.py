@@ -11,7 +11,7 @@ import asyncio
 import gc
 import logging
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import cached_property
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, overload
@@ -220,17 +220,18 @@ class World(Course, Trouble, Generic[P]):
         trust, spaces = at.inside.trust, at.inside.spaces
 
         def limited(each: SimNode[Any], keys: Any) -> list[Any]:
-            held = each.inside.spaces.positions(keys, each.node.id)
+            held = each.inside.spaces.cuts.positions(keys, each.node.id)
             return [position for position in held if spaces.holders.audience.is_limited(position[0])]
 
         def cut(keys: Any) -> Any:
             members = [
                 each for each in self.nodes if each.answers and getattr(each.node, "id", None) in trust.standings
             ]
-            return spaces.cut(keys, {each.inside.identity.id: limited(each, keys) for each in members})
+            return spaces.cuts.of_keys(keys, {each.inside.identity.id: limited(each, keys) for each in members})
 
-        revocation = at.process.context.copy().run(self.admin.revoke, name, trust, self._now_ms, cut)
-        at.process.context.copy().run(trust.add, [revocation])
+        with nullcontext() if self.loop.is_running() else self.loop.entered():  # the node's callbacks need the loop
+            revocation = at.process.context.copy().run(self.admin.revoke, name, trust, self._now_ms, cut)
+            at.process.context.copy().run(trust.add, [revocation])
 
     # -- what happened ---------------------------------------------------------------------------------------------
 

@@ -229,3 +229,18 @@ def envelopes(runtime: Any) -> Any:
 def topic_key(runtime: Any, cover: str) -> bytes:
     """The key with which it encrypts them now."""
     return envelopes(runtime)._key(cover).secret
+
+
+def witness_store(sharing: Any) -> Any:
+    """The store in which a node keeps the heads of other audit logs."""
+    return sharing._store
+
+
+def owner_of(exchange: Any) -> NodeId:
+    """The node on which that exchange of a partial space runs."""
+    return exchange._replica.state.node
+
+
+def write_rights(runtime: Any) -> Any:
+    """What decides which writes count there."""
+    return runtime.spaces._services.rights

@@ -61,6 +61,7 @@ def test_ten_lines(processes: list[subprocess.Popen[str]]) -> None:
     lines_until(processes[0], " visits, ")
 
 
+@pytest.mark.slow
 def test_the_chat(processes: list[subprocess.Popen[str]], tmp_path: Path) -> None:
     """Two in the room: what one types the other reads, however long they took to find each other."""
     (tmp_path / "secret").write_text(uuid.uuid4().hex)
@@ -107,6 +108,7 @@ def test_the_sensors_are_all_read(processes: list[subprocess.Popen[str]]) -> Non
     lines_until(processes[0], "3 rooms: attic ")
 
 
+@pytest.mark.slow
 def test_the_web_apps_pages_show_the_same_and_none_holds_up_the_end(processes: list[subprocess.Popen[str]]) -> None:
     """A page that watched held the server up for a minute after Ctrl-C."""
     around = {"WEB_SECRET": uuid.uuid4().hex}

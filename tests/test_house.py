@@ -44,7 +44,7 @@ CORES = (
     *(f"mesh/web/{each}.py" for each in ("topology", "excerpts", "json_values")),
     "mesh/messaging/calls/idempotency.py", "mesh/messaging/content/metadata.py",
     *(f"mesh/tasks/{each}.py" for each in ("entries", "status", "decisions", "replay", "queue", "wire", "errors")),
-    "mesh/tasks/failures.py", "mesh/tasks/timeline.py", "mesh/tasks/child_records.py",
+    "mesh/tasks/failures.py", "mesh/tasks/pace.py", "mesh/tasks/timeline.py", "mesh/tasks/child_records.py",
     *(f"mesh/adapters/archive/{each}.py" for each in ("errors", "interface", "items", "columns", "sql")),
     "mesh/adapters/base/errors.py", "mesh/base/archive_config.py", "mesh/base/audit_config.py",
     *(f"mesh/audit/{each}.py" for each in ("chain", "witness", "flood")),
@@ -55,7 +55,7 @@ CORES = (
     *(f"mesh/state/replica/{each}.py" for each in ("state", "actions", "log", "fork_proof", "snapshot", "replay")),
     *(f"mesh/state/replica/{each}.py" for each in ("forks", "backup", "own_log", "retirement", "rejected_writes")),
     *(f"mesh/state/replica/{each}.py" for each in ("base", "folding", "bridge", "spooled_logs")),
-    *(f"mesh/state/replica/{each}.py" for each in ("new_document", "joining", "rebuilding")),
+    *(f"mesh/state/replica/{each}.py" for each in ("new_document", "joining", "rebuilding", "divergence")),
     "mesh/core/diagnosis.py", "mesh/cli/values.py", "mesh/base/escaping.py", "mesh/base/error_texts.py",
 )  # fmt: skip
 

@@ -32,6 +32,7 @@ def test_a_name_that_never_was_is_still_an_error():
         importlib.import_module("sim.nothing")
 
 
+@pytest.mark.slow
 def test_every_module_of_0_1_can_be_imported():
     """Each in turn, in a process of its own: tests may have imported them before."""
     names = (Path(__file__).parent / "released/0.1.0/modules.txt").read_text().split()

@@ -58,6 +58,7 @@ def test_old_imports_give_the_same_objects(old: str, new: str) -> None:
     assert set(import_module(old).__all__) - set(listed(new)) <= {"LetterDied", "LoopHeld"}, "add it to __all__"
 
 
+@pytest.mark.slow
 def test_only_the_gateways_need_an_extra_and_they_name_it() -> None:
     program = """
 import sys

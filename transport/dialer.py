@@ -20,7 +20,7 @@ from .base import SECOND, Conduit, DialFault, Env, Hint
 from .candidates import Candidate, CandidateTable
 from .config import DialerConfig
 from .dial_attempts import Attempt, Round, Rounds
-from .errors import HandshakeCut, KeyCopied, Revoked, Selfie, WrongMesh, WrongSecret, WrongVersion
+from .errors import HandshakeCut, HandshakeTimeout, KeyCopied, Revoked, Selfie, WrongMesh, WrongSecret, WrongVersion
 from .halfopen import HalfOpen
 from .handshake import BOOT_BYTES, CLIENT_VERSION, ON_DEMAND_VERSION, Gate, Proven
 from .identity import Identity, Mesh, NodeId
@@ -35,6 +35,8 @@ _HOPELESS = (WrongMesh, WrongSecret, WrongVersion, Selfie, KeyCopied, Revoked)  
 # Outcomes of a host that took the connection and let go of it: the sockets of a process that dies close one by one,
 # its links first, and a dial that comes in between lands in the backlog of a listener that nobody serves any more.
 _HUNG_UP = frozenset((DialFault.TLS.value, HandshakeCut.reason))
+_SILENT = frozenset((DialFault.TIMEOUT.value, HandshakeTimeout.reason))
+_OVERHEARD = frozenset(("known", "member", "scout", "mdns"))  # sources of addresses that the program did not give
 
 
 def _ns(seconds: float) -> int:
@@ -178,6 +180,21 @@ class Dialer:
         if any(each.opening is not None for each in round.attempts.values()):
             return "handshake"
         return "dial" if round.attempts else "queued"
+
+    def is_trying(self) -> bool:
+        """Whether an address is known at which the last attempt has not failed, or none has ended yet."""
+        return any(not each.is_failed for candidate in self._candidates for each in candidate.addresses.values())
+
+    def awaits(self, is_known: Callable[[NodeId], bool], *, after_timeout: bool) -> bool:
+        """Whether an unknown node may still answer at an address that was given, directly or by a registry.
+        ``after_timeout``: also if the last attempt there got no answer in time."""
+        return any(
+            not each.is_failed or (after_timeout and each.outcome in _SILENT)
+            for candidate in self._candidates
+            if not _OVERHEARD.issuperset(candidate.sources)
+            if (node := candidate.node or candidate.resolved) is None or not is_known(node)
+            for each in candidate.addresses.values()
+        )
 
     def is_wanted(self, member: NodeId) -> bool:
         """Whether ``connect`` holds for ``member``."""

@@ -40,6 +40,17 @@ class Agents(ControlRequest, frozen=True, tag="agents"):
         ]
 
 
+class WatchAgents(ControlStream, frozen=True, tag="watch-agents"):
+    """A stream with one item at once, and another whenever the answer to ``Agents`` may have changed."""
+
+    for_clients = True
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        async with aclosing(AgentsExtension.of(node).host.directory.changes()) as changes:
+            async for _ in changes:
+                yield True
+
+
 class Pools(ControlRequest, frozen=True, tag="pools"):
     """The capabilities of a namespace, with how many agents offer each and how busy they are."""
 

@@ -3,6 +3,11 @@
 A record changes only when a node's agents do, which is rare. Liveness comes from the membership protocol and is not
 stored, and load is reported in answers. So idle agents cost nothing. A record is valid only if the node that it
 describes wrote it. Each private namespace has such a space of its own.
+
+A space keeps something of every node that ever wrote to it, and each new member fetches that. So once most writers have
+gone, one member drops the space, and each node writes its record to the next generation. That takes one write for each
+live node after at least as many have gone. Older members cannot follow a drop: they have a space that is never dropped,
+which the others write to only when they have met such a member.
 """
 
 from __future__ import annotations
@@ -11,7 +16,7 @@ import asyncio
 import logging
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import suppress
 from functools import lru_cache
 
@@ -21,12 +26,18 @@ from mesh.agents.records import AgentRecord, Capability, Entry, State, decode, e
 from mesh.base.callbacks import Callbacks
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context, Peer
-from mesh.transport.identity import NodeId
+from mesh.transport.base import Timer
+from mesh.transport.identity import NodeId, Origin
 
-SPACE = "mesh.agents"
+SPACE = "mesh.providers"
+LASTING_SPACE = "mesh.agents"  # of older members, and of a private namespace, whose spaces cannot be dropped
+SINCE_VERSION = 2  # of the protocol, for ``SPACE``
+GONE_LOGS_MIN = 32  # fewer logs of nodes that have gone are not worth a new generation (a guess: they take 30 kB)
+ABSENT_S = 60.0  # a node that is down for longer counts as gone (a guess: most cuts and restarts are shorter)
 LISTED_S = 600.0  # agents of an unresponsive node stay listed this long (a guess: a restart takes less)
 RETENTION_S = 3600.0  # their record is removed after this time; a node that returns writes its own again
 PRUNE_EVERY_S = 60.0
+LOOK_AFTER_S = 0.005  # changes of members come in bursts
 WRITE_AGAIN_S = 1.0  # delay before this node rewrites its record after another node changed it
 
 log = logging.getLogger("gossamer.agents")
@@ -37,15 +48,23 @@ _node_of = lru_cache(4096)(NodeId.parse)
 
 
 class Section:
-    """One space of the directory. ``on_read`` receives each node whose record was read."""
+    """One space of the directory. ``on_read`` receives each node whose record was read.
 
-    def __init__(self, context: Context, on_read: Callable[[NodeId], None]) -> None:
-        self.context, self.space, self._on_read = context, context.space(SPACE), on_read
+    This node writes its record once ``is_needed``, or while the space has an earlier one of it.
+    """
+
+    def __init__(self, context: Context, name: str, on_read: Callable[[NodeId], None], *, is_needed: bool) -> None:
+        self.context, self.name, self._on_read, self.is_needed = context, name, on_read, is_needed
         self._me = context.id
         self._own: list[Entry] = []
         self.entries: dict[NodeId, list[Entry]] = {}
-        self._changes = self.space.watch()
+        self._carried: dict[NodeId, float] = {}  # records of a dropped space that were not written again, since when
+        self._open()
         self.following = context.spawn(self._follow(), "agents")
+
+    def _open(self) -> None:
+        self.space = self.context.space(self.name)
+        self._changes = self.space.watch()
         for key in self.space.live_keys():
             self._read(key)
 
@@ -61,23 +80,53 @@ class Section:
     def publish(self, entries: list[Entry]) -> None:
         if (own := self.listed(self._me, entries)) != self._own:
             self._own = own
-            self._write()
+            self.write()
 
-    def _write(self) -> None:
+    def write(self) -> None:
+        self._reopen()
         key = str(self._me)
-        if self._own:
+        if self._own and (self.is_needed or self.space.get(key) is not None):
             self.space.register(key).set(encode(self._own))
-        elif key in self.space.live_keys():
+        elif self.space.get(key) is not None:
             self.space.delete(key)
         self._read(key)
 
+    def _reopen(self) -> None:
+        """Continue in the next generation if the space was dropped. The known records count until it has new ones."""
+        if self.context.namespace is None and self.context.space(self.name) is not self.space:
+            self._carried = dict.fromkeys(self.entries, self.context.clock()) | self._carried
+            self._open()
+
     async def _follow(self) -> None:
-        async for event in self._changes:
-            self._read(event.key)
-            if event.key == str(self._me) and self.entries.get(self._me, []) != self._own:
-                await asyncio.sleep(WRITE_AGAIN_S)
-                with suppress(MeshError):  # writing to disk failed: retry at the next change
-                    self._write()
+        while True:
+            changes = self._changes
+            async for event in changes:
+                self._reopen()
+                if self._changes is not changes:
+                    break
+                self._read(event.key)
+                if event.key == str(self._me) and self.entries.get(self._me, []) != self._own:
+                    await asyncio.sleep(WRITE_AGAIN_S)
+                    with suppress(MeshError):  # writing to disk failed: retry at the next change
+                        self.write()
+            with suppress(MeshError):  # the node stops, or writing to disk failed: ``expire`` retries
+                self._reopen()
+                if self._changes is not changes:
+                    self.write()
+            if self._changes is changes:
+                return
+
+    def expire(self) -> None:
+        """Forget the carried records that their nodes have had time to write again."""
+        if self._me in self._carried:
+            with suppress(MeshError):  # writing to disk failed: retry in the next round
+                self.write()
+        now, peers = self.context.clock(), self.context.peers
+        for node, since in [*self._carried.items()]:
+            peer = peers.get(node)
+            limit_s = ABSENT_S if peer is None or peer.is_present or peer.state == "left" else LISTED_S
+            if node != self._me and now - max(since, since if peer is None else peer.since) > limit_s:
+                self._read(str(node))
 
     def _read(self, key: str) -> None:
         """Load the record under ``key``. It is ignored if another node wrote it, or if it cannot be decoded."""
@@ -86,6 +135,7 @@ class Section:
         except ValueError:
             return
         self.entries.pop(node, None)
+        self._carried.pop(node, None)
         record = self.space.register(key)
         if (author := record.author) is not None and author.startswith(key):
             try:
@@ -107,15 +157,36 @@ class Directory:
         self._named: dict[tuple[str, str], list[tuple[NodeId, Entry]]] = {}  # by namespace and name, as of ``_offers``
         self._unknown_since: dict[NodeId, float] = {}  # of nodes with a record that are in no member table
         self.watchers = Callbacks[Callable[[], object]]()  # an agent was added, removed or changed
-        self._sections: dict[Context, Section] = {}
-        self._unwatch = context.on_rights.add(self._on_rights)
+        self._sections: dict[tuple[Context, str], Section] = {}
+        self._is_closed = False
         self._on_rights()
+        self._ends = [context.on_rights.add(self._on_rights)]
+        self._looking: Timer | None = None
+        self._ends.append(context.on_members(self._on_members))
+        self._look_for_older()
 
     def close(self) -> None:
         """Stop following changes."""
-        self._unwatch()
+        self._is_closed = True
+        for end in self._ends:
+            end()
+        if self._looking is not None:
+            self._looking.cancel()
         for each in self._sections.values():
             each.following.cancel()
+        self.watchers()
+
+    async def changes(self) -> AsyncGenerator[None, None]:
+        """Yield at once, and then after agents were added, removed or changed, until the node stops."""
+        changed = asyncio.Event()
+        end = self.watchers.add(changed.set)
+        try:
+            while not self._is_closed:
+                changed.clear()
+                yield
+                await changed.wait()
+        finally:
+            end()
 
     def publish(self, entries: list[Entry]) -> None:
         """Publish this node's agents to the members that may see them. Raises the errors of a write."""
@@ -124,17 +195,36 @@ class Directory:
             each.publish(entries)
 
     def _on_rights(self) -> None:
-        contexts = self._context, *self._context.private.values()
-        self._sections = {each: self._sections.get(each) or Section(each, self._merge) for each in contexts}
+        root = self._context
+        places = (root, SPACE), *((each, LASTING_SPACE) for each in (root, *root.private.values()))
+        self._sections = {
+            each: self._sections.get(each) or Section(*each, self._merge, is_needed=each != (root, LASTING_SPACE))
+            for each in places
+        }
         for node in [*self._entries, *(node for each in self._sections.values() for node in each.entries)]:
             self._merge(node)
         for each in self._sections.values():
             with suppress(MeshError):  # writing to disk failed: retry at the next change
                 each.publish(self._own)
 
+    def _on_members(self) -> None:
+        if self._looking is None and not self._sections[self._context, LASTING_SPACE].is_needed:
+            self._looking = self._context.call_later(LOOK_AFTER_S, self._look_for_older)
+
+    def _look_for_older(self) -> None:
+        """Publish this node's agents to older members, too, from the time that one is present."""
+        self._looking, lasting = None, self._sections[self._context, LASTING_SPACE]
+        if any(each.version < SINCE_VERSION and each.is_present for each in self._context.peers.values()):
+            with suppress(MeshError):  # writing to disk failed: retry at the next change of members
+                lasting.is_needed = True
+                lasting.write()
+            lasting.is_needed = self._me in lasting.entries or not lasting.listed(self._me, self._own)
+
     def _merge(self, node: NodeId) -> None:
+        """Of two records of a node, that in ``LASTING_SPACE`` counts: every release keeps it up to date."""
         self._entries.pop(node, None)
-        if found := [it for each in self._sections.values() for it in each.listed(node, each.entries.get(node, []))]:
+        latest = {each.context: each for each in self._sections.values() if node in each.entries}
+        if found := [it for each in latest.values() for it in each.listed(node, each.entries[node])]:
             self._entries[node] = found
         self._offers = None
         self.watchers()
@@ -143,6 +233,12 @@ class Directory:
         """Remove the records of nodes that have long been unresponsive. Only the first live writer does this."""
         while True:
             await asyncio.sleep(PRUNE_EVERY_S)
+            for each in self._sections.values():
+                each.expire()
+            if self._should_renew():
+                with suppress(MeshError, ValueError):  # writing to disk failed, or the last generation is reached
+                    await self._context.node.drop_space(SPACE)
+                continue
             now, peers = self._clock(), self._context.peers
             pruned = [each for each in self._sections.values() if self._is_first_writer(each)]
             unknown = (node for each in pruned for node in each.entries if node not in peers)
@@ -152,6 +248,28 @@ class Directory:
                     if now - (peers[node].since if node in peers else self._unknown_since[node]) > RETENTION_S:
                         with suppress(MeshError):  # writing to disk failed: retry in the next round
                             section.space.delete(str(node))
+
+    def _should_renew(self) -> bool:
+        """Whether most logs of ``SPACE`` are of nodes that have gone, and this is the first live node with a record.
+
+        A node that is alone may be cut off, so it counts only those that have left.
+        """
+        context, section = self._context, self._sections[self._context, SPACE]
+        now, peers, logs = self._clock(), context.peers, section.space.clock
+        if len(logs) < GONE_LOGS_MIN or not context.may_write(self._me):
+            return False
+        able = (node for node in section.entries if context.is_present(node) and context.may_write(node))
+        if min(able, default=self._me) != self._me:
+            return False
+        is_alone = not any(each.is_present and each.id != self._me for each in peers.values())
+
+        def has_ended(peer: Peer | None) -> bool:
+            if peer is not None and (peer.is_present or peer.state == "left"):
+                return not peer.is_present
+            return not is_alone and (peer is None or now - peer.since > ABSENT_S)
+
+        gone = sum(has_ended(peers.get(Origin.parse(actor).node)) for actor in logs)
+        return gone >= max(GONE_LOGS_MIN, len(logs) - gone)
 
     def _is_first_writer(self, section: Section) -> bool:
         before = (each.id for each in self._context.peers.values() if each.id < self._me and each.state == "alive")

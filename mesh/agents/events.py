@@ -34,7 +34,7 @@ class QuotaRevoked(Fact):
 
 @dataclass(frozen=True, slots=True)
 class QuotaOverdrawn(Fact):
-    """``units`` of ``quota`` were given out twice. They are deducted from the free units, or from later grants."""
+    """``units`` of ``quota`` were given out or back twice. They are deducted from free units or later grants."""
 
     name: ClassVar[str] = "quota.overdrawn"
     level: ClassVar[str] = "warning"

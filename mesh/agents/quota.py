@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 
@@ -94,7 +94,8 @@ class Quota:
     def give_back(self, units: int) -> None:
         """Return unused units that were taken on any node. The units of a rate limit become free automatically.
 
-        Units beyond what this node knows to be taken are ignored, with a warning in the log.
+        Units beyond what this node knows to be taken are ignored, with a warning in the log. If several nodes give
+        back the same units at once, the excess is deducted when they have each other's changes.
         """
         if self.per is None and (returned := self.ledger.give_back(whole(units))) < units:
             text = "quota %r: %d units were given back, but only %d were taken. Use grant() to raise the limit"
@@ -106,13 +107,19 @@ class Quota:
 
         This can limit the number of concurrent calls, for example. If this node fails, the units become free when it
         restarts or is retired. ``wait`` is as in ``take``. Raises ``QuotaExceeded``.
+
+        Units of a rate limit also count as taken when the block begins: they are free ``per`` seconds later, or at its
+        end if it runs longer.
         """
         await self._wait_for(units, wait)
+        began = self._now()
         self._usage.held += units
         try:
             yield
         finally:
             self._usage.held -= units
+            if self.per is not None:
+                self._usage.use(units, began)
 
     def _now(self) -> int:
         return int(self._context.clock() * SECOND)
@@ -205,6 +212,7 @@ class Quota:
     def settle(self) -> None:
         """Write this node's pending updates to the ledger. If the space is read-only now, the next call does it."""
         with suppress(MeshError):
+            self.ledger.book_excess()
             self._count_as_used(self.ledger.take_used())
             self._settle_own_actors()
             if self.ledger.outdated_charges:
@@ -266,16 +274,19 @@ class Quotas:
         return self.quota("/".join(key.split("/")[:2]), period_of(key))
 
     async def _follow(self) -> None:
-        """Settle the quotas that have a ledger whenever they change."""
+        """Settle the quotas that have a ledger, or need one, whenever they change."""
         with suppress(MeshError):  # the node has stopped, or the space was dropped
             changes, ledgers = self.space.watch(), self.space.map(LEDGERS)
-            for key in ledgers.keys():  # noqa: SIM118 - a copy, as settling writes
-                self.by_key(key).settle()
+            self._settle([*keys_in(self.space), *ledgers.keys()])
             async for first in changes:
                 changed = {first.key, *(event.key for event in changes.take_all())}
-                for key in ledgers.keys() if LEDGERS in changed else sorted(changed):
-                    if key in ledgers:
-                        self.by_key(key).settle()
+                self._settle([*changed, *ledgers.keys()] if LEDGERS in changed else changed)
+
+    def _settle(self, keys: Iterable[str]) -> None:
+        ledgers = self.space.map(LEDGERS)
+        for key in sorted({*keys}):
+            if key in ledgers or ("/" in key and Ledger(self.space, key).has_new_excess):
+                self.by_key(key).settle()
 
     def close(self) -> None:
         """Stop watching the ledgers."""

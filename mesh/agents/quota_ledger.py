@@ -3,8 +3,8 @@
 Only an actor can change its own row of a bounded counter, so the rights of a retired node cannot be moved. They are
 marked as abandoned and stay in the counter. The node that reclaims them grants itself as many, and books that.
 
-    limit   = all rights in the counter - reclaimed - charged
-    balance = rights of abandoned actors - reclaimed - charged
+    limit   = all rights in the counter - reclaimed - charged - excess
+    balance = rights of abandoned actors - reclaimed - charged - excess
 
 A positive balance can be reclaimed. A negative one is an overdraft: more rights are in circulation than the limit has.
 Every node then withholds that many units, until one has repaid them. All terms are shared state, so the accounts become
@@ -14,12 +14,15 @@ right again whatever happened concurrently.
     revoked    set: those of them that another node marked, until their own node has seen that
     reclaimed  counter: rights granted in place of abandoned ones, less those repaid
     charged    actor -> [units that it used up in writes that were rejected, the length of its log at that time]
+    excess     actor -> the most units by which it has seen give-backs exceed takes; the largest entry counts
     claims     actor -> whether it is reclaiming now (``quota_reclaim.py``)
     used       actor -> counter: rights of a rate limit that it was handed, and that were used in the current period
 
 Two totals bound what can be given back. Older versions do not write them, which shows as a difference in:
 
     granted - taken = all rights in the counter - reclaimed
+
+Nodes that give back the same units at once make ``taken`` negative. That is booked as excess before a take hides it.
 """
 
 from __future__ import annotations
@@ -57,7 +60,7 @@ class Ledger:
     @property
     def limit(self) -> int:
         """The units that all nodes together may still use."""
-        return max(0, self.counter.value - _booked(self._read()))
+        return max(0, self.counter.value - self._booked(self._read()))
 
     @property
     def balance(self) -> int:
@@ -67,7 +70,11 @@ class Ledger:
     def _balance(self, entries: dict[str, Any]) -> int:
         abandoned = entries.get("abandoned", ())
         holders = self.counter.holders if abandoned else {}
-        return sum(holders.get(actor, 0) for actor in abandoned) - _booked(entries)
+        return sum(holders.get(actor, 0) for actor in abandoned) - self._booked(entries)
+
+    def _booked(self, entries: dict[str, Any]) -> int:
+        charged = sum(units for units, _ in entries.get("charged", {}).values())
+        return int(entries.get("reclaimed", 0) + charged + self._excess(entries))
 
     @property
     def holders(self) -> dict[str, int]:
@@ -79,7 +86,7 @@ class Ledger:
     def usable(self) -> int:
         """This node's rights, less those that it has to withhold."""
         rights, entries = self.counter.rights, self._read()
-        if not entries:
+        if not entries and not self._excess(entries):
             return rights
         actor = self.space.actor
         if actor in entries.get("abandoned", ()):
@@ -95,6 +102,7 @@ class Ledger:
 
     def take(self, units: int) -> None:
         """Use up ``units`` of this node's rights."""
+        self.book_excess()
         with self._counted("taken", units):
             self.counter.decrement(units)
 
@@ -103,7 +111,8 @@ class Ledger:
         if (taken := self._taken()) is not None:
             units = min(units, taken)
         if units:
-            with self._counted("taken", -units):
+            # Takes of an older version are not in the total, so undoing them there would look like an excess.
+            with self._counted("granted", units) if taken is None else self._counted("taken", -units):
                 self.counter.increment(units)
         return units
 
@@ -127,9 +136,28 @@ class Ledger:
 
     def _taken(self) -> int | None:
         """The units that were taken and not given back. None: unknown, as an older version has changed the counter."""
+        entries, taken = self._read(), self._totals.counter("taken").value
+        return taken + self._excess(entries) if self._are_totals_complete(entries) else None
+
+    def _are_totals_complete(self, entries: dict[str, Any]) -> bool:
         granted, taken = (self._totals.counter(each).value for each in ("granted", "taken"))
-        is_complete = self._has_totals and granted - taken == self.counter.value - self._read().get("reclaimed", 0)
-        return max(0, taken) if is_complete else None
+        return self._has_totals and bool(granted - taken == self.counter.value - entries.get("reclaimed", 0))
+
+    def _excess(self, entries: dict[str, Any]) -> int:
+        """The units that were given back more than once, booked or not."""
+        booked, seen = _booked_excess(entries), -self._totals.counter("taken").value
+        return seen if seen > booked and self._are_totals_complete(entries) else booked
+
+    @property
+    def has_new_excess(self) -> bool:
+        """Whether there is an excess that no node has booked."""
+        entries = self._read()
+        return self._excess(entries) > _booked_excess(entries)
+
+    def book_excess(self) -> None:
+        """Write down a new excess. Several nodes may do that at once."""
+        if self.has_new_excess:
+            self._map.map("excess")[self.space.actor] = min(self._excess(self._read()), UNITS_MAX)
 
     # -- abandoned rights --------------------------------------------------------------------------------------------
 
@@ -240,5 +268,5 @@ class Ledger:
         return units
 
 
-def _booked(entries: dict[str, Any]) -> int:
-    return int(entries.get("reclaimed", 0) + sum(units for units, _ in entries.get("charged", {}).values()))
+def _booked_excess(entries: dict[str, Any]) -> int:
+    return int(max(entries.get("excess", {}).values(), default=0))

@@ -25,13 +25,15 @@ class Usage:
         self._total = 0
         self.held = 0  # by running ``hold()`` blocks
 
-    def use(self, amount: int, now: int) -> None:
-        """Count ``amount`` for one window from now on."""
-        slot = now // self._slot_ns
-        if self._parts and self._parts[-1][0] == slot:
-            self._parts[-1][1] += amount
+    def use(self, amount: int, since: int) -> None:
+        """Count ``amount`` for one window from the time ``since`` on, which may be in the past."""
+        slot, at = since // self._slot_ns, len(self._parts)
+        while at and self._parts[at - 1][0] > slot:
+            at -= 1
+        if at and self._parts[at - 1][0] == slot:
+            self._parts[at - 1][1] += amount
         else:
-            self._parts.append([slot, amount])
+            self._parts.insert(at, [slot, amount])
         self._total += amount
 
     def free(self, rights: int, now: int) -> int:

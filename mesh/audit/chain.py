@@ -6,6 +6,7 @@ continues another. Signatures name no mesh, so that they stay valid when its sec
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Iterator
 from hashlib import sha256
 from typing import Annotated, TypeAlias
@@ -63,9 +64,15 @@ encode = msgspec.json.Encoder().encode
 _decode_entry = msgspec.json.Decoder(Entry).decode
 
 
+def _require_unique(pairs: list[tuple[str, object]]) -> None:
+    if len(dict(pairs)) < len(pairs):
+        raise ValueError("a key is repeated")
+
+
 def read_entry(line: bytes | str) -> Entry | None:
     """None if ``line`` is not a valid entry."""
     try:
+        json.loads(line, object_pairs_hook=_require_unique)  # a reader would see the first value, and this the last
         return _decode_entry(line)
     except (msgspec.MsgspecError, ValueError, RecursionError):
         return None

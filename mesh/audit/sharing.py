@@ -15,7 +15,7 @@ from mesh.audit.chain import Head, Number, read_entry
 from mesh.audit.events import AuditLogAltered
 from mesh.audit.log import AuditLog
 from mesh.audit.witness import DIGESTS_MAX, Proof, Witnessed, witness
-from mesh.base.errors import MeshError, NoHandler
+from mesh.base.errors import Closed, MeshError, NoHandler
 from mesh.core.extension import Context, Peer
 from mesh.messaging.content.received import Request
 from mesh.transport.base import StorageFault
@@ -127,18 +127,25 @@ class Sharing:
         return self._held
 
     async def _on_proof(self, request: Request[bytes]) -> int | None:
-        """The last entry of the sender that this node now vouches for. None for an invalid proof."""
+        """The last entry of the sender that this node now vouches for. None for an invalid proof, and if this node
+        stops."""
         try:
             proof, node = decode(request.body, type=Proof), str(request.sender)
         except (msgspec.MsgspecError, ValueError):
             return None
         if proof.head.node != node or not proof.head.is_authentic(self._context.identity.suite):
             return None
+        with suppress(Closed):
+            return await self._witness(request.sender, proof)
+        return None
+
+    async def _witness(self, sender: NodeId, proof: Proof) -> int:
+        node = str(sender)
         async with self._turn:
             held = await self._load()
             new, is_altered = witness(held.get(node), proof)
             if is_altered:
-                self._context.emit(AuditLogAltered(request.sender, proof.after))
+                self._context.emit(AuditLogAltered(sender, proof.after))
             if new != held.get(node):
                 forgotten = []
                 if node not in held and len(held) >= LOGS_MAX:
@@ -149,6 +156,9 @@ class Sharing:
         return new.head.last
 
     async def _on_heads(self, request: Request[str]) -> bytes | None:
-        async with self._turn:
-            held = (await self._load()).get(request.body)
+        try:
+            async with self._turn:
+                held = (await self._load()).get(request.body)
+        except Closed:
+            return b""  # the asker counts this node as silent; None would say that it holds no head
         return None if held is None else encode(held)

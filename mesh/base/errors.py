@@ -5,7 +5,7 @@ Each says what happened, what became of the state, and what to do.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from gossamer.root import MeshError, ValueRefused
 from mesh.transport.base import StorageFault, StorageInUse
@@ -15,10 +15,12 @@ ON_MESSAGE = "on_message"  # the name of message handlers in errors, where a req
 StorageFailed = StorageFault
 """Another name of ``StorageFault``."""
 
+NameOf = Callable[[NodeId], str]
 
-def names_of(nodes: Sequence[NodeId]) -> str:
-    """Their short ids, for the text of an error."""
-    return ", ".join(node.short for node in nodes) or "none"
+
+def names_of(nodes: Sequence[NodeId], name_of: NameOf | None = None) -> str:
+    """Their names, or else their short ids, for the text of an error."""
+    return ", ".join(node.short if name_of is None else name_of(node) for node in nodes) or "none"
 
 
 # -- state -----------------------------------------------------------------------------------------------------------
@@ -99,7 +101,8 @@ class SpaceDropped(MeshError):
     def __init__(self, space: str) -> None:
         super().__init__(
             f"space {space!r} was removed by a member; nothing was written. "
-            f"`node.space({space!r})` creates it again, for all members"
+            f"`node.space({space!r})` creates it again, for all members. "
+            "A node that has just started learns of earlier drops late: wait for `space.ready()` before you write"
         )
         self.space = space
 
@@ -108,9 +111,10 @@ class SpaceNotReady(MeshError, TimeoutError):
     """``space`` was not fetched in time. It can be used, but may lack values. ``missing``: the holders that it waits
     for. The node continues to fetch it."""
 
-    def __init__(self, space: str, missing: Sequence[NodeId]) -> None:
+    def __init__(self, space: str, missing: Sequence[NodeId], name_of: NameOf | None = None) -> None:
+        awaited = names_of(missing, name_of) if missing else "the other members"
         super().__init__(
-            f"space {space!r} is not ready: it waits for {names_of(missing) if missing else 'the other members'}, "
+            f"space {space!r} is not ready: it waits for {awaited}, "
             "and may lack values. Wait again, or `gossamer retire` a holder that will not return"
         )
         self.space, self.missing = space, tuple(missing)
@@ -118,19 +122,21 @@ class SpaceNotReady(MeshError, TimeoutError):
 
 class NotHandedOver(MeshError, TimeoutError):
     """The keepers of ``space`` did not confirm in time that they have all of this node's copy. ``missing``: those that
-    did not. The node keeps its copy until they have."""
+    did not. The node keeps its copy until they have; without a disk, only while it runs."""
 
-    def __init__(self, space: str, missing: Sequence[NodeId]) -> None:
-        why = f"no confirmation from {names_of(missing)}" if missing else "too few keepers are online"
+    def __init__(
+        self, space: str, missing: Sequence[NodeId], name_of: NameOf | None = None, *, has_disk: bool = True
+    ) -> None:
+        why = f"no confirmation from {names_of(missing, name_of)}" if missing else "too few keepers are online"
+        fate = "keeps its copy" if has_disk else "has no disk, so writes that only it has are lost when it stops"
         super().__init__(
-            f"space {space!r} was not handed over: {why}. "
-            "This node keeps its copy; let it run until the keepers are reachable"
+            f"space {space!r} was not handed over: {why}. This node {fate}; let it run until the keepers are reachable"
         )
         self.space, self.missing = space, tuple(missing)
 
 
 class NotConfirmed(MeshError, TimeoutError):
-    """Too few members confirmed in time that the writes are on their disk. The writes are on this node's disk, and are
+    """Too few members confirmed in time that the writes are on their disk. The writes stay on this node, and are
     still being sent to the others.
 
     ``having``: the members that confirmed. ``missing``: those that did not, and count. ``needed``: how many have to
@@ -138,16 +144,29 @@ class NotConfirmed(MeshError, TimeoutError):
     """
 
     def __init__(
-        self, space: str, level: str, needed: int, having: Sequence[NodeId], missing: Sequence[NodeId]
-    ) -> None:
-        others = f"no answer from {names_of(missing)}" if missing else "there is no other member yet"
+        self, space: str, level: str, needed: int, having: Sequence[NodeId], missing: Sequence[NodeId],
+        name_of: NameOf | None = None,
+    ) -> None:  # fmt: skip
+        others = f"no answer from {names_of(missing, name_of)}" if missing else "there is no other member yet"
         super().__init__(
             f"space {space!r} was not confirmed at level {level!r}: {len(having)} of {needed} required members have "
-            f"it on disk ({names_of(having)}); {others}. "
-            "The writes are on this node's disk and are still being sent. Call confirm() again, or use a lower level"
+            f"it on disk ({names_of(having, name_of)}); {others}. "
+            "The writes stay on this node and are still being sent. Call confirm() again, or use a lower level"
         )
         self.space, self.level, self.needed = space, level, needed
         self.having, self.missing = tuple(having), tuple(missing)
+
+
+class WritesUndone(MeshError):
+    """Writes of this node to ``space`` were undone, because its right ended before they reached the mesh."""
+
+    def __init__(self, space: str) -> None:
+        super().__init__(
+            f"space {space!r} was not confirmed: writes of this node were undone, because its right to write there "
+            "ended before they reached the mesh. `space.rejected_writes()` lists them; "
+            "write again what still matters when the node has the right again"
+        )
+        self.space = space
 
 
 class Closed(MeshError):
@@ -445,4 +464,5 @@ __all__ = [
     "UnknownDataFormat",
     "UnknownMember",
     "ValueRefused",
+    "WritesUndone",
 ]

@@ -237,6 +237,30 @@ class SnapshotPull(LinkMessage, frozen=True, tag=34):
     parts: Annotated[int, Meta(ge=1, le=1 << 17)]
 
 
+class StateHash(LinkMessage, frozen=True, tag=37):
+    """With the logs that ``heads`` stands for, my state of this space has this fingerprint. If yours has another with
+    the same logs, answer in kind."""
+
+    lane = Lane.SYNC
+    relayed = True
+
+    stream: STREAM
+    heads: HASH
+    size: NUMBER
+    hash: Annotated[bytes, Meta(min_length=32, max_length=32)]
+    is_answer: bool
+
+
+class StateAsk(LinkMessage, frozen=True, tag=38):
+    """Your state is to replace mine: send it as a snapshot, if your logs still end at ``heads``."""
+
+    lane = Lane.SYNC
+    relayed = True
+
+    stream: STREAM
+    heads: HASH
+
+
 ABSENT = Annotated[list[tuple[KEY, bool, NUMBER]], Meta(max_length=ENTRIES_MAX)]  # node, has a disk, seconds away
 
 

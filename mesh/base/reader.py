@@ -24,6 +24,7 @@ class Reader(AsyncIterator[T]):
         self._readers = readers
         self._filled = asyncio.Event()
         self._is_ended = False
+        self._error: Exception | None = None
         readers.add(self)
 
     @abstractmethod
@@ -33,7 +34,7 @@ class Reader(AsyncIterator[T]):
     async def __anext__(self) -> T:
         while (found := self._next()) is None:
             if self._is_ended:
-                raise StopAsyncIteration
+                raise self._error or StopAsyncIteration
             self._readers.check()
             self._filled.clear()
             self._readers.awaited.append(self)
@@ -47,6 +48,11 @@ class Reader(AsyncIterator[T]):
         """Stop receiving. Items that are already queued can still be read."""
         self._is_ended = True
         self._filled.set()
+
+    def _fail(self, error: Exception) -> None:
+        """End with ``error``, after the items that are already queued."""
+        self._error = error
+        self.end()
 
     async def aclose(self) -> None:
         """Close the iterator. A pending ``__anext__`` also ends, after the items that are already queued."""
@@ -79,6 +85,11 @@ class Readers(Generic[R]):
         self._readers[:] = [held for held in self._readers if held() is not reader]
 
     def end(self) -> None:
-        """Nothing more happens here: those who wait for it are told."""
+        """End all readers."""
         for each in self:
             each.end()
+
+    def fail(self, error: Exception) -> None:
+        """End all readers with ``error``."""
+        for each in self:
+            each._fail(error)

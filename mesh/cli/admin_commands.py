@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
     from mesh.trust.statements import Role
     from mesh.trust.trust import Trust
 
+SKEW_MS_MAX = 60_000  # between this machine's clock and the node's
+
 admin = click.Group("admin", help="Create and replace the administrator's key of a mesh by invitation.")
 admin.command_class = Command
 
@@ -39,8 +42,8 @@ def _entropy(size: int) -> bytes:
 
 
 @contextmanager
-def administer(key: AdminKey, data: Path | None) -> Iterator[tuple[Any, Trust]]:
-    """The connection to a running member of the mesh of ``key``, and the statements that it holds."""
+def administer(key: AdminKey, data: Path | None) -> Iterator[tuple[Any, Trust, dict[str, Any]]]:
+    """The connection to a running member of the mesh of ``key``, the statements that it holds, and its whole answer."""
     from mesh.trust.trust import Trust
 
     with client_of(data, key.mesh, is_any=True) as client:
@@ -52,13 +55,25 @@ def administer(key: AdminKey, data: Path | None) -> Iterator[tuple[Any, Trust]]:
         if not key.is_spare and key.id not in trust.admins:
             raise ControlError("this key was replaced", "use the one that `gossamer admin replace` wrote")
         try:
-            yield client, trust
+            yield client, trust, held
         except ValueError as wrong:
             raise ControlError(f"nothing was changed: {wrong}") from None
 
 
-def absent_members(client: Any) -> list[str]:
-    return [each["name"] for each in client.ask("members") if each["state"] in ("suspect", "down")]
+def report_absent(names: list[str]) -> None:
+    """Names the members that a new statement has not reached."""
+    if names:
+        complain(f"unreachable now: {', '.join(names)}", "they learn of it from the first member that knows")
+
+
+def report_unasked(spaces: list[dict[str, Any]], absent: list[str]) -> None:
+    """Warns after a cut that lacks the ``absent`` members. ``confirm`` in partial ``spaces`` may have counted only
+    those."""
+    if spaces and absent:
+        complain(
+            f"in spaces with replicas, even confirmed writes are undone if only these have them: {', '.join(absent)}",
+            "keep the data directory of their author: `space.rejected_writes()` returns them there",
+        )
 
 
 @admin.command()
@@ -103,15 +118,18 @@ def create(key_file: Path, spare: Path | None, mesh: str, lifetime: str, as_json
 def replace(key_file: Path, spare: Path, force: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
     """Replace the administrator's key, which may be lost or stolen. The new one is written to --key.
 
-    The members, grants and revocations that the running node knows stay. Unused invitations end.
+    The members, grants, revocations and private namespaces that the running node knows stay. Unused invitations end.
     """
     from mesh.cli.key_files import read_key, write_key
 
     spare_key = read_key(spare, mesh, is_spare=True)
-    with administer(spare_key, data) as (client, trust):
-        if (absent := absent_members(client)) and not force:
-            why = f"unreachable: {', '.join(absent)}. Invitations and revocations that only they know would end"
-            raise ControlError(why, "reconnect them, or add --force")
+    with administer(spare_key, data) as (client, trust, held):
+        if (absent := sorted({*held["absent"], *held["left"]})) and not force:  # one that left may have run since
+            why = (
+                f"unreachable: {', '.join(absent)}. What only they know would be undone: invitations, grants, "
+                "revocations, and the privacy of namespaces"
+            )
+            raise ControlError(why, "start them, revoke those that will not return, or add --force")
         key, statements = spare_key.replace_admins(trust, _entropy)
         write_key(key_file, key)
         client.ask("trust.publish", statements=statements)
@@ -129,10 +147,10 @@ def close(key_file: Path, force: bool, data: Path | None, mesh: str | None, as_j
     from mesh.trust.statements import Closure
 
     key = read_key(key_file, mesh)
-    with administer(key, data) as (client, trust):
+    with administer(key, data) as (client, trust, held):
         if trust.is_mixed:
             others = [each["name"] for each in client.ask("members") if not each["role"] and each["state"] != "left"]
-            if (late := sorted({*others, *absent_members(client)})) and not force:
+            if (late := sorted({*others, *held["absent"]})) and not force:
                 why = f"not invited yet, or unreachable: {', '.join(late)}"
                 raise ControlError(why, "start each with --invite and --secret-file, or add --force")
             client.ask("trust.publish", statements=[*key.chain, key.sign(Closure(client.ask("trust.cut")))])
@@ -190,39 +208,99 @@ def invite(name: str, key_file: Path, role: Role, expires: str, mesh: str | None
 @command()
 @click.argument("member")
 @key_option
-@click.option("--unused", is_flag=True, help="MEMBER has not joined yet: end its invitations.")
+@click.option("--unused", is_flag=True, help="End only the unused invitations for the name MEMBER.")
 @node_options
 def revoke(member: str, key_file: Path, unused: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
     """Remove MEMBER for good: a name with all its invitations so far, or the id of one key.
 
     Its writes count as far as reachable members have them now. Each member closes its links when the news arrives.
+
+    MEMBER hands nothing over: tasks, blobs and partial spaces that no other member holds are lost. If you still trust
+    it, stop it first.
     """
     from mesh.base.escaping import escape
     from mesh.cli.key_files import read_key
 
     key = read_key(key_file, mesh)
-    with administer(key, data) as (client, trust):
-        meant, absent = _resolve(member, trust, unused), absent_members(client)
-        revocation = key.revoke(meant, trust, now_ms(), lambda keys: client.ask("trust.cut", keys=[*map(bytes, keys)]))
+    with administer(key, data) as (client, trust, held):
+        meant = _unused_name(member, trust) if unused else _resolve(member, trust)
+        behind_ms = held["now_ms"] - now_ms()
+        until_ms = held["now_ms"] if behind_ms < -SKEW_MS_MAX else now_ms()  # a future date would block the name
+        if unused:
+            revocation = key.revoke_unused(member, trust, until_ms)
+        else:
+            revocation = key.revoke(meant, trust, until_ms, lambda of: client.ask("trust.cut", keys=[*map(bytes, of)]))
+        spaces = client.ask("status").get("spaces", [])
         client.ask("trust.publish", statements=[*key.chain, revocation])
-    Output(json=as_json).value(True, f"revoked {escape(member)}")
-    if absent := [each for each in absent if each != member]:
-        complain(f"unreachable now: {', '.join(absent)}", "they learn of it from the first member that knows")
+    Output(json=as_json).value(True, f"revoked {'the unused invitations for ' if unused else ''}{escape(member)}")
+    if unused and (users := [each.short for each in trust.keys(member) if not trust.is_revoked(each)]):
+        complain(
+            f"these keys have used an invitation for {escape(member)}, and stay members: {', '.join(users)}",
+            "if one of them is not yours: gossamer revoke ID",
+        )
+    lost_before = _without_holder(spaces, trust)
+    trust.add([revocation])
+    if lost := [escape(each) for each in _without_holder(spaces, trust) if each not in lost_before]:
+        complain(
+            f"no other member has a complete copy of these spaces, so their data is lost: {', '.join(lost)}",
+            "keep the data directory of the revoked node: it has the only copy",
+        )
+    if isinstance(meant, str) and abs(behind_ms) > SKEW_MS_MAX:
+        complain(
+            f"this clock and the node's differ by {abs(behind_ms) // 1000} s: an unused invitation may remain valid",
+            "correct the clocks, and repeat this command",
+        )
+    report_absent(absent := [each for each in held["absent"] if unused or each != member])
+    if not unused:
+        report_unasked(spaces, absent)
     if trust.is_mixed:
         complain("with the secret it can still join under another key", f"gossamer admin close --key {key_file}")
 
 
-def _resolve(member: str, trust: Trust, unused: bool) -> str | NodeId:
+def _without_holder(spaces: list[dict[str, Any]], trust: Trust) -> list[str]:
+    """The partial spaces of which only revoked members have a complete copy."""
+    from mesh.transport.identity import NodeId
+
+    return [
+        space["name"]
+        for space in spaces
+        if all(trust.is_revoked(NodeId.parse(each["id"])) for each in space["holders"] if each["ready"])
+    ]
+
+
+def _spare_renamed(name: str, trust: Trust) -> None:
+    """The revocation of a name ends each key that has used an invitation for it, whatever that is called now."""
+    users = [trust.standings[key] for key in trust.keys(name) if not trust.is_revoked(key)]
+    if others := sorted({each.name for each in users} - {name}):
+        remedy = f"to remove that member: gossamer revoke {shlex.quote(others[0])}"
+        if ids := [each.key.short for each in users if each.name == name]:
+            remedy += f". To remove only the present {name}: gossamer revoke {ids[0]}"
+        why = f"an invitation for {name} was used by the member that is now called {', '.join(others)}"
+        raise ControlError(f"{why}; nothing was revoked", remedy)
+
+
+def _keys_with_id(id: str, trust: Trust) -> list[NodeId]:
+    return [each for each in trust.standings if id.lower() in (str(each), each.short)]
+
+
+def _unused_name(name: str, trust: Trust) -> str:
+    if not trust.keys(name) and (keys := _keys_with_id(name, trust)):
+        remedy = f"to end unused invitations: gossamer revoke {shlex.quote(trust.standings[keys[0]].name)} --unused"
+        why = f"--unused takes a name, and {name} is the id of a member; nothing was revoked"
+        raise Misused(why, f"{remedy}. To remove that member, leave out --unused")
+    return name
+
+
+def _resolve(member: str, trust: Trust) -> str | NodeId:
     from mesh.cli.spelling import choices
 
     names = sorted({each.name for each in trust.standings.values()})
+    _spare_renamed(member, trust)
     if member in names:
         return member
-    keys = [each for each in trust.standings if member.lower() in (str(each), each.short)]
+    keys = _keys_with_id(member, trust)
     if len(keys) > 1:
         raise Misused(f"several ids begin with {member}", "give the whole id: gossamer admin list --json")
-    if not keys and unused:
-        return member
     if not keys:
         remedy = f"{choices(member, names, 'members')}. If it has not joined yet, add --unused"
         if trust.rights(member):

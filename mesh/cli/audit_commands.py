@@ -60,7 +60,7 @@ def _from_directory(data: Path, absent: NoNode) -> Iterator[bytes]:
     from mesh.audit import log
     from mesh.audit.chain import encode
     from mesh.core.table import open_directory
-    from mesh.transport.base import StorageFault
+    from mesh.transport.base import StorageFault, StorageInUse
 
     try:
         if (storage := open_directory(data)) is None:
@@ -70,6 +70,12 @@ def _from_directory(data: Path, absent: NoNode) -> Iterator[bytes]:
                 raise ControlError(f"{data} has no audit log, or its head is damaged", "start the node with --audit")
             yield encode(state[0])
             yield from (line for _, line in storage.scan(log.TABLE, log.ENTRY, log.END))
+    except StorageInUse:
+        raise ControlError(
+            f"the node of {data} is running without a control socket, as a Node inside a program does",
+            "stop it first, or replace --data by --join with its address. With invitations, add --invite with one "
+            "for the role admin",
+        ) from None
     except StorageFault as fault:
         raise ControlError(str(fault)) from None
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from mesh import Node
-from mesh.base.errors import NotConfirmed
+from mesh.base.errors import NotConfirmed, WritesUndone
 from mesh.base.escaping import escape
 from mesh.cli.crew_data import HANDED_OVER
 from mesh.cli.crew_joining import addresses_of
@@ -75,6 +75,8 @@ async def _is_state_copied(node: Node, staying: list[str]) -> bool:
             try:
                 await node.space(space).confirm("all", timeout=1.0)
                 break
+            except WritesUndone:
+                continue  # the remaining writes still have to be copied
             except NotConfirmed as some:
                 if {each.id for each in node.members() if each.name in staying}.intersection(some.having):
                     break

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.cli.admin_commands import administer, key_option
+from mesh.cli.admin_commands import administer, key_option, report_absent, report_unasked
 from mesh.cli.group import Command
 from mesh.cli.options import F, client_of, join_options, node_options
 from mesh.cli.output import Output, complain
@@ -85,20 +85,25 @@ def give(
     Each option may be repeated. In a PATTERN, * stands for any text; quote it in a shell.
     """
     from mesh.cli.key_files import read_key
-    from mesh.trust.statements import Grant
+    from mesh.trust.statements import Grant, is_own_space
 
     _check(name, "NAME")
     if not (named := _named(patterns)):
         raise click.UsageError(f"name what to grant, with {', '.join(f'--{each}' for each in KINDS)}")
+    if own := next(filter(is_own_space, patterns["space"]), None):
+        raise click.BadParameter(f"{own!r} is the mesh's own, and needs the role writer", param_hint="--space")
     key = read_key(key_file, mesh)
     access: Access = "read" if read_only else "write"
-    with administer(key, data) as (client, trust):
+    with administer(key, data) as (client, trust, answer):
         held = {(each.grant.kind, each.grant.pattern, each.grant.access) for each in _valid(trust, name)}
-        at_ms = max([now_ms(), *(each.grant.at_ms + 1 for each in trust.rights(name))])
-        signed = [key.sign(Grant(name, *each, access, at_ms)) for each in named if (*each, access) not in held]
+        may_be_behind = answer["absent"] or answer["left"]  # those may know that a held grant was withdrawn
+        new = [each for each in named if may_be_behind or (*each, access) not in held]
+        at_ms = trust.next_grant_ms(name, now_ms())
+        signed = [key.sign(Grant(name, *each, access, at_ms)) for each in new]
         client.ask("trust.publish", statements=[*key.chain, *signed])
         trust.add(signed)
     _show(trust, [name], as_json)
+    report_absent(answer["absent"])
     for kind, pattern in named:
         if "," in pattern:
             complain(f"{pattern!r} is one pattern, not a list", f"for several, repeat --{kind}")
@@ -140,7 +145,7 @@ def withdraw(
 ) -> None:
     """Withdraw grants of NAME, named as they were given. Prints those that are left.
 
-    Its writes to spaces count as far as the running node has them now.
+    Its writes to spaces count as far as the running node has them now, unless another grant covers them.
     """
     from mesh.cli.key_files import read_key
     from mesh.trust.statements import Withdrawal
@@ -148,17 +153,25 @@ def withdraw(
     if bool(named := _named(patterns)) == is_all:
         raise click.UsageError("name the grants as they were given, such as --task report, or give --all")
     key = read_key(key_file, mesh)
-    with administer(key, data) as (client, trust):
+    with administer(key, data) as (client, trust, answer):
         meant = [each for each in _valid(trust, name) if is_all or (each.grant.kind, each.grant.pattern) in named]
         missing = sorted({*named} - {(each.grant.kind, each.grant.pattern) for each in meant})
         if missing or not meant:
             what = "".join(f" for the {kind} {pattern!r}" for kind, pattern in missing[:1])
-            raise ControlError(f"{name} has no grant{what}; nothing was withdrawn", "see `gossamer grant list`")
-        cut = client.ask("trust.cut", keys=[bytes(id) for id, each in trust.standings.items() if each.name == name])
+            remedy = "see `gossamer grant list`"
+            if absent := answer["absent"]:
+                remedy += f". These members are unreachable, and may know of other grants: {', '.join(absent)}"
+            raise ControlError(f"{name} has no grant{what}; nothing was withdrawn", remedy)
+        cut = client.ask("trust.cut", keys=[*map(bytes, trust.keys(name))])
+        spaces = client.ask("status").get("spaces", []) if trust.keys(name) else []
+        before_ms = trust.next_grant_ms(name, now_ms())
         for right in meant:  # one at a time, since a cut may be large
-            client.ask("trust.publish", statements=[*key.chain, signed := key.sign(Withdrawal(right.id, cut))])
+            signed = key.sign(Withdrawal(right.id, cut, before_ms, is_all))
+            client.ask("trust.publish", statements=[*key.chain, signed])
             trust.add([signed])
     _show(trust, [name], as_json)
+    report_absent(answer["absent"])
+    report_unasked(spaces, [each for each in answer["absent"] if each != name])
     _report_overlaps(trust, name, named, "read")
     if (role := trust.named(name).role) != "reader":
         complain(f"{name} keeps the rights of its role {role}", "to limit it, revoke it and invite it as a reader")

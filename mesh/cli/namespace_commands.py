@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from mesh.cli.admin_commands import absent_members, administer, key_option
+from mesh.cli.admin_commands import administer, key_option
 from mesh.cli.group import Command
 from mesh.cli.options import client_of, join_options, node_options
 from mesh.cli.output import Output, complain
@@ -57,12 +57,12 @@ def private(name: str, key_file: Path, force: bool, data: Path | None, mesh: str
     if not re.fullmatch(r"[\w-]+", name) or len(name.encode()) > NAME_BYTES_MAX:
         raise click.BadParameter(f"use letters, digits, - and _, at most {NAME_BYTES_MAX} bytes", param_hint="NAME")
     key = read_key(key_file, mesh)
-    with administer(key, data) as (client, trust):
+    with administer(key, data) as (client, trust, held):
         if trust.is_mixed:
             why = "members that have only the secret would not hear of it"
             raise ControlError(why, f"first run: gossamer admin close --key {key_file}")
         if name not in trust.private:
-            if (absent := absent_members(client)) and not force:
+            if (absent := held["absent"]) and not force:
                 why = f"unreachable: {', '.join(absent)}. They treat {name} as public until they hear of it"
                 raise ControlError(why, "reconnect them, or add --force")
             if not force and client.ask("task-list", namespace=name, is_open=True, limit=1)["tasks"]:

@@ -11,7 +11,7 @@ from typing import Any, Self
 
 import msgspec
 
-from mesh.agents.directory import SPACE
+from mesh.agents.directory import LASTING_SPACE
 from mesh.agents.records import Capability
 from mesh.agents.results import Marked
 from mesh.cli.task_details import open_questions
@@ -100,8 +100,15 @@ class ControlAccess:
     async def cancel(self, id: str) -> None:
         await self._ask("task-wish", id=id, want="cancel")
 
-    def changes(self) -> AsyncIterator[Any]:
-        return self._stream("watch", space=SPACE)
+    async def changes(self) -> AsyncIterator[Any]:
+        try:
+            async with aclosing(self._stream("watch-agents")) as changes:
+                async for each in changes:
+                    yield each
+        except UnknownRequest:
+            async with aclosing(self._stream("watch", space=LASTING_SPACE)) as changes:
+                async for each in changes:
+                    yield each
 
 
 def _question(fields: dict[str, Any]) -> Question:

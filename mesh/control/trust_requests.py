@@ -6,14 +6,17 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
+from mesh.base.errors import StorageFault
 from mesh.control.log_positions import catch_up, gather_cut
 from mesh.control.node_requests import Process
 from mesh.core.admission import Admission
 from mesh.core.control_request import ControlRequest, NotSo
+from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.transport.identity import NodeId
 from mesh.trust.privacy import may_read
 from mesh.trust.statements import KEY, parse
+from mesh.trust.trust import Trust
 
 STATEMENTS_MAX = 128  # in one request: each costs a signature check
 
@@ -25,15 +28,27 @@ def _admission(node: CoreNode) -> Admission:
 
 
 class Statements(ControlRequest, frozen=True, tag="trust.statements"):
-    """All statements that the node holds, the charter first."""
+    """All statements that the node holds, the charter first, and the unreachable members, which may hold others."""
 
     for_clients = True
 
     async def answer(self, node: CoreNode) -> Any:
-        trust = _admission(node).trust
+        trust, context = _admission(node).trust, Process.of(node).context
         if not trust.is_member(node.id):  # it hears no news, and could spread none
             raise NotSo(f"{node.name} was revoked; choose another node with --data")
-        return {"statements": trust.statements(), "had_secret": trust.had_secret}
+        return {
+            "statements": trust.statements(), "had_secret": trust.had_secret, "now_ms": context.now_ms(),
+            "absent": _absent(context, trust, ("suspect", "down")), "left": _absent(context, trust, ("left",)),
+        }  # fmt: skip
+
+
+def _absent(context: Context, trust: Trust, states: tuple[str, ...]) -> list[str]:
+    """The members in these states, and those that are not listed: a node that has just started lists no other."""
+    peers, standings = context.peers, trust.standings
+    names = {id: id.short for id in context.unheard()}
+    names |= {id: each.name for id, each in standings.items() if id not in peers and not each.is_client}
+    names |= {id: each.name for id, each in peers.items() if each.state in states}
+    return sorted({name for id, name in names.items() if trust.is_member(id) and not context.is_retired(id)})
 
 
 class Cut(ControlRequest, frozen=True, tag="trust.cut"):
@@ -54,8 +69,11 @@ class Cut(ControlRequest, frozen=True, tag="trust.cut"):
             except LookupError as wrong:
                 raise NotSo(str(wrong)) from None
         for namespace in sorted(trust.private):
-            authors = (each for each in self.keys or () if may_read(trust, NodeId(each), namespace))
-            if any(authors) and not may_read(trust, node.id, namespace):
+            was_inside = any(
+                may_read(trust, each, namespace) or trust.was_granted(each, "namespace", namespace, "read")
+                for each in map(NodeId, self.keys or ())
+            )
+            if was_inside and not may_read(trust, node.id, namespace):
                 raise NotSo(
                     f"{node.name} is not in the private namespace {namespace!r}, so all writes of that member there "
                     "would be undone. Choose a node that is, such as one with the role admin, with --data or --join"
@@ -75,5 +93,11 @@ class Publish(ControlRequest, frozen=True, tag="trust.publish"):
         admission.trust.add(self.statements)
         if any(parse(each).id not in admission.trust.held for each in self.statements):
             raise NotSo("this key may not sign that for this mesh; use the present administrator's key")
-        await admission.flush()
+        try:
+            await admission.flush()
+        except StorageFault:
+            raise NotSo(
+                f"{node.name} cannot write to its disk. The change counts on the members that it has reached, and is "
+                "lost if there is none. Keep all key files, free disk space, and check: gossamer admin list"
+            ) from None
         return True

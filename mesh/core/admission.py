@@ -7,7 +7,7 @@ the records of members. So a node knows the invitation of a member before it hea
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -51,6 +51,9 @@ class Admission:
         self._settled_id = runtime.storage.get(META, SETTLED)
         self.gate.is_settled, self.gate.is_joining = bool(self._settled_id), not self._settled_id
         self.gate.on_refused, self.gate.on_other_id = self._on_refused, self._on_other_id
+        self.gate.ahead_ms, self.gate.age_ms = self._ahead_ms, self._age_ms
+        self._issuer_time = 0, 0  # how far this clock was ahead of an issuer's, and the issuer's of the monotonic one
+        self._held_since: dict[NodeId, tuple[bytes, int]] = {}  # by key: its certificate's id, and monotonic ms
         self.local_seed = self._env.entropy(KEY_BYTES)
         self.gate.local_client = Identity(self.local_seed, self._env.suite).id
         self._stored = {id for id, _ in runtime.storage.scan(STATEMENTS, b"")}
@@ -70,6 +73,8 @@ class Admission:
         self._runtime.stack.swim.admit_only(self._admits)
         self._runtime.dialer.on_admitted = self.linked
         self.trust.on_change.add(self._on_change)
+        self._note_certificates(self.trust.standings)
+        self._renew(is_starting=True)
         self._tick()
 
     async def join(self, wait_s: float, *, may_restart: bool) -> None:
@@ -141,8 +146,8 @@ class Admission:
         if peer not in self.trust.standings or self.trust.is_revoked(peer):
             return
         self._add(peer, message.statements)
-        if peer in self.trust.issuers and self._me not in self.trust.issuers:
-            self.gate.ahead_ms = max(0, self._env.now() // MILLISECOND - message.now_ms)
+        if peer in self.trust.issuers:
+            self._issuer_time = self._env.now() // MILLISECOND - message.now_ms, message.now_ms - self._mono_ms()
 
     def _add(self, source: NodeId, statements: Sequence[bytes]) -> None:
         self._source = source
@@ -152,6 +157,7 @@ class Admission:
     def _on_change(self, added: list[Signed]) -> None:
         runtime, trust, source, self._source = self._runtime, self.trust, self._source, None
         self._store()
+        self._note_certificates([NodeId(it.key) for each in added if isinstance(it := each.statement, Certificate)])
         self._send([each for each in self._neighbours() if each.peer != source], [each.raw for each in added])
         if all(isinstance(each.statement, Certificate) for each in added):
             return
@@ -182,20 +188,20 @@ class Admission:
 
     def positions(self, keys: Sequence[NodeId] | None, asker: NodeId) -> list[Position]:
         """How far this node has the logs of ``keys``, or those of all authors that are not invited to write."""
-        spaces = self._runtime.spaces
-        return spaces.positions(spaces.authors() - self._writers() if keys is None else keys, asker)
+        cuts = self._runtime.spaces.cuts
+        return cuts.positions(cuts.authors() - self._writers() if keys is None else keys, asker)
 
     def cut(self, keys: Sequence[NodeId] | None, heard: Mapping[NodeId, Sequence[Position]] | None = None) -> bytes:
         """The cut at these positions, or at those that other members were ``heard`` to have. Raises ``LookupError``."""
-        spaces, heard = self._runtime.spaces, heard or {}
-        authors = spaces.authors() | {origin.node for each in heard.values() for _, origin, _ in each}
+        cuts, heard = self._runtime.spaces.cuts, heard or {}
+        authors = cuts.authors() | {origin.node for each in heard.values() for _, origin, _ in each}
         ended = authors - self._writers() if keys is None else set(keys)
-        if missed := spaces.unreported(ended, heard):
+        if missed := cuts.unreported(ended, heard):
             raise LookupError(
                 f"no holder of the space {missed[0]!r} answers, so writes there would be undone. Nothing was changed. "
                 f"Start one of {names_of(missed[1])}, or retire them if they are lost"
             )
-        return spaces.cut(ended, heard)
+        return cuts.of_keys(ended, heard)
 
     def _writers(self) -> set[NodeId]:
         return {key for key, each in self.trust.standings.items() if each.role != "reader"}
@@ -203,8 +209,8 @@ class Admission:
     def cut_of_namespace(
         self, namespace: str, heard: Mapping[NodeId, Sequence[Position]]
     ) -> tuple[bytes, list[tuple[str, int]]]:
-        """See ``Spaces.cut_of_namespace``."""
-        return self._runtime.spaces.cut_of_namespace(namespace, heard)
+        """See ``Cuts.of_namespace``."""
+        return self._runtime.spaces.cuts.of_namespace(namespace, heard)
 
     def _send(self, links: Sequence[EstablishedLink], statements: Sequence[bytes]) -> None:
         size = sum(len(each.raw) for each in self.trust.held.values()) if statements else 0
@@ -235,6 +241,26 @@ class Admission:
 
     # -- certificates ------------------------------------------------------------------------------------------------
 
+    def _mono_ms(self) -> int:
+        return self._env.mono() // MILLISECOND
+
+    def _ahead_ms(self) -> int:
+        """It shrinks when this clock is set back, so that a corrected clock counts without an issuer in reach."""
+        ahead_ms, offset_ms = (0, 0) if self._me in self.trust.issuers else self._issuer_time
+        return max(0, min(ahead_ms, self._env.now() // MILLISECOND - self._mono_ms() - offset_ms))
+
+    def _note_certificates(self, keys: Iterable[NodeId]) -> None:
+        for key in keys:
+            self._age_ms(key)
+
+    def _age_ms(self, key: NodeId) -> int:
+        """Counted from the first call for that certificate."""
+        if (certificate := self.trust.certificate(key)) is None:
+            return 0
+        if key not in self._held_since or self._held_since[key][0] != certificate.id:
+            self._held_since[key] = certificate.id, self._mono_ms()
+        return self._mono_ms() - self._held_since[key][1]
+
     def _tick(self) -> None:
         mono, tick_ms = self._env.mono(), min(max(self.trust.charter.lifetime_ms // 16, TICK_MS_MIN), TICK_MS_MAX)
         self._timer = self._env.call_at(mono + tick_ms * MILLISECOND, self._tick)
@@ -255,21 +281,28 @@ class Admission:
 
     def _overdue_s(self) -> int | None:
         """The seconds that this node's certificate has left, if that is less than half of its life."""
-        if (end_ms := self.trust.end_ms(self._me)) is None or self.trust.is_revoked(self._me):
+        if (left_ms := self.gate.left_ms(self._me)) is None or self.trust.is_revoked(self._me):
             return None
-        left_ms = end_ms - self.gate.now_ms()
         return max(0, left_ms // 1000) if left_ms < self.trust.charter.lifetime_ms // 2 else None
 
-    def _renew(self) -> None:
+    def _renew(self, *, is_starting: bool = False) -> None:
         """An issuer renews each certificate after a quarter of its life. It includes absent members, so that they can
-        return through any node."""
+        return through any node.
+
+        A date that lies too far ahead grows by a millisecond: this clock may be the wrong one, so it is not shortened.
+        """
         trust, now_ms = self.trust, max(0, self._env.now() // MILLISECOND)
-        if self._me in trust.issuers:
-            life_ms = trust.charter.lifetime_ms
-            ends = {key: trust.end_ms(key) for key in trust.standings if not trust.is_revoked(key)}
-            due_ms = now_ms + life_ms * 3 // 4
-            due = [key for key, end in ends.items() if end is not None and (end < due_ms or not trust.certificate(key))]
-            trust.add([sign(self._runtime.identity, trust.id, Certificate(key, now_ms + life_ms)) for key in due])
+        if self._me not in trust.issuers:
+            return
+        life_ms, renewed = trust.charter.lifetime_ms, []
+        for key in trust.standings:
+            if trust.is_revoked(key) or (end_ms := trust.end_ms(key)) is None:
+                continue
+            if trust.certificate(key) is None:
+                renewed.append(Certificate(key, now_ms + life_ms))
+            elif (self.gate.left_ms(key) or 0) < life_ms * 3 // 4 or (is_starting and end_ms > now_ms + life_ms):
+                renewed.append(Certificate(key, max(now_ms + life_ms, end_ms + 1)))
+        trust.add([sign(self._runtime.identity, trust.id, each) for each in renewed])
 
     def explain(self) -> dict[str, Any]:
         """A row of ``node.explain()``."""
@@ -282,7 +315,7 @@ class Admission:
             "issuers": sorted(trust.standings[each].name for each in trust.issuers),
             "has_issuer_online": any(map(stack.is_present, trust.issuers)),
             "overdue_s": self._overdue_s(),
-            "ahead_s": self.gate.ahead_ms // 1000,
+            "ahead_s": self._ahead_ms() // 1000,
             "is_mixed": trust.is_mixed,
             "uninvited": [each.name for each in present if each.node not in trust.standings],
             "reused": sorted({each.name for each in valid if len(trust.users(each.ticket)) > 1}),

@@ -311,7 +311,7 @@ def _trust(row: Row) -> Iterator[Finding]:
         yield Finding("note", f"this clock is {row['ahead_s']} s ahead of an issuer's", "synchronise the clocks (NTP)")
     if row["is_mixed"]:
         first = f"restart {', '.join(row['uninvited'])} with --invite, then: " if row["uninvited"] else ""
-        text = "the secret of this mesh still counts, so roles are not enforced"
+        text = "the secret of this mesh still counts, so anyone who has it can write"
         yield Finding("note", text, f"{first}gossamer admin close --key FILE")
     for name in row["reused"]:
         remedy = f"gossamer revoke {name} --key FILE, and invite it again"

@@ -53,6 +53,9 @@ def enrol(
             why = f"the key in {data} has the role {held.role}, which an invitation as a {role} cannot lower"
             remedy = "revoke the node, invite it again, and use a new data directory"
             raise NotAdmitted("lower-role", why, remedy)
+        if held is not None and not held.is_revoked and is_new and trust.cuts(invite.invitation):
+            why = f"this invitation was revoked, and using it would revoke the key in {data} too"
+            raise NotAdmitted("revoked", why, "start the node without it, or ask for a new one: gossamer invite")
         trust.add(invite.accept(identity, env.now() // MILLISECOND))
     if identity.id not in trust.standings:
         raise NotAdmitted("not-invited", f"the key in {data} has no valid invitation", "ask for one: gossamer invite")

@@ -21,6 +21,8 @@ from mesh.core.membership import Member, member_of
 from mesh.core.metrics import Metrics
 from mesh.core.node_metrics import declare_metrics, declare_queues
 from mesh.core.runtime import Runtime
+from mesh.core.search import ASK_S, DISCOVERY_S, Search
+from mesh.core.search import JOIN_S as JOIN_S
 from mesh.core.table import Table
 from mesh.messaging.calls.hooks import OWN
 from mesh.messaging.content.guard import Who
@@ -48,9 +50,6 @@ E = TypeVar("E", bound="Extension")
 
 Spawn: TypeAlias = Callable[[Coroutine[Any, Any, None], str], Any]
 """Runs a coroutine under a name until it ends or the node stops. What it returns has ``cancel()``."""
-
-DISCOVERY_S = 1.0  # a new node waits this long for discovery to find a member; it takes 12 ms on a LAN
-JOIN_S = 10.0  # and this long for an address that it was given
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,14 +165,13 @@ class Context:
         self.private: dict[str, Context] = {}  # of the private namespaces that this node is in
         self.entered: set[str] = set()  # those that it has been in since it started
         self.on_rights = Callbacks[Callable[[], object]]()  # see ``rights_changed``
-        self._alone_at = self.began + (JOIN_S if joins else DISCOVERY_S if discovers or remembers else 0.0)
+        self.search = Search(runtime, JOIN_S if joins else DISCOVERY_S if discovers or remembers else 0.0)
+        exits.callback(self.search.close)
         self._peers: dict[NodeId, Peer] | None = None
         self._last_peers: dict[NodeId, Peer] = {}  # only the members that have changed are made anew
         self._last_refusing: set[NodeId] = set()
         self._has_older: bool | None = None
-        self._met_at: float | None = None
         runtime.on_members.add(self._forget_peers)
-        self._forget_peers()
 
     def clock(self) -> float:
         """Monotonic time in seconds."""
@@ -331,6 +329,12 @@ class Context:
             raise Closed(f"the namespace {namespace!r}")
         return self.private[namespace]
 
+    def require_open(self) -> None:
+        """Raises ``AccessDenied`` if this node has lost its right to this context's namespace, and ``Closed`` if it has
+        regained it since."""
+        if self.namespace is not None and self.within(self.namespace) is not self:
+            raise Closed(f"this handle in {self.namespace!r}", "the right was withdrawn meanwhile: get a new handle")
+
     def may_see(self, namespace: str, who: Who | None = None) -> bool:
         """Whether data of ``namespace`` may go to ``who``: by default the caller for which this node acts."""
         if self.guard is None or not self.is_private(namespace):
@@ -406,8 +410,6 @@ class Context:
 
     def _forget_peers(self) -> None:
         self._peers = self._has_older = None
-        if self._met_at is None and len(self.peers) > 1:
-            self._met_at = self.clock()
 
     def is_present(self, member: NodeId) -> bool:
         """Whether ``member`` is alive, or only suspected."""
@@ -459,20 +461,22 @@ class Context:
         return self.peers[self.id].status != "full" and self._runtime.spaces.journal.fault is None
 
     def is_joining(self, settle_s: float) -> bool:
-        """Whether ``wait_for_mesh`` would wait, or this node met its first member less than ``settle_s`` ago."""
-        return self.clock() < (self._alone_at if self._met_at is None else self._met_at + settle_s)
+        """Whether ``wait_for_mesh`` would wait, or this node met the mesh less than ``settle_s`` ago."""
+        return self.search.is_joining(settle_s)
 
     async def wait_for_mesh(self) -> None:
-        """Return when this node has met another member since it started, or has looked for one long enough:
-        ``DISCOVERY_S`` by discovery, ``JOIN_S`` at addresses that it was given."""
-        while self.clock() < self._alone_at and len(self.peers) == 1:
-            changed = asyncio.Event()
-            end = self.on_members(changed.set)
+        """Return when this node has met the mesh since it started, or has looked for it long enough: ``DISCOVERY_S``
+        by discovery, ``JOIN_S`` at addresses that it was given. While one of those may still answer, members that are
+        looking too are not the mesh."""
+        while (left_s := self.search.left_s) > 0:
+            met = asyncio.Event()
+            end = self.search.on_met.add(met.set)
             try:
-                async with asyncio.timeout(self._alone_at - self.clock()):
-                    await changed.wait()
+                async with asyncio.timeout(left_s):
+                    await met.wait()
             except TimeoutError:
-                return
+                if self.search.left_s < ASK_S:  # else it has met a member that looks for longer
+                    return
             finally:
                 end()
 

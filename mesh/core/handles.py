@@ -73,6 +73,8 @@ class SharedState:
         It is removed on this node before this returns, and on the others as soon as they learn of it. Their concurrent
         writes are removed, too. ``node.space`` creates the space again, empty; older objects of it raise
         ``SpaceDropped``. Raises the same errors as a write; the space then remains.
+
+        A node that has just started first learns which spaces the mesh has. Raises ``SpaceNotReady`` after 8 s of that.
         """
         return await self._running("node.drop_space()").spaces.drop(name)
 

@@ -5,9 +5,8 @@ from __future__ import annotations
 from mesh.base.callbacks import log
 from mesh.core.extension import Context, Extension
 from mesh.core.runtime import Runtime
+from mesh.core.search import SETTLE_S
 from mesh.transport.base import SECOND
-
-SETTLE_S = 0.25  # after the first member was met: by then it has listed the others, and its logs (guess)
 
 
 class HoldersExtension(Extension):
@@ -16,6 +15,7 @@ class HoldersExtension(Extension):
     def open(self, context: Context) -> None:
         super().open(context)
         self._runtime.is_joining = lambda: context.is_joining(SETTLE_S)
+        self._runtime.is_looking, self._runtime.is_dialing = context.search.is_looking, context.search.is_dialing
 
     @property
     def _runtime(self) -> Runtime:
@@ -23,11 +23,24 @@ class HoldersExtension(Extension):
 
     @property
     def is_idle(self) -> bool:
-        return not self._runtime.spaces.holders.holdings and self._runtime.topics.direct.is_idle
+        holders = self._runtime.spaces.holders
+        return not (holders.holdings or holders.is_learning or self._unsent()) and self._runtime.topics.direct.is_idle
+
+    def _unsent(self) -> list[str]:
+        """The spaces with writes that end with this node, since it has reached none of its addresses."""
+        is_stranded = self.context.joins and len(self.context.peers) == 1
+        return [each.title for each in self._runtime.spaces.holders.only_here()] if is_stranded else []
 
     async def hand_over(self, deadline: float) -> None:
         await self._runtime.topics.direct.hand_over()
+        await self._runtime.spaces.holders.learn()
         if self._runtime.spaces.holders.holdings:
             self.context.announce("stopping")
-        for failure in await self._runtime.spaces.holders.hand_over(int(deadline * SECOND)):
+        for failure in await self._runtime.spaces.holders.hand_over(int(deadline * SECOND), joins=self.context.joins):
             log.warning("this node stops, and %s", failure)
+        if unsent := self._unsent():
+            log.warning(
+                "this node stops without having met a member, and has no disk: its writes to %s are lost. "
+                "Check the addresses that it was given, or give it a data directory",
+                ", ".join(map(repr, unsent)),
+            )

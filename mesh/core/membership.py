@@ -6,6 +6,7 @@ import asyncio
 from abc import abstractmethod
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, fields
 from datetime import timedelta
 from typing import Any
@@ -13,7 +14,7 @@ from typing import Any
 from gossamer.moved import warn_renamed
 from mesh.base.callbacks import Callbacks
 from mesh.base.durations import to_seconds
-from mesh.base.errors import MembersMissing, UnknownMember
+from mesh.base.errors import AmbiguousName, MembersMissing, UnknownMember, names_of
 from mesh.base.reader import Reader, Readers
 from mesh.core.runtime import Runtime
 from mesh.protocol.facts import Dropped, Fact
@@ -163,11 +164,12 @@ class Membership:
 
         It no longer counts for ``confirm`` and clean-up, durable messages to it become dead letters, and its logs are
         closed. If it returns after all, it is a member again and continues in new logs. Writes that only it had are not
-        merged, but returned to it (``space.rejected_writes()``). Raises ``UnknownMember``, ``AmbiguousName``,
-        ``ValueError`` for this node itself, and what a write raises.
+        merged, but returned to it (``space.rejected_writes()``). If a lost member and its replacement have one name,
+        that means the lost one. Raises ``UnknownMember``, ``AmbiguousName``, ``ValueError`` for this node itself, and
+        what a write raises.
         """
         runtime = self._running("node.retire()")
-        node = self._resolve(runtime, member, may_be_unknown=True)
+        node = _lost_member(runtime, member) or self._resolve(runtime, member, may_be_unknown=True)
         if not (runtime.knows(node) or runtime.spaces.knows(node) or runtime.spaces.has_log_of(node)):
             raise UnknownMember(str(node))
         if node == self.id:
@@ -241,3 +243,27 @@ class Membership:
         self._readers.end()
         self._changed.set()
         self._changed = asyncio.Event()  # the node may start again on another loop
+
+
+def _lost_member(runtime: Runtime, name: NodeId | str) -> NodeId | None:
+    """The member of that name that is down, or else suspect, or else has left, and that may still be waited for."""
+    if not isinstance(name, str):
+        return None
+    spaces = runtime.spaces
+    named = [each for each in runtime.stack.members() if name in (each.name, each.id.short)]
+    for state in ("down", "suspect", "left"):
+        lost = [each.id for each in named if each.state == state and not spaces.why_gone(each.id)]
+        if len(lost) > 1:
+            raise AmbiguousName(name, lost)
+        if lost:
+            return lost[0]
+    if not named and (unheard := spaces.unheard()) and not spaces.shown_as(name):
+        with suppress(ValueError):
+            return NodeId.parse(name)
+        unknown = UnknownMember(name)
+        unknown.args = (
+            f"no member {name!r} is known. Since its restart this node has not heard from {names_of(unheard)}, and has "
+            "only these ids of them: give one instead of a name",
+        )
+        raise unknown
+    return None

@@ -23,12 +23,13 @@ from mesh.base.secret_file import given_secret
 from mesh.core.admission import OtherMeshId
 from mesh.core.config import DEFAULT, NodeConfig
 from mesh.core.enrolment import enrol, is_enrolled
-from mesh.core.extension import DISCOVERY_S, Context, Extension
+from mesh.core.extension import Context, Extension
 from mesh.core.handles import SharedState
 from mesh.core.listening import listen
 from mesh.core.membership import Membership
 from mesh.core.messenger import Messenger
 from mesh.core.runtime import Runtime
+from mesh.core.search import DISCOVERY_S
 from mesh.messaging.content.received import Message, at_work, handling
 from mesh.messaging.content.spans import Spans, outside_spans
 from mesh.state.disk.memory import open_storage

@@ -113,7 +113,9 @@ class Runtime:
         "event_counts",
         "groups", "guard",
         "identity",
+        "is_dialing",
         "is_joining",
+        "is_looking",
         "mesh",
         "on_members",
         "refusing",
@@ -197,11 +199,14 @@ class Runtime:
         )
         self.delivery.out.link_soon.holders.append(self.spaces.holders.partners)
         self.is_joining: Callable[[], bool] = lambda: True  # the node still looks for its mesh
+        self.is_looking: Callable[[], bool] = lambda: True  # and may be about to meet it
+        self.is_dialing: Callable[[], bool] = self.dialer.is_trying  # at an address that has not failed
         self._is_informed = False
         self._is_limited = self.stack.logs.is_withheld = self.spaces.holders.audience.is_limited
         services.network = Network(
             table=self.stack.swim.table, post=self.tunnel.post, push=self.tunnel.push, arriving=self._arriving,
             withhold=self.stack.withhold, lacks=self._lacks, is_informed=self._has_directory,
+            is_looking=lambda: self.is_looking(), is_dialing=lambda: self.is_dialing(),
         )  # fmt: skip
         self.groups = Groups(env, identity.id, self.spaces, is_present=self.stack.is_present)
         self.spaces.on_recount = self._recounted

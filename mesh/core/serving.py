@@ -44,6 +44,7 @@ class Serving:
         self._queues: dict[NodeId, _Queue] = {}
         self._transfers, self._verifier = 0, spaces.reception.verifier
         self.handles: Handled = {SnapshotPull: self._on_pull}
+        spaces.comparisons.send_snapshot = self._send_snapshot
 
     @property
     def waiting(self) -> int:
@@ -70,6 +71,14 @@ class Serving:
             self._let_go(queue)  # the receiver gave its half up, and asks anew
         queue.wanted[slot] = after
         self.go(peer)
+
+    def _send_snapshot(self, peer: NodeId, stream: str, whole: Whole) -> None:
+        """Send one that is not the base, unless another is on its way: then ``peer`` asks again."""
+        queue = self._queues.setdefault(peer, _Queue())
+        if queue.sending is None:
+            queue.snapshots.setdefault(stream, (b"", {}))
+            self._start(peer, queue, stream, whole)
+            self.go(peer)
 
     def _on_pull(self, peer: NodeId, message: SnapshotPull) -> None:
         """``peer`` has room for the parts of this transfer up to a number."""
@@ -150,8 +159,11 @@ class Serving:
             whole.close()
             return
         queue.snapshots[slot.stream] = whole.mark, {slot: None}
+        self._start(peer, queue, slot.stream, whole)
+
+    def _start(self, peer: NodeId, queue: _Queue, stream: str, whole: Whole) -> None:
         self._transfers += 1
-        queue.sending = _Sending(slot.stream, self._transfers, whole)
+        queue.sending = _Sending(stream, self._transfers, whole)
         self._watch(peer, queue)
 
     def _watch(self, peer: NodeId, queue: _Queue) -> None:

@@ -99,7 +99,8 @@ class PrivateContext(Context):
 
     def _on_root_members(self) -> None:
         self._inside = None
-        self._on_members()
+        if may_read(self._trust, self.id, self.namespace):  # else it is about to be closed
+            self._on_members()
 
     @property
     def peers(self) -> Mapping[NodeId, Peer]:

@@ -189,7 +189,7 @@ class RightDenied(Fact):
 
 @dataclass(frozen=True, slots=True)
 class PeerMisbehaved(Fact):
-    """``peer`` violated the protocol rule ``rule``, and its link was closed."""
+    """``peer`` violated the protocol rule ``rule``. Its link was closed, unless a write was skipped instead."""
 
     name: ClassVar[str] = "peer.misbehaved"
     level: ClassVar[str] = "warning"
@@ -269,6 +269,28 @@ class StateDamaged(Fact):
     name: ClassVar[str] = "state.damaged"
     level: ClassVar[str] = "error"
     records: int
+
+
+@dataclass(frozen=True, slots=True)
+class StateDiverged(Fact):
+    """``peer`` reports another state of the space ``stream`` with the same changes, or another history of a folded
+    log. A member is dishonest or faulty; it need not be ``peer``."""
+
+    name: ClassVar[str] = "state.diverged"
+    level: ClassVar[str] = "error"
+    stream: str
+    peer: NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class StateRepaired(Fact):
+    """After ``StateDiverged``, this node replaced its state of the space ``stream`` with that of ``peer``. Watches
+    receive the keys that changed."""
+
+    name: ClassVar[str] = "state.repaired"
+    level: ClassVar[str] = "warning"
+    stream: str
+    peer: NodeId
 
 
 @dataclass(frozen=True, slots=True)
@@ -354,7 +376,9 @@ __all__ = [
     "SpaceRemoved",
     "SpaceStalled",
     "StateDamaged",
+    "StateDiverged",
     "StateLost",
+    "StateRepaired",
     "WritesLost",
     "WritesRefused",
 ]

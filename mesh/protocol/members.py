@@ -94,6 +94,11 @@ class Member(Struct, eq=False, gc=False):
     def rank(self) -> tuple[int, State]:
         return self.incarnation, self.state
 
+    @property
+    def is_former(self) -> bool:
+        """Whether it has left, or is down and has no disk. Neighbours do not compare such members."""
+        return self.state is LEFT or (self.state is DOWN and not self.record.durable)
+
     def view(self, rtt_ms: float | None) -> MemberView:
         """What observers are shown."""
         record = self.record
@@ -112,7 +117,7 @@ class Member(Struct, eq=False, gc=False):
 class MemberTable:
     """The members, by key. Holds at most ``members_max``; at the bound the one longest down or left makes room."""
 
-    __slots__ = ("_digest", "_gone", "_members", "_members_max", "changed", "me", "raws")
+    __slots__ = ("_digest", "_gone", "_members", "_members_max", "changed", "former_raws", "me", "raws")
 
     def __init__(self, me: MemberRecord, members_max: int, now: int) -> None:
         self.me = me.node
@@ -120,6 +125,7 @@ class MemberTable:
         self._members: dict[NodeId, Member] = {me.node: Member(me, State.ALIVE, now, now)}
         self._gone: dict[NodeId, Member] = {}  # of the others, those that are down or left
         self.raws = {me.raw}  # the bytes of all records held: they are no news, whatever they say
+        self.former_raws: set[bytes] = set()  # those of former members
         self.changed = {me.node}  # since the one who mirrors this table last cleared it; without those dropped
         self._digest = b""  # empty: not worked out since something changed
 
@@ -136,6 +142,11 @@ class MemberTable:
     def named(self, name: str) -> list[NodeId]:
         """The members of that name or short id, in any state, by key."""
         return sorted(node for node, each in self._members.items() if name in each.record.names)
+
+    def name_of(self, node: NodeId) -> str:
+        """Its name; its short id if that is unknown, or another member has it too."""
+        member = self._members.get(node)
+        return member.record.name if member is not None and self.named(member.record.name) == [node] else node.short
 
     def __contains__(self, node: NodeId) -> bool:
         return node in self._members
@@ -158,14 +169,28 @@ class MemberTable:
         return [(each.record.node, _WORDS[each.state], each.record.durable, each.since) for each in self.by_name()]
 
     def digest(self) -> bytes:
-        """16 bytes that stand for all members, their records and how they stand."""
+        """16 bytes that stand for the records and states of all members but the former ones."""
         if not self._digest:
-            unwell = [node + bytes((each.state,)) for node, each in self._members.items() if each.state]
-            self._digest = fingerprint(b"".join(sorted(self.raws)), b"".join(sorted(unwell)))
+            unwell = [each for each in self._members.values() if each.state and not each.is_former]
+            states = sorted(each.record.node + bytes((each.state,)) for each in unwell)
+            self._digest = fingerprint(b"".join(sorted(self.raws - self.former_raws)), b"".join(states))
         return self._digest
+
+    def introduced(self) -> list[Member]:
+        """The members to send to a new neighbour.
+
+        Only the latest of those that ended without a disk are included, so replaced pods add no cost. A member with a
+        disk is always included: a node that misses its end would count it for days. The limit for members that are
+        down exceeds the number of present ones, so a node that joins a minority does not take it for the whole mesh.
+        """
+        diskless = [each for each in self._gone.values() if not each.record.durable]
+        left, down = ([each for each in diskless if each.state is state] for state in (LEFT, DOWN))
+        omitted = {*left[:-MEMBERS_FEW], *down[: -MEMBERS_FEW - self.size]}
+        return [each for each in self if each not in omitted]
 
     def _keep(self, member: Member, record: MemberRecord) -> None:
         self.raws.discard(member.record.raw)
+        self.former_raws.discard(member.record.raw)
         self.raws.add(record.raw)
         member.record = record
         self.changed.add(record.node)
@@ -231,6 +256,8 @@ class MemberTable:
         self._gone.pop(node, None)
         if not member.state.is_present and node != self.me:
             self._gone[node] = member
+        if member.is_former:
+            self.former_raws.add(member.record.raw)
 
     def is_full(self) -> bool:
         """Whether somebody must go before a new member is learnt."""
@@ -246,7 +273,9 @@ class MemberTable:
         return [node for node, each in self._gone.items() if each.since < before]
 
     def drop(self, node: NodeId) -> MemberForgotten:
-        self.raws.discard(self._members.pop(node).record.raw)
+        raw = self._members.pop(node).record.raw
+        self.raws.discard(raw)
+        self.former_raws.discard(raw)
         self.changed.discard(node)
         self._gone.pop(node, None)
         self._digest = b""

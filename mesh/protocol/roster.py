@@ -6,11 +6,13 @@ not believed: links are in order, so who tells it told the record before, or inv
 
 When a large mesh starts or heals, each node hears of hundreds within milliseconds, and by every link. There records are
 gathered for a moment before they are handed on, and only to who has not brought them meanwhile.
+
+A new neighbour receives only some former members. If it sends older news of another one, the reply corrects it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from itertools import filterfalse
 from typing import TypeAlias
@@ -160,14 +162,30 @@ class Roster:
         self._greeted.pop(peer, None)
 
     def _introduce(self, peer: NodeId) -> list[Effect]:
-        """Everything we know, to a new neighbour: records of those present or left, rumours about the others."""
         if self._gathered:
             self._brought[peer] = set(self._gathered)
-        words = [each.record.raw for state in (ALIVE, LEFT) for each in self.table if each.state is state]
+        return self._describe(peer, self.table.introduced())
+
+    def _correct(self, peer: NodeId, held: Iterable[tuple[NodeId, int, State]]) -> list[Effect]:
+        """``peer`` holds these incarnations and states: send it the members that have ended since."""
+        if len(self.table) <= MEMBERS_FEW:  # the introduction omitted no member
+            return []
+        ended = []
+        for node, incarnation, state in held:
+            member = self.table.get(node)
+            if member is None or not member.is_former or (incarnation, state) >= member.rank:
+                continue
+            if member.state is DOWN or member.record.left:  # a revocation travels by itself
+                ended.append(member)
+        return self._describe(peer, ended)
+
+    def _describe(self, peer: NodeId, members: list[Member]) -> list[Effect]:
+        """The records of those that are alive or have left, and rumours about the others."""
+        words = [each.record.raw for state in (ALIVE, LEFT) for each in members if each.state is state]
         out: list[Effect] = [
             Send(peer, Records(words[at : at + RECORDS_MAX])) for at in range(0, len(words), RECORDS_MAX)
         ]
-        for member in self.table:
+        for member in members:
             if member.state in (SUSPECT, DOWN):
                 out.append(Send(peer, self.rumour_of(member, whole=True)))
         return out
@@ -231,6 +249,7 @@ class Roster:
         """Members' own words. A peer that brings a forged one loses its link."""
         out: list[RosterEffect] = []
         fresh: list[bytes] = []
+        old = [decode(peer, raw) for raw in filter(self.table.former_raws.__contains__, records)]
         if self._gathered:
             self._brought.setdefault(peer, set()).update(self._gathered.keys() & records)
         for raw in filterfalse(self.table.raws.__contains__, records):  # few: floods come by every link
@@ -246,6 +265,10 @@ class Roster:
                 out += news
                 if record.raw in self.table.raws:
                     fresh.append(record.raw)
+            else:
+                old.append(record)
+        if old:
+            out += self._correct(peer, [(each.node, each.incarnation, LEFT if each.left else ALIVE) for each in old])
         return out + self._hand_on_soon(fresh, peer) if fresh else out
 
     def _learn(self, record: MemberRecord, state: State, cause: str, now: int) -> list[RosterEffect]:
@@ -272,6 +295,8 @@ class Roster:
         member = self.table.get(node)
         if rumour.record and (member is None or member.incarnation < rumour.incarnation):
             return self._on_whole_rumour(peer, rumour, state, now)
+        if member is not None and rumour.record and member.is_former and (rumour.incarnation, state) < member.rank:
+            return [*self._correct(peer, [(node, rumour.incarnation, state)])]
         if member is None or rumour.incarnation != member.incarnation:
             return []
         if state <= member.state:

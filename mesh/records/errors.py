@@ -26,7 +26,7 @@ class NoQuorum(KeepersUnreachable):
         if are_full:
             remedy = "Free space on the disk, and try again"
         outcome = "It may still take effect" if may_take_effect else "Nothing changed"
-        cause = ", ".join(missing.values()) or "they are busy with other writers"
+        cause = ", ".join(missing.values()) or "they have just restarted, are slow, or are busy with other writers"
         MeshError.__init__(self, f"{what} needs a majority of the keepers of {record}: {cause}. {outcome}. {remedy}")
         self.record, self.nodes, self.may_take_effect = record, tuple(missing), may_take_effect
         self.missing = tuple(missing.values())

@@ -73,6 +73,9 @@ class Reader:
             away = [each for each in keepers if answers.get(each, _SILENT).code is Code.REFUSED]
             if best is None and not away:
                 raise UnknownRecord(self.header.id)
+            if damaged := [each for each in keepers if answers.get(each, _SILENT).code is Code.DAMAGED]:
+                why = f"its copies on {', '.join(map(self._members.name, damaged))} are damaged, so it has no majority"
+                raise KeepersUnreachable(self.header.id, [*map(NodeId, away or damaged)], why)
             raise self._members.unreachable(self.header.id, away or keepers)
         self._answers, self._standing = answers, standing
         if exact or self.is_behind or rank(best) >= rank(self.header):

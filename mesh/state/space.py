@@ -23,7 +23,7 @@ class Replication(Protocol):
     """What a space asks of its node."""
 
     async def confirm(self, replica: Replica, level: str, timeout_s: float | None) -> None: ...
-    async def ready(self, replica: Replica, timeout_s: float | None) -> None: ...
+    async def ready(self, space: Space, timeout_s: float | None) -> None: ...
     async def release(self, space: Space, replica: Replica, timeout_s: float | None) -> None: ...
 
 
@@ -81,6 +81,14 @@ class Space(Objects):
         self._replication = replication
         self._doc: Document = replica.doc
         self._path: tuple[Step, ...] = ()
+        self._former_docs: tuple[Document, ...] = ()
+
+    def _continue_with(self, replica: Replica) -> None:
+        """Stand for ``replica`` from now on. Objects such as counters refer to a former document, and follow."""
+        self._former_docs += (self._doc,)
+        self._replica, self._doc = replica, replica.doc
+        for each in self._former_docs:
+            each.__dict__ = vars(replica.doc)
 
     @property
     def name(self) -> str:
@@ -149,8 +157,12 @@ class Space(Objects):
 
         After a large snapshot, a key may get an event although it is unchanged. This applies to sets and lists of more
         than 10,000 elements, and to texts of several megabytes.
+
+        In a private namespace it raises ``AccessDenied`` when this node loses its grant.
         """
         self._replica.writer.check_home()
+        if denial := self._replica.read_denial():
+            raise denial
         if key is not None:
             check_key(key)
         return Watch(self._replica.watches, key, self._replica.services.config.watch_events_max)
@@ -164,22 +176,30 @@ class Space(Objects):
         """Wait until this node's writes are on the disks of other members.
 
         ``level`` is "one" (one other member), "quorum" (more than half of the members, including this node) or "all".
-        In a space with ``replicas``, only its holders count.
+        In a space with ``replicas``, only its holders count. A node that has just started first looks for its mesh.
 
         Raises ``NotConfirmed`` after ``timeout`` seconds; None means no limit. The writes remain in that case, and are
         still being sent.
+
+        Raises ``WritesUndone`` if writes were undone because this node's right has ended: in each call that waits at
+        that time, or else in the next one. Writes that were rejected for another cause raise nothing here: see
+        ``rejected_writes``.
         """
-        self._replica.writer.check_home()
-        await self._replication.confirm(self._replica, level, to_seconds(timeout))
+        replica = self._replica
+        replica.writer.check_home()
+        await replica.writer.undone.guard(lambda: self._replication.confirm(replica, level, to_seconds(timeout)))
 
     async def ready(self, timeout: float | timedelta | None = 30.0) -> None:
         """Wait until this node has fetched the space. Before that it can be used, but may lack values.
 
-        A space with ``replicas`` then has all that its online keepers had when it was opened. Any other has all that
-        this node's neighbours have announced. Raises ``SpaceNotReady`` after ``timeout`` seconds; None means no limit.
+        A space with ``replicas`` then has all that its online keepers had when it was opened. That can be an old copy:
+        writes that only offline holders have are missing, even confirmed ones. Further calls return at once until the
+        space is closed. Any other space has all that this node's neighbours have announced.
+
+        Raises ``SpaceNotReady`` after ``timeout`` seconds; None means no limit.
         """
         self._replica.writer.check_home()
-        await self._replication.ready(self._replica, to_seconds(timeout))
+        await self._replication.ready(self, to_seconds(timeout))
 
     async def close(self, timeout: float | timedelta | None = 30.0) -> None:
         """Stop using a space with ``replicas``. Its watches end, and writes raise ``Closed``.
@@ -187,7 +207,8 @@ class Space(Objects):
         Unless this node is a keeper, it waits until the keepers have its writes on disk, and removes its copy from
         memory and disk. Raises ``NotHandedOver`` after ``timeout`` seconds; the node then continues by itself.
 
-        A space without ``replicas`` is only flushed, and stays open. Repeated calls are safe.
+        A space without ``replicas`` is only flushed, and stays open. A node that has just started first learns from
+        the mesh which kind it is. Repeated calls are safe.
         """
         await self._replication.release(self, self._replica, to_seconds(timeout))
 
@@ -203,6 +224,7 @@ class Space(Objects):
     def clear_rejected_writes(self) -> None:
         """Delete the rejected writes."""
         self._replica.writer.check_home()
+        self._replica.writer.undone.clear()
         self._replica.perform(forget(self._replica.state))
 
     lost, forget_lost = Renamed("rejected_writes"), Renamed("clear_rejected_writes")

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
-from itertools import filterfalse
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 
+from mesh.base.callbacks import log as logger
 from mesh.base.dispatch import Handled
-from mesh.base.errors import Closed, SpaceDropped, TooManySpaces
+from mesh.base.errors import Closed, MeshError, NotConfirmed, NotHandedOver, SpaceDropped, SpaceNotReady, TooManySpaces
 from mesh.base.messages import REPLICAS_MAX, ConfirmAsk, Durable, DurableAsk, Have, LinkMessage, SnapshotPart
 from mesh.protocol.effects import TRANSIENT, Ended, Held, Slot
 from mesh.protocol.facts import SpaceRemoved, StateDamaged
@@ -15,6 +15,7 @@ from mesh.protocol.generations import read_stream
 from mesh.protocol.reasons import DropReason
 from mesh.state.base import records
 from mesh.state.base.services import Services
+from mesh.state.cuts import Cuts
 from mesh.state.disk.journal import nothing
 from mesh.state.disk.memory import MemoryStorage
 from mesh.state.disk.other_records import Batch, Commit
@@ -26,6 +27,7 @@ from mesh.state.holders.placement import SINCE_VERSION
 from mesh.state.intake.authorization import Authorization
 from mesh.state.intake.reception import Reception
 from mesh.state.intake.snapshot_transfers import Transfers
+from mesh.state.members.comparisons import Comparisons
 from mesh.state.members.confirm import Confirmations
 from mesh.state.members.decisions import SPACE as DECISIONS
 from mesh.state.members.decisions import Decisions
@@ -44,8 +46,6 @@ from mesh.state.store import Store
 from mesh.transport.base import SECOND, Cut, Put, StorageFault
 from mesh.transport.frame import STREAM_BYTES_MAX
 from mesh.transport.identity import NodeId, Origin
-from mesh.trust import cut
-from mesh.trust.cut import Position
 from mesh.trust.privacy import Insiders
 from mesh.trust.statements import Certificate, Closure, Dismissal, Privacy, Revocation, Signed, Withdrawal
 
@@ -83,20 +83,32 @@ class Spaces:
             self._audience.may_keep = services.rights.vouches
             self._audience.members = Insiders(services.rights.trust).of_space
         self._deleting: list[str] = []  # copies whose removal is not on disk yet
-        self._members = 1  # known now, this node among them
+        self._members = 1  # that count, this node among them
         services.holders = self._count_holders
         self._reports = Reports(services, self._quorum, self._log_of, self._counted_for)
-        self._confirmations = Confirmations(services, self._quorum, self._reports, self._audience.is_limited)
+        self._confirmations = Confirmations(
+            services, self._quorum, self._reports, self._audience.is_limited, self.holders.is_placed,
+            self.holders.disks,
+        )  # fmt: skip
         self.confirm_fill = self._confirmations.fill
         self._upkeep = Upkeep(services, self._replicas, self._quorum, self._reports, self._decisions, self.holders)
+        self.comparisons = Comparisons(services, self._replicas, self._counted_for, self._audience.allows)
         self.on_recount: Callable[[], None] = nothing  # whoever else waits for members that may not come back
         self._spaces: dict[str, Space] = {}
+        self._closing: set[str] = set()  # names whose ``close`` waits to learn whether they are partial
+        self._asked: dict[str, int] = {}  # the ``replicas`` with which the program has opened a name
+        self._awaited: list[Space] = []  # their ``ready`` waits for the first news of the mesh
         self._linked: dict[NodeId, None] = {}
         self._authorization: Authorization | None = None
+        self.cuts: Cuts  # only in a mesh with invitations
         if services.rights is not None:
             self._authorization = Authorization(
                 services, services.rights, self._decisions.generations, self._quorum.present, self._linked
             )
+            self.cuts = Cuts(
+                services, self._replicas, self.holders, self._quorum, self._decisions.generations, self._authorization,
+                self._seal_all,
+            )  # fmt: skip
         self.reception = Reception(services, self._replicas, self._claim, self._is_elsewhere, self._authorization)
         self._verifier, self.receive = self.reception.verifier, self.reception.receive
         self._transfers = Transfers(services, self._on_snapshot, self._authorization)
@@ -106,7 +118,7 @@ class Spaces:
         self.journal.on_recovered, self.journal.on_room = self._on_recovered, self._on_room
         self.handles: Handled = {
             SnapshotPart: self._transfers.take, Durable: self._on_report, DurableAsk: self._on_report_wanted,
-            ConfirmAsk: self._on_confirm, **self.holders.handles,
+            ConfirmAsk: self._on_confirm, **self.holders.handles, **self.comparisons.handles,
         }  # fmt: skip
 
     def early_fill(self) -> tuple[int, int]:
@@ -144,6 +156,7 @@ class Spaces:
                 self._replica(name)
         self._ahead.clear()
         self._upkeep.open()
+        self.comparisons.open()
         if self._services.trust is not None:
             self._services.trust.on_change.add(self._on_statements)
         if damaged := len(storage.damaged()):
@@ -187,6 +200,7 @@ class Spaces:
         self._batch.commit()
         self._quorum.close()
         self.holders.close()
+        self.comparisons.close()
         for replica in self._replicas.values():
             replica.writer.close()
         if not self.journal.is_closed:
@@ -220,6 +234,7 @@ class Spaces:
         """The space ``name``: the same object each time. Raises ``TooManySpaces``, ``ValueError`` for no name, and
         ``StorageFault`` when it is new here and the disk cannot be read."""
         space = self._spaces.get(name)
+        self._closing.discard(name)
         if space is None or replicas is not None:
             size = len(name.encode()) if isinstance(name, str) else 0
             if not 0 < size <= STREAM_BYTES_MAX or name.startswith(TRANSIENT) or read_stream(name)[1]:
@@ -239,6 +254,8 @@ class Spaces:
                 holding = self.holders.limit(replica, replicas or 1)
                 holding.use()
                 holding.is_open = True
+            if replicas is not None:
+                self._asked[name] = max(replicas, self._asked.get(name, 1))
             space = self._spaces.setdefault(name, Space(replica, self))
         return space
 
@@ -274,7 +291,7 @@ class Spaces:
         holding.use()
         holding.borrowers += 1
         try:
-            await self.ready(replica, BORROW_S)
+            await self.holders.ready(replica, self._deadline(BORROW_S))
             yield Space(replica, self)
         finally:
             holding.borrowers -= 1
@@ -302,7 +319,7 @@ class Spaces:
         title, generation = read_stream(name)
         if self._decisions.generations.raise_to(title, generation):
             self._on_dropped(title, generation)  # else it had no such stream; whoever decided that may be lost
-        return self._new_replica(name)
+        return self._replicas.get(name) or self._new_replica(name)
 
     def _new_replica(self, name: str) -> Replica:
         replica = self._ahead.pop(name, None)
@@ -332,11 +349,12 @@ class Spaces:
 
     async def drop(self, name: str) -> bool:
         """Remove the space ``name`` here, and everywhere as its members hear of it. False: none is held here. Raises
-        what a write raises, and ``ValueError`` for one that cannot be dropped; it stays then."""
+        what a write raises, ``SpaceNotReady``, and ``ValueError`` for one that cannot be dropped; it stays then."""
         if name == DECISIONS:
             raise ValueError(f"space {name!r} cannot be dropped: the mesh records there which spaces were dropped")
         if name == DIRECTORY:
             raise ValueError(f"space {name!r} cannot be dropped: the mesh records there which members hold a space")
+        await self._learn_of(name)
         stream = self._decisions.generations.stream_of(name)
         if stream not in self._replicas and stream not in self._audience.partial:
             return False
@@ -346,6 +364,23 @@ class Spaces:
         await self._decisions.drop(name)
         return True
 
+    async def _learn_of(self, name: str) -> None:
+        """Wait until this node knows whether the mesh has the space ``name``, and how often that was dropped."""
+        network = self._services.network
+
+        def is_known() -> bool:
+            if self.journal.is_closed:
+                raise Closed("node.drop_space()")
+            if not network.table.others:
+                return not network.is_looking()
+            self._decisions.look()
+            stream = self._decisions.generations.stream_of(name)
+            is_coming = stream not in self._replicas and network.lacks(stream)
+            return network.is_informed() and not network.lacks(DECISIONS) and not is_coming
+
+        if not await self.holders.until(is_known, self._deadline(BORROW_S)):
+            raise SpaceNotReady(name, [])
+
     def _on_retired(self) -> None:
         """Members were retired, or are back; perhaps this one."""
         self._recount()
@@ -354,15 +389,38 @@ class Spaces:
     def _on_dropped(self, name: str, generation: int) -> None:
         """Streams of ``name`` before ``generation`` are over."""
         self._services.feed(Ended(name, generation))
-        self._spaces.pop(name, None)
+        space, replicas = self._spaces.pop(name, None), self._asked.pop(name, None)
+        unused = None
+        if space is not None and self._is_outdated(space):
+            replica = space._replica
+            if replica.writer.has_written:
+                logger.warning(
+                    "space %r was dropped before this node met the mesh, so its writes to it are lost. "
+                    "Wait for `space.ready()` before you write",
+                    name,
+                )
+            elif not (replica.doc.clock or replica.watches or replica.writer.open_transaction):
+                unused = space
         for stream in [stream for stream in self._replicas if self._is_over(stream)]:
             self._end(stream, SpaceDropped(name))
-            self._services.tell(SpaceRemoved(name))
+            if unused is None and not name.startswith("mesh."):  # programs do not see the mesh's own spaces
+                self._services.tell(SpaceRemoved(name))
         self._audience.partial -= {*filter(self._is_over, self._audience.partial)}
+        if unused is not None:
+            with contextlib.suppress(MeshError, StorageFault, ValueError):  # it raises ``SpaceDropped`` then
+                unused._continue_with(self.space(name, replicas)._replica)
+                self._spaces[name] = unused
+
+    def _is_outdated(self, space: Space) -> bool:
+        """Whether it was opened before this node met the mesh, which had dropped it."""
+        replica, network = space._replica, self._services.network
+        is_early = space in self._awaited or (bool(network.table.others) and not network.is_informed())
+        return is_early and may_be_partial(replica.name) and self._is_over(replica.name)
 
     def _end(self, stream: str, over: SpaceDropped | Closed, on_saved: Callable[[], None] = nothing) -> None:
         replica = self._replicas.pop(stream)
         self._reports.end(replica)
+        self.comparisons.end(replica)
         self._confirmations.end(stream, over)
         replica.end(over, on_saved)
         self.holders.remove(stream)
@@ -370,18 +428,56 @@ class Spaces:
     def _deadline(self, timeout_s: float | None) -> int:
         return self._services.env.mono() + int((FOREVER_S if timeout_s is None else timeout_s) * SECOND)
 
-    async def ready(self, replica: Replica, timeout_s: float | None) -> None:
-        await self.holders.ready(replica, self._deadline(timeout_s))
+    async def ready(self, space: Space, timeout_s: float | None) -> None:
+        deadline, network = self._deadline(timeout_s), self._services.network
+
+        def knows_drops() -> bool:
+            self._decisions.look()
+            space._replica.writer.check_open()
+            return network.is_informed() and not network.lacks(DECISIONS)
+
+        if not network.is_informed() and not space._replica.doc.clock:
+            self._awaited.append(space)
+            try:
+                await self.holders.until(lambda: bool(space._replica.doc.clock) or knows_drops(), deadline)
+            finally:
+                self._awaited.remove(space)
+        await self.holders.ready(space._replica, deadline)
 
     async def release(self, space: Space, replica: Replica, timeout_s: float | None) -> None:
         if replica.writer.is_closed:
             return
-        await replica.writer.flush()
+        replica.writer.check_home()
+        deadline = self._deadline(timeout_s)
+        if self.holders.may_turn_partial(replica.name) and not await self._may_close(replica, deadline):
+            if space._replica is not replica:
+                await self.release(space, space._replica, (deadline - self._services.env.mono()) / SECOND)
+            return
         holding = self._holdings.get(replica.name) if self._audience.fixed(replica.name) is None else None
         if holding is not None and holding.replica is replica and self._spaces.get(replica.title, space) is space:
             self._spaces.pop(replica.title, None)
+            self._asked.pop(replica.title, None)
             replica.watches.end()
-            await self.holders.release(holding, self._deadline(timeout_s))
+            await self.holders.release(holding, deadline)
+        else:
+            await replica.writer.flush()
+
+    async def _may_close(self, replica: Replica, deadline_ns: int) -> bool:
+        """Wait until this node knows whether the space is partial. False: it was opened again, or closed, meanwhile."""
+        name, writer, network = replica.title, replica.writer, self._services.network
+        self._closing.add(name)
+        await writer.flush()
+        has_written = writer.has_written
+
+        def is_done() -> bool:
+            return writer.is_closed or name not in self._closing or not self.holders.may_turn_partial(replica.name)
+
+        is_known = await self.holders.until(is_done, deadline_ns)
+        if has_written:
+            writer.check_open()
+            if not is_known and (network.table.others or network.is_dialing()):
+                raise NotHandedOver(name, [], has_disk=replica not in self.holders.only_here())
+        return name in self._closing and not writer.is_closed
 
     async def confirm(self, replica: Replica, level: str, timeout_s: float | None) -> None:
         await replica.writer.flush()
@@ -389,9 +485,17 @@ class Spaces:
         logs = [log for log in replica.logs.values() if log.slot.origin.node == own and log.saved.seq]
         if level not in LEVELS:
             raise ValueError(f"the level of confirm() must be one of {', '.join(map(repr, LEVELS))}, not {level!r}")
-        deadline = self._deadline(timeout_s)
+        deadline, network = self._deadline(timeout_s), self._services.network
+        is_early = bool(logs) and level != "one" and network.is_looking()
         for log in logs:  # mostly one; more after a restored backup or a disk that refused
             await self._confirmations.confirm(log, level, deadline)
+        if is_early:  # those were the members known so far
+            await self.holders.until(lambda: replica.writer.is_closed or not network.is_looking(), deadline)
+            replica.writer.check_open()
+            if network.is_looking() and network.is_dialing():
+                raise NotConfirmed(replica.title, level, 2, [own], [], network.table.name_of)
+            for log in logs:
+                await self._confirmations.confirm(log, level, deadline)
 
     @property
     def has_own_log(self) -> bool:
@@ -412,60 +516,6 @@ class Spaces:
 
     # -- rights ------------------------------------------------------------------------------------------------------
 
-    def authors(self) -> set[NodeId]:
-        """The keys that have written to a space that is held here."""
-        return {origin.node for each in self._replicas.values() for origin, log in each.logs.items() if log.head.seq}
-
-    def positions(self, keys: Collection[NodeId], asker: NodeId) -> list[Position]:
-        """How far this node holds the logs of ``keys``, in the spaces that ``asker`` may read."""
-        rights, is_own = self._services.rights, asker == self._services.identity.id
-        assert rights is not None
-        replicas = [each for each in self._replicas.values() if is_own or rights.reads(asker, each.title)]
-        logs = (log for each in replicas for log in each.logs.values())
-        return [(*log.slot, log.head.seq) for log in logs if log.head.seq and log.slot.origin.node in keys]
-
-    def cut(self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]] | None = None) -> bytes:
-        """The cut for a statement that ends a right of ``keys``. A position that was ``heard`` counts if it comes from
-        another writer of that space: a false one would let the keys write on."""
-        self._seal_all()
-        rights, heads = self._services.rights, self.positions(keys, self._services.identity.id)
-        assert rights is not None and self._authorization is not None
-        self._authorization.hold_back(keys)
-        for member, positions in (heard or {}).items():
-            if member not in keys:
-                heads += [each for each in positions if rights.vouches(member, read_stream(each[0])[0])]
-        return cut.pack(keys, heads)
-
-    def unreported(self, keys: Collection[NodeId], heard: Collection[NodeId]) -> tuple[str, list[NodeId]] | None:
-        """A partial space that ``keys`` may write and that a cut would miss, and its holders: none was ``heard``."""
-        may_keep, me = self._audience.may_keep, self._services.identity.id
-        for stream, entries in sorted(self.holders.directory.holders.items()):
-            name, _ = read_stream(stream)
-            others = [each for each in entries if each not in keys and may_keep(each, name)]
-            if me in entries or self._is_over(stream) or any(each in heard for each in others):
-                continue
-            if (awaited := [*filterfalse(self.why_gone, others)]) and any(may_keep(each, name) for each in keys):
-                return name, awaited
-        return None
-
-    def cut_of_namespace(
-        self, namespace: str, heard: Mapping[NodeId, Sequence[Position]]
-    ) -> tuple[bytes, list[tuple[str, int]]]:
-        """For ``Privacy``: the cut of all logs in a namespace, and how often its spaces were dropped. Raises
-        ``LookupError`` if one is partial, since only outsiders may hold it."""
-        prefix, rights, generations = f"{namespace}/", self._services.rights, self._decisions.generations
-        assert rights is not None
-        if partial := sorted(read_stream(each)[0] for each in self._audience.partial if each.startswith(prefix)):
-            raise LookupError(
-                f"only some members hold {partial[0]!r}: copy it to a space without replicas, and drop it"
-            )
-        self._seal_all()
-        heads = self.positions(self.authors(), self._services.identity.id)
-        heads += [each for member, theirs in heard.items() if rights.vouches(member, prefix) for each in theirs]
-        heads = [each for each in heads if each[0].startswith(prefix)]
-        dropped = sorted((each, generations[each]) for each in generations if each.startswith(prefix))
-        return cut.pack({origin.node for _, origin, _ in heads}, heads), dropped
-
     def _on_statements(self, added: list[Signed]) -> None:
         assert self._authorization is not None
         if self.journal.is_closed or all(isinstance(each.statement, Certificate) for each in added):
@@ -473,6 +523,8 @@ class Spaces:
         self.holders.audience_changed()  # first, so that what follows goes to no former member
         for replica in list(self._replicas.values()):
             replica.perform(revocation.on_statements(replica.state))
+            if denial := replica.read_denial():
+                replica.watches.fail(denial)
         if any(isinstance(each.statement, Revocation | Withdrawal | Closure | Privacy | Dismissal) for each in added):
             self._authorization.hold_back(())
             self._decisions.look()
@@ -564,7 +616,8 @@ class Spaces:
 
     def peer_holds(self, peer: NodeId, entries: Iterable[Have]) -> None:
         """``peer`` says what it holds; perhaps more of our own logs than we do."""
-        self.reception.peer_holds(peer, entries)
+        self.reception.peer_holds(peer, entries := list(entries))
+        self.comparisons.peer_holds(peer, entries)
 
     def _on_snapshot(self, peer: NodeId, snapshot: Snapshot) -> None:
         try:
@@ -572,7 +625,7 @@ class Spaces:
         except StorageFault:  # its logs are still lacking, so repair brings it again once the disk can be read
             self._services.tell_dropped(DropReason.DISK_UNREADABLE)
         else:
-            if replica is not None:
+            if replica is not None and not self.comparisons.take(replica, snapshot, peer):
                 replica.perform(join(replica.state, snapshot, peer))
 
     # -- members, links, durability ----------------------------------------------------------------------------------
@@ -580,12 +633,12 @@ class Spaces:
     def members(self, members: Iterable[tuple[NodeId, str, bool, int]]) -> None:
         """Who is known now: id, state, whether it has a disk, and since when (monotonic ns) it is in that state."""
         known = list(members)
-        self._members = len(known)
         self.reception.members(sum(state in PRESENT for _, state, _, _ in known))
         self._recount(self._quorum.members(known))
 
     def _recount(self, came: Iterable[NodeId] = ()) -> None:
         """Others count than before; these came (back)."""
+        self._members = 1 + len(self._quorum.counted())
         self._reports.members(came)
         self.holders.members_changed()
         self._confirmations.members(came)

@@ -63,6 +63,12 @@ class AdminKey:
         keys = sorted({key for each in tickets for key in trust.users(each)})
         return self.sign(Revocation(name, before_ms, tuple(tickets), cut(keys)))
 
+    def revoke_unused(self, name: str, trust: Trust, now_ms: int) -> bytes:
+        """The revocation of the invitations for ``name`` so far, except those that ``trust`` knows to be used."""
+        tickets = sorted(each for each in trust.invitations if trust.invitation(each).name == name)
+        used = tuple(filter(trust.users, tickets))
+        return self.sign(Revocation(name, now_ms, tuple(each for each in tickets if each not in used), b"", used))
+
     def replace_admins(self, trust: Trust, entropy: Entropy) -> tuple[AdminKey, list[bytes]]:
         """With the spare key: a new administrator's key, and the statements that put it in the place of all others.
         What those have signed stays valid as far as ``trust`` holds it."""

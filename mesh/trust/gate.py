@@ -1,4 +1,8 @@
-"""``Gate``: decides in a handshake whether a peer gets a link. It is the only part of trust that reads a clock."""
+"""``Gate``: decides in a handshake whether a peer gets a link. It is the only part of trust that reads a clock.
+
+A certificate ends at its date, or when this node has held it for a whole lifetime, whichever is first. The second rule
+needs no wall clock, so a date that a wrong clock has put far ahead keeps no revoked node in.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +11,7 @@ from typing import Annotated
 
 import msgspec
 from msgspec import Meta
+from msgspec.structs import replace
 
 from mesh.transport.errors import (
     BadCertificate,
@@ -18,17 +23,21 @@ from mesh.transport.errors import (
     Revoked,
     WrongSecret,
 )
+from mesh.transport.handshake import CREDENTIAL_BYTES_MAX
 from mesh.transport.identity import Identity, NodeId
 from mesh.transport.link import ignore
 from mesh.trust.statements import HASH
 from mesh.trust.trust import Trust
+
+REVOCATIONS_MAX = 32  # statements in a credential; its size admits no more
 
 
 class Credential(msgspec.Struct, frozen=True, array_like=True):
     """What each side shows: its ``chain``, then its certificate with the chain of the issuer.
 
     ``digest``: of all statements that it holds. ``mesh_id``: under which it signs. ``is_settled``: it has had a link
-    to an invited member. ``is_joining``: it is starting, and waits for that.
+    to an invited member. ``is_joining``: it is starting, and waits for that. ``revocations``: of the issuers, if none
+    is left. A member that has missed those would refuse all links, and so never hear of them.
     """
 
     chain: Annotated[list[bytes], Meta(max_length=3)]
@@ -37,6 +46,7 @@ class Credential(msgspec.Struct, frozen=True, array_like=True):
     mesh_id: HASH
     is_settled: bool
     is_joining: bool
+    revocations: Annotated[list[bytes], Meta(max_length=REVOCATIONS_MAX)] = []
 
 
 read_credential = msgspec.msgpack.Decoder(Credential).decode
@@ -48,7 +58,8 @@ class Gate:
     def __init__(self, identity: Identity, trust: Trust, mesh_id: bytes, clock_ms: Callable[[], int]) -> None:
         self.identity, self.trust, self.charter_id = identity, trust, trust.id
         self._mesh_id, self._clock_ms = mesh_id, clock_ms
-        self.ahead_ms = 0  # how far this clock is ahead of an issuer's
+        self.ahead_ms: Callable[[], int] = lambda: 0  # how far this clock is ahead of an issuer's
+        self.age_ms: Callable[[NodeId], int] = lambda key: 0  # for how long this node has held its certificate
         self.is_settled = False
         self.is_joining = False  # it is starting, and waits for its first link ever
         self.local_client: NodeId | None = None  # the key that the control socket hands out
@@ -61,19 +72,29 @@ class Gate:
 
     def now_ms(self) -> int:
         """The time by which certificates end."""
-        return self._clock_ms() - self.ahead_ms
+        return self._clock_ms() - self.ahead_ms()
+
+    def left_ms(self, key: NodeId) -> int | None:
+        """The time until the certificate of ``key`` ends, or None if it needs none."""
+        if (end_ms := self.trust.end_ms(key)) is None:
+            return None
+        return min(end_ms - self.now_ms(), self.trust.charter.lifetime_ms - self.age_ms(key))
 
     def is_expired(self, peer: NodeId) -> bool:
         """Whether the certificate of ``peer`` has ended. An issuer admits it all the same, and renews it."""
-        end_ms = self.trust.end_ms(peer)
-        return end_ms is not None and end_ms < self.now_ms() and self.identity.id not in self.trust.issuers
+        return (self.left_ms(peer) or 0) < 0 and self.identity.id not in self.trust.issuers
 
     def credential(self) -> bytes:
         trust, me = self.trust, self.identity.id
         certificate = [*trust.chain(found.signer), found.raw] if (found := trust.certificate(me)) else []
-        return msgspec.msgpack.encode(
-            Credential(trust.chain(me), certificate, trust.digest(), self._mesh_id, self.is_settled, self.is_joining)
+        shown = Credential(
+            trust.chain(me), certificate, trust.digest(), self._mesh_id, self.is_settled, self.is_joining
         )
+        if revocations := trust.ends_of_issuers():
+            raw = msgspec.msgpack.encode(replace(shown, revocations=revocations))
+            if len(raw) <= CREDENTIAL_BYTES_MAX and len(revocations) <= REVOCATIONS_MAX:
+                return raw
+        return msgspec.msgpack.encode(shown)
 
     def check(self, peer: NodeId, credential: bytes, *, dialed: bool, is_for_client: bool) -> None:
         is_client = is_for_client and not dialed
@@ -89,7 +110,7 @@ class Gate:
         claimed.add(shown.chain)
         if (standing := claimed.standing(peer)) is None or standing.is_client != is_client:
             raise BadCertificate(peer) if shown.chain else NotInvited(peer)
-        claimed.add(shown.certificate)
+        claimed.add([*shown.certificate, *shown.revocations])
         if (refusal := self._objection(peer, claimed)) is not None:
             raise refusal(peer)
         if is_client or not is_for_client:  # a client keeps nothing by which it could judge them
@@ -124,8 +145,15 @@ class Gate:
         issuer = certificate.signer if certificate and not self._objection(certificate.signer, claimed) else None
         if self._is_late(peer, claimed) and (issuer is None or self._is_late(issuer, claimed)):
             raise Expired(peer, "the invitation was not used in time")
-        is_renewed = peer in claimed.issuers or (issuer is not None and (claimed.end_ms(peer) or 0) >= self.now_ms())
-        if self.is_expired(peer) and not is_renewed:
+        if not self.is_expired(peer) or peer in claimed.issuers:
+            return
+        trust, end_ms = self.trust, claimed.end_ms(peer) or 0
+        if issuer is not None and end_ms >= self.now_ms() and end_ms > (trust.end_ms(peer) or 0):
+            return
+        are_valid = not any(map(trust.is_void, claimed.held.values()))
+        if not are_valid or not all(
+            claimed.cuts(trust.invitation(trust.standings[each].ticket)) for each in trust.issuers
+        ):
             raise Expired(peer, "the certificate has ended")
 
     def _is_late(self, key: NodeId, claimed: Trust) -> bool:

@@ -8,7 +8,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from mesh.base.errors import ON_MESSAGE, AccessDenied
-from mesh.trust.statements import Access, Kind, Role
+from mesh.trust.statements import Access, Kind, Role, is_own_space
 from mesh.trust.trust import Standing
 
 # The mesh's own requests that a reader may send. All others need the role writer.
@@ -18,7 +18,7 @@ OPEN_TO_READERS = frozenset({
     "mesh/records/3/list", "mesh/records/list", "mesh/blobs/list", "mesh/tasks/pending", "mesh/tasks/delayed",
     "mesh/archive/find", "mesh/archive/stays", "mesh/audit/heads", "mesh/trust/positions",
     # They concern only the sender.
-    "mesh/audit/witness",
+    "mesh/audit/witness", "mesh/search",
     # They carry reads and writes, and their handlers check each.
     "mesh/records/3", "mesh/records", "mesh/blobs", "mesh/voters", "mesh/voters/request", "mesh/tasks/forward",
 })  # fmt: skip
@@ -54,7 +54,7 @@ class Need(NamedTuple):
 
     def _remedy(self, caller: str, private: Collection[str]) -> str:
         """What an administrator has to give."""
-        if self.kind is None:
+        if self.kind is None or (self.kind == "space" and is_own_space(self.name) and self.namespace not in private):
             return f"It needs the role {self.role}: gossamer invite {shlex.quote(caller)} --role {self.role} --key FILE"
         kind, name = ("namespace", self.namespace) if self.namespace and self.namespace in private else self[:2]
         exact = "".join(f"[{each}]" if each in "*?[" else each for each in name)
@@ -68,6 +68,7 @@ READ_TASKS = Need(None, "read tasks", role="reader")
 WRITE_RECORDS = Need(None, "write the records of tasks")
 WRITE_BLOBS = Need(None, "store or delete blobs")
 WRITE_KEYS = Need(None, "take locks or write keys")
+USE_QUOTAS = Need(None, "use quotas")
 VOTE = Need(None, "vote or change the voters")
 
 

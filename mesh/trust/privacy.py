@@ -43,7 +43,7 @@ def was_removed(trust: Trust, key: NodeId, namespace: str) -> bool:
     """Whether ``key`` is known to have lost the right to write. A missing grant may only be late."""
     if trust.allows(key, "namespace", namespace):
         return False
-    return trust.is_revoked(key) or any(each.grant.covers("namespace", namespace) for each in trust.grants(key))
+    return trust.is_revoked(key) or trust.was_granted(key, "namespace", namespace)
 
 
 class Insiders:

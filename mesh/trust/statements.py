@@ -36,6 +36,11 @@ _NAME = Annotated[str, Meta(min_length=1, max_length=256)]
 _MS = Annotated[int, Meta(ge=0, lt=1 << 46)]  # until the year 4199
 
 
+def is_own_space(title: str) -> bool:
+    """Whether the mesh keeps this space for itself, perhaps within a namespace. No grant for spaces covers it."""
+    return title == "groups" or title.startswith("gossamer.") or title.split("/", 1)[-1].startswith("mesh.")
+
+
 class _Statement(msgspec.Struct, frozen=True, array_like=True):
     pass
 
@@ -72,12 +77,19 @@ class Invitation(_Statement, frozen=True, tag=4):
 
 
 class Revocation(_Statement, frozen=True, tag=5):
-    """Ends the invitations with ``tickets``, and those for ``name`` that were issued before ``before_ms``."""
+    """Ends the invitations with ``tickets``, and those for ``name`` that were issued before ``before_ms``, except
+    those with the tickets in ``spared``."""
 
     name: _NAME
     before_ms: _MS
     tickets: tuple[KEY, ...]
     cut: bytes
+    spared: tuple[KEY, ...] = ()
+
+    def ends(self, invitation: Invitation) -> bool:
+        """Whether it ends ``invitation``, which is for the same name."""
+        is_earlier = invitation.issued_ms < self.before_ms and invitation.ticket not in self.spared
+        return is_earlier or invitation.ticket in self.tickets
 
 
 class Acceptance(_Statement, frozen=True, tag=6):
@@ -110,15 +122,23 @@ class Grant(_Statement, frozen=True, tag=8):
         if access == "write" and self.access != "write":
             return False
         if self.kind == kind:
-            return fnmatchcase(name, self.pattern)
+            return fnmatchcase(name, self.pattern) and not (kind == "space" and is_own_space(name))
         return self.kind == "namespace" and namespace is not None and fnmatchcase(namespace, self.pattern)
 
 
 class Withdrawal(_Statement, frozen=True, tag=9):
-    """Ends the grant with that id."""
+    """Ends the grant with that id. It also ends those from before ``before_ms`` that its signer may not have known:
+    the grants of that name with the same kind and pattern, or with ``is_all`` any."""
 
     grant: HASH
     cut: bytes
+    before_ms: _MS = 0
+    is_all: bool = False
+
+    def includes(self, named: Grant, other: Grant) -> bool:
+        """Whether it ends ``other``, which is for the same member as the grant that it has ``named``."""
+        is_alike = self.is_all or (other.kind, other.pattern) == (named.kind, named.pattern)
+        return is_alike and other.at_ms < self.before_ms
 
 
 class Privacy(_Statement, frozen=True, tag=10):

@@ -34,6 +34,7 @@ from mesh.trust.statements import (
     parse,
 )
 
+NEVER_MS = 1 << 46  # after every date in a statement
 USES_MAX = 8  # keys that are recorded for one invitation; the second is reported, and those beyond are not members
 
 
@@ -59,11 +60,12 @@ class Standing:
 
 @dataclass(frozen=True, slots=True)
 class Right:
-    """A grant. ``cuts`` has the cut of each of its withdrawals."""
+    """A grant. ``cuts`` has the cut of each of its withdrawals, and ``until_ms`` is the date of the first."""
 
     id: bytes
     grant: Grant
     cuts: tuple[bytes, ...]
+    until_ms: int
 
 
 class Trust:
@@ -98,7 +100,8 @@ class Trust:
         self._certificates: dict[bytes, dict[NodeId, Signed]] = {}  # by key and issuer
         self._revocations: dict[str, list[Revocation]] = {}  # by name
         self._grants: dict[str, dict[bytes, Grant]] = {}  # by name and id
-        self._withdrawals: dict[bytes, tuple[bytes, ...]] = {}
+        self._withdrawals: dict[bytes, list[Withdrawal]] = {}  # by grant
+        self._rights: dict[str, tuple[Right, ...]] = {}  # by name: what ``rights`` has computed from these two
 
     # -- members and rights ------------------------------------------------------------------------------------------
 
@@ -146,19 +149,52 @@ class Trust:
             return True
         if namespace and not is_public and not self.permits(found, "namespace", namespace, "read", None):
             return False  # a pattern such as "*" for spaces must not reach into a private namespace
-        return any(
-            id not in self._withdrawals and grant.covers(kind, name, access, namespace)
-            for id, grant in self._grants.get(found.name, {}).items()
-        )
+        return any(not it.cuts and it.grant.covers(kind, name, access, namespace) for it in self.rights(found.name))
 
     def grants(self, key: NodeId) -> tuple[Right, ...]:
         """The ``rights`` of the name that ``key`` has."""
         return () if (found := self.standings.get(key)) is None else self.rights(found.name)
 
+    def names(self, key: NodeId) -> list[str]:
+        """The name that ``key`` has, and those of its other invitations."""
+        return sorted({self.invitation(each).name for each in self._tickets.get(key, ())})
+
+    def keys(self, name: str) -> list[NodeId]:
+        """The keys that have or had ``name``."""
+        return sorted(each for each in self.standings if name in self.names(each))
+
+    def grants_so_far(self, key: NodeId) -> list[Right]:
+        """The ``rights`` of all its ``names``: what it wrote under them outlasts a change of name."""
+        return [each for name in self.names(key) for each in self.rights(name)]
+
+    def was_granted(
+        self, key: NodeId, kind: Kind, name: str, access: Access = "write", namespace: str | None = None
+    ) -> bool:
+        """Whether a grant gives that to ``key``, or did before a withdrawal or a change of name."""
+        return any(each.grant.covers(kind, name, access, namespace) for each in self.grants_so_far(key))
+
     def rights(self, name: str) -> tuple[Right, ...]:
         """The grants for the member ``name``, also the withdrawn ones."""
-        given = self._grants.get(name, {})
-        return tuple(Right(id, given[id], self._withdrawals.get(id, ())) for id in sorted(given))
+        if name in self._grants and name not in self._rights:
+            given, ends = self._grants[name], self._withdrawals_of(name)
+
+            def right(id: bytes) -> Right:
+                """Its own withdrawals go first, or each later one could lower the cut of an old grant."""
+                own = self._withdrawals.get(id, [])
+                others = [it for it in ends if it.includes(given[it.grant], given[id])]
+                until_ms = min((each.before_ms for each in (*own, *others)), default=NEVER_MS)
+                return Right(id, given[id], tuple(sorted(each.cut for each in own or others)), until_ms)
+
+            self._rights[name] = tuple(map(right, sorted(given)))
+        return self._rights.get(name, ())
+
+    def next_grant_ms(self, name: str, now_ms: int) -> int:
+        """The date for a new grant or withdrawal of ``name``: after all its grants, and before no withdrawal."""
+        given = (each.grant.at_ms + 1 for each in self.rights(name))
+        return max([now_ms, *given, *(each.before_ms for each in self._withdrawals_of(name))])
+
+    def _withdrawals_of(self, name: str) -> list[Withdrawal]:
+        return [each for id in self._grants.get(name, ()) for each in self._withdrawals.get(id, ())]
 
     # -- invitations and certificates --------------------------------------------------------------------------------
 
@@ -182,10 +218,7 @@ class Trust:
 
     def cuts(self, invitation: Invitation) -> list[bytes]:
         """The cut of each revocation that ends ``invitation``."""
-        found = self._revocations.get(invitation.name, ())
-        return [
-            each.cut for each in found if invitation.ticket in each.tickets or invitation.issued_ms < each.before_ms
-        ]
+        return [each.cut for each in self._revocations.get(invitation.name, ()) if each.ends(invitation)]
 
     def is_void(self, signed: Signed) -> bool:
         """Whether it has ended with the administrator's key that signed it."""
@@ -204,6 +237,14 @@ class Trust:
             return _by_end(certificate)[0]
         joined_ms = min(self.joined_ms(key), self.invitation(self.standings[key].ticket).expires_ms)
         return max(joined_ms, min(map(self.joined_ms, self.issuers))) + self.charter.lifetime_ms
+
+    def ends_of_issuers(self) -> list[bytes]:
+        """The revocations of all issuers, and the appointments of their signers. Empty while an issuer is left."""
+        names = {each.name for each in self.standings.values() if each.role == "admin" and not each.is_client}
+        if self.issuers or not names:
+            return []
+        ends = [it for it in self.held.values() if isinstance(it.statement, Revocation) and it.statement.name in names]
+        return sorted({it.raw for each in ends for it in (self._admins[each.signer], each) if it is not self.root})
 
     def describe(self, key: NodeId) -> dict[str, Any]:
         """The role of ``key`` and the end of its certificate, as plain values."""
@@ -288,8 +329,10 @@ class Trust:
                 return self._replace(self._certificates.setdefault(key, {}), signed.signer, signed, _by_end)
             case Grant():
                 self._grants.setdefault(statement.name, {})[signed.id] = statement
-            case Withdrawal(grant, cut):
-                self._withdrawals[grant] = tuple(sorted((*self._withdrawals.get(grant, ()), cut)))
+                self._rights.clear()
+            case Withdrawal(grant):
+                self._withdrawals.setdefault(grant, []).append(statement)
+                self._rights.clear()
             case Privacy(namespace, cut, dropped):
                 for space, count in dropped:
                     self.private_drops[space] = max(count, self.private_drops.get(space, 0))

@@ -8,12 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from itertools import product
+from random import Random
 from typing import TYPE_CHECKING, Any, Literal
 
 import msgpack
 
 from crdt import Document
+from crdt.core.causal import STORES, more_limits, write_limits
+from crdt.core.clock import INDEX_BITS, INDEX_MASK
 from crdt.core.hlc import HLC_MAX
+from crdt.sequence.entries import PurgeValues
+from crdt.types.bounded import ForgetBounded
+from crdt.types.counter import Forget
+from crdt.types.text import PurgeText
 from mesh.base.messages import SnapshotPart
 from mesh.protocol.generations import MARK
 from mesh.state.base.rights import GRANT_BYTES, OWN_ENTRIES, UNLIMITED
@@ -30,7 +37,7 @@ if TYPE_CHECKING:
 
 Manner = Literal[
     "forge", "mutate", "equivocate", "replay", "withhold", "flood", "insult", "future", "contradict", "overstep",
-    "smuggle",
+    "smuggle", "purge", "rewrite",
 ]  # fmt: skip
 AGAINST_RIGHTS = "overstep", "smuggle"
 ONE_IN = 3  # of relayed frames it mutates
@@ -39,6 +46,9 @@ REPLAY_EVERY_NS = 50 * MILLISECOND
 FLOOD_EVERY_NS = 20 * MILLISECOND
 FLOOD_FRAMES = 4  # at a time, each the beginning of a log nobody has heard of
 FORGE_EVERY_NS = SECOND
+PURGE_EVERY_NS = 300 * MILLISECOND
+PURGE = {"text": PurgeText, "list": PurgeValues}
+FORGET = {"counter": Forget, "bounded": ForgetBounded}
 STAMPS_LEFT = 1 << 16  # writes it has until its own clock is at its end
 
 
@@ -56,6 +66,8 @@ def corrupt(world: World, node: SimNode, manner: Manner) -> Fault:
     - "contradict": it publishes different messages on a topic to the two halves of its peers.
     - "overstep": in a mesh by invitation, it writes, accepts and relays as if all members had all rights.
     - "smuggle": in such a mesh, it sends writes under rights that it lacks, false proofs, and its snapshots.
+    - "purge": it deletes elements of lists and texts, and entries of counters, without asking the other writers.
+    - "rewrite": it sends each peer a snapshot with another text under the key "rewritten".
     """
     if manner in AGAINST_RIGHTS and node.inside.trust is None:
         raise ValueError(f"{manner!r} needs a mesh with rights: use World(invited=True)")
@@ -391,6 +403,56 @@ def _smuggle(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
     return every(world, node, FORGE_EVERY_NS, act)
 
 
+def forge_purge(rng: Random, doc: Document, key: str, kind: str) -> bool:
+    """Write a purge of some elements or a row of the object at ``key``, removed or not, and lie about what is attached
+    to them. False: there is no such object."""
+    if (store := doc.find((key,), STORES[kind])) is None:
+        return False
+    if kind in FORGET:
+        actor = rng.choice(sorted(store.table))
+        doc.write(FORGET[kind](key, write_limits({actor: store.table[actor].last}, doc)), True)
+        return True
+    every = [(s.first & INDEX_MASK, (s.first >> INDEX_BITS) + at) for s in store.spans for at in range(s.size)]
+    chosen = sorted(rng.sample(every, min(len(every), rng.randint(1, 3))))
+    targets = store.targets([(actor, number, number) for actor, number in chosen], doc)
+    known = {actor: rng.choice((each.last, 1)) for actor, each in store.authors.items() if rng.random() < 0.8}
+    doc.write(PURGE[kind](key, targets, more_limits(known, doc)), True)
+    return True
+
+
+def _purge(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
+    doc, rng = node.inside.spaces._replica("main").doc, world.seed.stream(f"byzantine/{node.name}")
+
+    def act() -> None:
+        for key, kind in product(doc.live_keys(), (*PURGE, *FORGET)):
+            if forge_purge(rng, doc, key, kind):
+                fault.fire()
+
+    return every(world, node, PURGE_EVERY_NS, act)
+
+
+def _rewrite(world: World, node: SimNode, fault: Fault) -> Callable[[], None]:
+    """Each snapshot has the signed head of a new log, whose one operation no frame ever shows."""
+    runtime, rng = node.inside, world.seed.stream(f"byzantine/{node.name}")
+    identity, mesh, replica = runtime.identity, runtime.mesh, runtime.spaces._replica("main")
+
+    def act() -> None:
+        replica.writer.seal()
+        if replica.writer.own.saved != replica.writer.own.head:
+            return
+        log = LOG_BEGINS + rng.randbytes(LOG_BYTES - len(LOG_BEGINS))
+        frame = seal(identity, mesh, stream="main", log=log, first=1, count=1, hlc=1, previous=bytes(16), items=[b"0"])
+        stubs = {origin: parse_stub(each.tip or each.stub) for origin, each in replica.logs.items() if each.head.seq}
+        for number, link in enumerate(links_of(node)):
+            lie = Document.load(replica.doc.snapshot(), str(frame.origin), clock_ms=lambda: 0)
+            lie.text("rewritten").append(str(number))
+            snapshot = Snapshot("main", {**stubs, frame.origin: frame}, lie.snapshot())
+            runtime._send(link.peer, SnapshotPart("main", 1, 0, 1, bytes(snapshot.seal(identity, mesh))))
+            fault.fire()
+
+    return every(world, node, FORGE_EVERY_NS, act)
+
+
 _MANNERS: dict[str, Callable[[Any, Any, Fault], Callable[[], None]]] = {
     "forge": _forge,
     "mutate": _mutate,
@@ -403,4 +465,6 @@ _MANNERS: dict[str, Callable[[Any, Any, Fault], Callable[[], None]]] = {
     "contradict": _contradict,
     "overstep": _overstep,
     "smuggle": _smuggle,
+    "purge": _purge,
+    "rewrite": _rewrite,
 }

@@ -7,7 +7,9 @@ due soon is in the heap. The rest waits unsorted on pages, each for a stretch of
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
+from itertools import chain
 from typing import TypeAlias
 
 from sim.base.occurrence import Occurrence
@@ -30,6 +32,10 @@ class Calendar:
 
     def __len__(self) -> int:
         return len(self.near) + sum(map(len, self._pages.values()))
+
+    def __iter__(self) -> Iterator[Entry]:
+        """In no particular order."""
+        return chain(self.near, *self._pages.values())
 
     def add(self, when: int, tie: int, what: Occurrence | asyncio.TimerHandle) -> None:
         """Of equal times the smaller ``tie`` is first, then what was added first."""

@@ -49,7 +49,7 @@ COMPACT_MIN = 256  # cancelled timers are swept once they are this many, and as 
 class SimLoop(Border):
     """The event loop of a world, in virtual time. ``picks`` chooses among ready tasks; ``None`` runs them in order.
 
-    Internal: ``calendar``, ``tasks``, ``machines``, ``graveyard``.
+    Internal: ``calendar``, ``timers``, ``tasks``, ``machines``, ``graveyard``.
     """
 
     __slots__ = ("_instant_began", "_upkeep_at", "calendar", "now", "steps")  # faster than a dict of over 30 entries
@@ -129,6 +129,10 @@ class SimLoop(Border):
         tie = 1 << 64 if self._picks is None else (1 << 64) + self._picks.getrandbits(32)
         self.calendar.add(when, tie, timer)
         return timer
+
+    def timers(self) -> list[asyncio.TimerHandle]:
+        """The timers that are not due yet, and some that were cancelled."""
+        return [what for *_, what in self.calendar if isinstance(what, asyncio.TimerHandle)]
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
         self._until_sweep -= 1

@@ -68,6 +68,16 @@ class Ledger:
                     await space.close(timeout=rng.choice((0.001, 2.0)))
                 await asyncio.sleep(rng.choice((0.0, 0.003, 2.0)))
 
+    async def visit(self, node: SimNode, ending: str) -> None:
+        """Write at once after the start. ``ending`` is what has to bring the write to the keepers."""
+        space, number = node.node.space(SPACE, replicas=REPLICAS), next(self._numbers)
+        self.attempted.add(number)
+        space.set("s", remove_wins=True).add(number)
+        await (space.confirm("all", timeout=30.0) if ending == "confirm" else space.flush())
+        if ending == "close":
+            await space.close()
+        self.flushed.add(number)
+
     async def check(self, node: SimNode) -> None:
         space = node.node.space(SPACE)
         await space.ready()
@@ -82,7 +92,7 @@ class Ledger:
 @scenario(nodes=6, seeds=range(200), config=CONFIG)
 def partial_spaces(world: World) -> None:
     """Opened and closed under crashes, stops and cuts, a space loses no flushed write and ends on its keepers alone.
-    It then survives the loss of each of them, one after another."""
+    That includes the writes of short-lived nodes. It then survives the loss of each keeper, one after another."""
     world.run_until(everybody_sees_everybody, within=20.0)
     ledger, rng = Ledger(world), world.seed.stream("story")
     users = {each: world.start_in(each, ledger.use(each)) for each in rng.sample(world.nodes, 3)}
@@ -105,6 +115,10 @@ def partial_spaces(world: World) -> None:
     ledger.is_over = True
     world.run_until(lambda _: all(each.done() for each in users.values()), within=20.0)
     world.run_until(everybody_sees_everybody, within=60.0)
+    for ending in rng.sample(("confirm", "close", "stop"), 2):
+        (visitor,) = world.spawn(1, data=None, bootstrap=rng.choice(world.nodes[:6]).node.addresses)
+        world.run_in(visitor, ledger.visit(visitor, ending))
+        (visitor.stop if ending == "stop" else visitor.kill)()
     world.run_until(lambda _: len(holders(world)) == REPLICAS, within=60.0)
     for keeper in holders(world):
         keeper.crash()

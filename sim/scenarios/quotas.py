@@ -64,6 +64,9 @@ class Load:
                     case "units" if node.name not in self.without_units:
                         await team.quota("units").take()
                         self.units.take()
+                    case "calls" if number % 2:
+                        async with team.quota("calls", per=PER).hold():
+                            self.calls.take()
                     case "calls":
                         await team.quota("calls", per=PER).take()
                         self.calls.take()

@@ -39,7 +39,8 @@ def grant(world: World, member: SimNode, space: str, *, at: SimNode) -> bytes:
 
 
 def withdraw(world: World, member: SimNode, granted: bytes, *, at: SimNode) -> None:
-    publish(world, at, lambda: Withdrawal(granted, at.inside.spaces.cut([member.node.id])))
+    cuts, now_ms = at.inside.spaces.cuts, round(world.now * 1000)
+    publish(world, at, lambda: Withdrawal(granted, cuts.of_keys([member.node.id]), now_ms))
 
 
 def agree(world: World, nodes: Sequence[SimNode], space: str = "main", within: float = 120.0) -> None:

@@ -45,7 +45,7 @@ def worker(name: str, *, agents: float = inf, **options: Any) -> Node:
         await ctx.sleep(1.0)
         return number + await ctx.step("double", double, number)
 
-    node = Node(name, secret="the secret of a world", **options)
+    node = Node(name, **{"secret": "the secret of a world", **options})
     if int(name[1:]) <= agents:
         node.add(agent)
     return node

@@ -7,6 +7,7 @@ import os
 import random
 import subprocess
 import sys
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -25,9 +26,10 @@ ROOT = Path(__file__).parents[2]
 PROFILE = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(TARGETS))
 def test_honest_bytes_pass(name: str) -> None:
-    for each in TARGETS[name].seeds():
+    for each in honest(name):
         TARGETS[name].run(each)
 
 
@@ -60,9 +62,14 @@ def test_noise_ends_well(raw: bytes) -> None:
         target.run(raw)
 
 
+@cache
+def honest(name: str) -> list[bytes]:
+    return TARGETS[name].seeds()
+
+
 def bend(name: str, seed: int) -> None:
     rng = random.Random(seed)
-    TARGETS[name].run(bent(rng.choice(TARGETS[name].seeds()), rng))
+    TARGETS[name].run(bent(rng.choice(honest(name)), rng))
 
 
 LEFT_OUT = ((Needs, "see", 5), (Erase, "check", 58), (Put, "check", 423), (Delete, "check", 5))

@@ -13,6 +13,7 @@ import sqlite3
 import subprocess
 import threading
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -73,6 +74,11 @@ class Writer:
         assert not self._thread.is_alive()
 
 
+def is_missed(victim: Host, others: list[Host]) -> bool:
+    """A node that has just started again may not have heard of the victim at all."""
+    return all(host.states().get(victim.name) != "alive" for host in others)
+
+
 @pytest.mark.slow
 def test_nothing_acknowledged_is_lost_over_many_kills(three: Loopback) -> None:
     """All three write; somebody is killed at a random moment and started again; and so on."""
@@ -85,9 +91,7 @@ def test_nothing_acknowledged_is_lost_over_many_kills(three: Loopback) -> None:
         victim = rng.choice(three.hosts)
         others = [host for host in three.hosts if host is not victim]
         victim.kill()
-        _, took = eventually(
-            lambda others=others, victim=victim: all(host.states()[victim.name] != "alive" for host in others), 2.0
-        )
+        _, took = eventually(partial(is_missed, victim, others), 2.0)
         slowest = max(slowest, took)
         if rng.random() < 0.3:  # sometimes a second one falls while the first is away
             second = rng.choice(others)
@@ -141,6 +145,7 @@ def error_of(host: Host, do: str, **fields: Any) -> str:
     return ""
 
 
+@pytest.mark.slow
 def test_a_full_disk_is_said_reads_go_on_and_room_heals_it(tmp_path: Path, small_disk: Path) -> None:
     with Loopback(2, tmp_path) as nodes:
         first, other = nodes.hosts
@@ -217,6 +222,7 @@ def settle(host: Host) -> None:
     database.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("harm", ["values", "pages", "torn tail"])
 def test_a_broken_disk_is_never_served_and_mended_by_the_others(two: Loopback, harm: str) -> None:
     """Bytes that turned over on disk: whatever they were, the node ends with exactly what its peers hold."""
@@ -256,6 +262,7 @@ def test_a_broken_disk_is_never_served_and_mended_by_the_others(two: Loopback, h
     assert (broken.value("after"), broken.value("after2")) == ("x", "y")
 
 
+@pytest.mark.slow
 def test_a_second_node_on_the_same_directory_is_refused(two: Loopback) -> None:
     first, _ = two.hosts
     told = first.run("up", "again", "--secret-file", str(two.secret_file), "--no-discovery")
@@ -272,6 +279,7 @@ def test_a_second_node_on_the_same_directory_is_refused(two: Loopback) -> None:
     assert "--data" in told.stderr
 
 
+@pytest.mark.slow
 def test_a_key_that_others_can_read_is_refused(tmp_path: Path) -> None:
     with Loopback(1, tmp_path) as nodes:
         (host,) = nodes.hosts
@@ -289,6 +297,7 @@ def test_a_key_that_others_can_read_is_refused(tmp_path: Path) -> None:
         host.start()
 
 
+@pytest.mark.slow
 def test_a_restored_backup_starts_a_new_log_and_says_so(two: Loopback, tmp_path: Path) -> None:
     """Yesterday's copy of the directory: nothing it signs next collides with what it signed since."""
     first, other = two.hosts

@@ -55,6 +55,7 @@ def everywhere(lan: Lan, key: str, wanted: object, within_s: float) -> float:
     return eventually(lambda: all(host.value(key) == wanted for host in lan.hosts), within_s)[1]
 
 
+@pytest.mark.slow
 def test_five_hosts_with_nothing_but_a_secret_file(five: Lan) -> None:
     """They find each other, a write is everywhere, 500 concurrent increments are 500, and the commands tell so."""
     five.start()
@@ -82,6 +83,7 @@ def test_five_hosts_with_nothing_but_a_secret_file(five: Lan) -> None:
     assert told.returncode == 0, told.stdout
 
 
+@pytest.mark.slow
 def test_a_cut_at_birth(five: Lan) -> None:
     """Two groups that never saw each other become one mesh when the cable is plugged in."""
     left, right = five.hosts[:2], five.hosts[2:]
@@ -97,6 +99,7 @@ def test_a_cut_at_birth(five: Lan) -> None:
     assert left[1].value("who") == ["left", "right"]
 
 
+@pytest.mark.slow
 def test_a_three_way_cut_healed_in_the_worst_order(five: Lan) -> None:
     """Each part reports the others gone and goes on writing. Two of three meet first and must not settle without the
     third; healed, the writes of all are there, once."""
@@ -152,6 +155,7 @@ asyncio.run(main(Path(sys.argv[1]).read_text(), sys.argv[2]))
 """
 
 
+@pytest.mark.slow
 def test_a_late_joiner_catches_up(three: Lan) -> None:
     """20,000 operations written by one program in a loop; who joins then is equal within 3 s of being ready."""
     writer, late, _ = three.hosts
@@ -164,6 +168,7 @@ def test_a_late_joiner_catches_up(three: Lan) -> None:
     print(f"equal {took:.3f} s after ready")
 
 
+@pytest.mark.slow
 def test_a_killed_node_is_missed_at_once_and_returns_with_everything(alive: Lan) -> None:
     """``kill -9`` while it writes: noticed in half a second, and nothing acknowledged is lost."""
     victim, *others = alive.hosts
@@ -189,6 +194,7 @@ def test_a_frozen_node_is_missed_and_comes_back(alive: Lan) -> None:
     everywhere(alive, "frozen", 7, within_s=5.0)
 
 
+@pytest.mark.slow
 def test_without_multicast_one_address_is_enough(three: Lan) -> None:
     """The switch drops multicast: nobody is found, ``doctor`` says so, and one --join (among wrong ones) is enough."""
     three.drop_multicast()
@@ -204,6 +210,7 @@ def test_without_multicast_one_address_is_enough(three: Lan) -> None:
     assert "--join" in told.stdout
 
 
+@pytest.mark.slow
 def test_a_wrong_secret_is_refused_and_says_so(three: Lan) -> None:
     """The stranger is nobody's member and reads nothing; both sides say what happened."""
     insiders, stranger = three.hosts[:2], three.hosts[2]

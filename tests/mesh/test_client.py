@@ -378,6 +378,7 @@ def program(tmp_path: Path) -> str:
     return str(path)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="forks a process with threads")
 def test_one_client_serves_forks_threads_and_loops(nodes: Nodes, program: str) -> None:  # noqa: F811
     nodes.start("ann", program=program)
@@ -387,6 +388,7 @@ def test_one_client_serves_forks_threads_and_loops(nodes: Nodes, program: str) -
     assert not [each for each in done.stderr.splitlines() if "fork()" not in each]
 
 
+@pytest.mark.slow
 def test_a_wait_and_the_commands_outlive_their_member(nodes: Nodes, program: str, tmp_path: Path) -> None:  # noqa: F811
     first = nodes.start("ann", program=None)
     for name in ("ben", "cal"):

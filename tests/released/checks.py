@@ -22,6 +22,7 @@ import pytest
 HERE = Path(__file__).resolve().parent
 RELEASES = sorted(each.parent for each in HERE.glob("*/api.json"))
 LIMIT_S = 240  # only what hangs takes that long
+SLOW = {f"457a18f-{each}" for each in ("commands.sh", "test_press.py", "mcp_clients.py", "crew.py", "tasks-later")}
 EXTRAS = ("a2a", "mcp")  # each is also the name of its SDK's module, and begins the names of what needs it
 
 
@@ -31,7 +32,10 @@ def expected(folder: str) -> list[Any]:
     return [
         pytest.param(
             release, name, output, id=f"{release.name}-{name}",
-            marks=[pytest.mark.skip(f"needs the extra {each}") for each in missing if name.startswith(each)],
+            marks=[
+                *(pytest.mark.skip(f"needs the extra {each}") for each in missing if name.startswith(each)),
+                *[pytest.mark.slow] * (f"{release.name}-{name}" in SLOW),
+            ],
         )
         for release in RELEASES
         for name, output in json.loads((release / folder / "expected.json").read_text(encoding="utf-8")).items()

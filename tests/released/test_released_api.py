@@ -19,6 +19,7 @@ def broken(tmp_path_factory: pytest.TempPathFactory) -> dict[Path, list[str]]:
     return {Path(file).parent: lines for file, lines in json.loads(output).items()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
 def test_public_names_commands_and_json_keys_are_still_there(release: Path, broken: dict[Path, list[str]]) -> None:
     holds(release, broken[release])

@@ -65,6 +65,7 @@ def test_a_start_of_forty_makes_few_links_and_tells_each_member_of_the_others_a_
         assert connected(world)
 
 
+@pytest.mark.slow
 def test_a_frozen_member_of_many_is_noticed_within_three_seconds() -> None:
     """Above 32 members each link is probed a third as often."""
     with World(seed=7) as world:
@@ -75,6 +76,7 @@ def test_a_frozen_member_of_many_is_noticed_within_three_seconds() -> None:
         world.run_until(lambda: not any(each.inside.stack.is_present(frozen.node.id) for each in others), within=3.0)
 
 
+@pytest.mark.slow
 def test_the_second_writes_of_many_are_small_already() -> None:
     """Each named all other writers: a node that knew no other log at its first write did not bundle their causes."""
     with World(seed=7) as world:
@@ -111,6 +113,7 @@ def test_many_that_write_at_once_send_small_frames_and_several_in_a_message() ->
         assert all(each.node.counter("lone").value for each in nodes), "a write that comes alone is not gathered"
 
 
+@pytest.mark.slow
 def test_many_that_write_one_after_another_share_commits_and_confirm_at_once() -> None:
     """A question of ``confirm`` that came before its frame hastened the commit before that frame's."""
     count = 40

@@ -58,6 +58,7 @@ def test_a_good_task_survives() -> None:
     assert survived.result == "tea leaves" and survived.kills == survived.cuts == survived.freezes >= 8
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "nodes"), [pytest.param(0, 3, marks=pytest.mark.slow), (2, 2), (3, 1)])
 def test_questions_are_answered_whatever_the_seed(seed: int, nodes: int) -> None:
     assert survives(order, answers={"Legal?": True, "paid": True}, seed=seed, nodes=nodes).result == "tea"
@@ -83,6 +84,7 @@ def test_only_tasks_are_taken() -> None:
         survives(search)
 
 
+@pytest.mark.slow
 def test_a_missing_answer_is_named() -> None:
     with pytest.raises(AssertionError, match="asks 'paid', and `answers` has only"):
         survives(order, answers={"Legal?": True}, nodes=1)

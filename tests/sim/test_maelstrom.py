@@ -98,5 +98,6 @@ async def _talk() -> None:
                 await each.wait()
 
 
+@pytest.mark.slow
 def test_two_processes_speak_the_line_protocol_and_are_one_mesh() -> None:
     asyncio.run(_talk())

@@ -192,6 +192,7 @@ def test_on_a_phone_it_fits_and_each_event_says_what_happened(tmp_path: Path) ->
     assert apart == high, "one row lies over the next"
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(CHROMIUM is None, reason="no chromium here to open the page with")
 def test_a_browser_runs_the_page(tmp_path: Path) -> None:
     """Under its own content policy, without a network: what the script puts on the page is there."""

@@ -129,6 +129,7 @@ def test_one_seed_is_told_of_as_one() -> None:
     assert str(Size(faults=1, nodes=2, operations=1, seconds=1.0)) == "1 fault, 2 nodes, 1 operation, 1.0 s"
 
 
+@pytest.mark.slow
 def test_a_swarm_tells_some_of_its_seeds_twice() -> None:
     """The choice is the seed's, about one in twenty; a seed that is not one trace counts as broken."""
     assert 25 < sum(is_checked(seed) for seed in range(1000)) < 80
@@ -219,6 +220,7 @@ def test_a_file_imports_what_it_does_under_pytest(file: str, imports: str, besid
     assert result.broke.startswith("word broke: AssertionError: broken"), result.broke
 
 
+@pytest.mark.slow
 def test_a_swarm_on_the_command_line_stops_or_collects_and_speaks_json() -> None:
     runner, name = CliRunner(), f"{STORIES}::breaks-sometimes"
     broken = [seed for seed in range(20) if breaks_sometimes.tell(seed).error]

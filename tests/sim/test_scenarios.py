@@ -14,16 +14,11 @@ from sim.world import World
 REPLAYS = Path(__file__).with_name("replays")  # what was found, as whole plans: the draws of a seed may change since
 CHAOS = ["chaos", "chaos-folding"]
 SLOW = {
-    "bursts",
-    "size",
-    "few-subscribers",
-    "partial-spaces",
-    "private-namespace",
-    "consensus-chaos",
-    "task-scale-down",
-    "quota-retired",
-    "quota-retired-too-early",
-}
+    "agents", "blobs", "bursts", "clients", "consensus-chaos", "crowd", "few-subscribers", "keepers", "newcomers",
+    "partial-spaces", "private-namespace", "quota-retired", "quota-retired-too-early", "quota-scale-down", "quotas",
+    "ring", "rollout", "size", "task-deploy", "task-on-both-sides", "task-once", "task-scale-down", "task-schedule",
+    "tasks",
+}  # fmt: skip
 STORIES = sorted(set(shipped()) - {*CHAOS, "hour", "hundred", "mass-failure", "thousand"})  # these take long
 
 
@@ -55,6 +50,7 @@ def replay(name: str) -> None:
         raise error
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 4])
 def test_found_own_stamps_go_on_when_a_machine_boots_with_a_clock_behind(seed: int) -> None:
     """A node whose clock was set back over a restart did not follow its own older stamps, since they were too far
@@ -63,6 +59,7 @@ def test_found_own_stamps_go_on_when_a_machine_boots_with_a_clock_behind(seed: i
     replay(f"chaos-{seed}")
 
 
+@pytest.mark.slow
 def test_found_a_holder_that_was_passed_over_is_not_asked_again_and_again() -> None:
     """n2's disk had lost one record of a log. n1 asked n2 for it, passed it over, and asked n2 again, since all other
     holders had an ask of another (causally blocked) log outstanding and so counted as more loaded: for ever."""
@@ -75,6 +72,7 @@ def test_found_what_was_written_after_a_lost_disk_is_not_taken_for_a_backups() -
     replay("chaos-4490")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 7])
 def test_found_a_node_that_starts_in_a_split_does_not_fold_alone(seed: int) -> None:
     """n4 was killed and started again while it was cut off with n3 from the others. It had heard of nobody yet (or
@@ -116,6 +114,7 @@ def test_found_what_lies_behind_a_broken_record_is_taken_up_again() -> None:
     replay("chaos-20098")
 
 
+@pytest.mark.slow
 def test_what_rots_before_anybody_else_has_it_is_no_liveness_fault() -> None:
     """n3's own frame broke before it was sent to anybody: nothing can bring it back. ``Losses`` excuses just that."""
     replay("chaos-folding-248")
@@ -127,6 +126,7 @@ def test_found_a_log_keeps_its_name_before_its_first_frame() -> None:
     find("tickets")(2)
 
 
+@pytest.mark.slow
 def test_a_bridge_over_a_rotten_record_is_no_unstable_fold() -> None:
     """A false alarm of ``check_floors``: a record of n5 rotted, it folded its space as it stood so that the others get
     past the hole, and n3 joined that snapshot: its floor was above what n1 had on disk, and rightly so."""
@@ -139,24 +139,28 @@ def test_a_bridge_counts_whose_builder_lived_between_two_looks_only() -> None:
     replay("chaos-5187")
 
 
+@pytest.mark.slow
 def test_found_a_newcomer_learns_from_who_was_just_started_whom_to_wait_for() -> None:
     """n3 had lost its disk, came back on n2's side of a cut and met only n2, which had been started anew and knew the
     others from its disk alone. n3 counted n2 and nobody else, and folded what those behind the cut did not have."""
     replay("chaos-folding-32")
 
 
+@pytest.mark.slow
 def test_found_a_damaged_disk_is_no_older_copy() -> None:
     """A record of n5's own log rotted and it started again, when others had folded that log. A snapshot does not show
     where two histories part, so n5 took its disk for a restored backup: it handed back what the others hold."""
     replay("chaos-folding-125")
 
 
+@pytest.mark.slow
 def test_found_a_snapshot_that_ends_at_a_rotten_record_is_joined() -> None:
     """n4 lacked what the others had folded, and its own record at the end of that snapshot had rotted: it could not
     compare the histories, took that for a conflict, and asked for the same snapshot again, for ever."""
     find("last-copies-rot")(69)
 
 
+@pytest.mark.slow
 def test_found_a_log_that_was_taken_back_whole_is_asked_for_no_more() -> None:
     """n4 had told n3 of a new log, and took it back before it left. At zero it still counted in n4's digest, so the two
     never agreed, and n3 asked for it for ever. (It had been taken back without need: the record by which n4 could tell
@@ -171,11 +175,13 @@ def test_found_a_history_that_was_withdrawn_is_served_no_more() -> None:
     find("apart-backup")(40005)
 
 
+@pytest.mark.slow
 def test_whose_disk_was_wiped_in_a_split_is_alone_with_its_new_log() -> None:
     """A false alarm of ``check_floors``: n4 was wiped and cut off, started twice, and folded what it alone had."""
     replay("chaos-folding-194")
 
 
+@pytest.mark.slow
 def test_what_the_dead_took_along_may_stay_aside() -> None:
     """A false alarm of ``quiet``: n2 died for good, and of its last two frames n3 had got the second alone."""
     replay("chaos-105")
@@ -187,11 +193,13 @@ def test_found_a_record_that_proved_a_former_log_can_rot_after_a_refused_commit(
     replay("chaos-50521")
 
 
+@pytest.mark.slow
 def test_found_a_task_waits_for_the_other_side_of_a_cut_less_than_a_millisecond() -> None:
     """Less than half of one was none: it asked again and again how long it had to wait."""
     find("task-on-both-sides")(2)
 
 
+@pytest.mark.slow
 def test_found_who_waited_for_the_other_side_of_a_cut_looks_whether_it_went_on() -> None:
     """n4 had waited while n2 did all steps of a task. After the heal it began the task from its first step, until it
     heard that it did not own it any more."""

@@ -48,6 +48,23 @@ def test_members_that_failed_with_all_their_neighbours_are_found_and_then_cost_l
         check_halves(world)
 
 
+def test_a_new_node_does_not_wait_for_members_without_a_disk_that_ended_long_ago() -> None:
+    async def write(node: Node) -> None:
+        node.counter("n").increment()
+        await node.space().confirm("all", timeout=5.0)
+
+    with World(0) as world:
+        world.spawn(1)
+        pods = world.spawn(3, data=None)
+        world.run_for(1.0)
+        for each in pods:
+            each.kill()
+        world.run_for(70.0)
+        (new,) = world.spawn()
+        world.run_for(1.0)
+        world.run_in(new, write(new.node))
+
+
 def test_of_many_providers_a_node_calls_few_unless_it_needs_more() -> None:
     def agent(name: str) -> Agent:
         made = Agent(name)

@@ -211,6 +211,7 @@ async def test_a_full_house_makes_room_by_cutting_goodbyes_short_and_else_says_s
     await other.until(lambda: other.closed)
 
 
+@pytest.mark.slow
 async def test_who_comes_after_one_that_was_pushed_out_is_heard(net: Net, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its descriptor has the same number. The socket was closed under a TLS handshake that still watched that number,
     and whoever got it next was not heard until it was cut, 5 s later."""

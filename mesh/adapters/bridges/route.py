@@ -19,6 +19,7 @@ from mesh.adapters.bridges.outbound import FromCalls, FromTopics
 from mesh.adapters.bridges.table import CHECK_S, RouteTable
 from mesh.base.durations import to_seconds
 from mesh.base.error_texts import summary
+from mesh.base.errors import AccessDenied
 from mesh.core.extension import Context
 from mesh.transport.tasks import start_later
 
@@ -93,6 +94,8 @@ class Route:
     async def _run(self, loop: Callable[[], Awaitable[None]]) -> None:
         try:
             await loop()
+        except AccessDenied as denied:
+            self._flow.fail(f"{denied.caller} may not {denied.action}", denied.remedy)
         except Exception as failed:
             log.exception("the route %s has failed", self.name)
             self._flow.fail(summary(failed), "This is a bug in gossamer; please report it")
@@ -101,6 +104,8 @@ class Route:
         flow = self._flow
         while not flow.stopping.is_set():
             flow.show()
+            if namespace := self._table.lost_namespace:
+                flow.fail(f"this node was removed from the namespace {namespace!r}", "Run the route on a node inside")
             with suppress(TimeoutError):
                 async with asyncio.timeout(CHECK_S):
                     await flow.stopping.wait()

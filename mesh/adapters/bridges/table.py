@@ -91,8 +91,16 @@ class RouteTable:
                             self._context.space(self._space).delete(key)
             await asyncio.sleep(CHECK_S)
 
+    @property
+    def lost_namespace(self) -> str | None:
+        """The private namespace of these routes, if this node has been removed from it."""
+        context = self._context
+        return None if context.root.private.get(context.namespace or "") is context else context.namespace
+
     def _keys(self) -> list[str]:
-        return [*self._context.space(self._space).live_keys()] if self._context.has_space(self._space) else []
+        if self.lost_namespace or not self._context.has_space(self._space):
+            return []
+        return [*self._context.space(self._space).live_keys()]
 
     def _peer(self, key: str) -> Peer | None:
         try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+from datetime import datetime, time, timedelta
 from types import NoneType
 from typing import Any
 
@@ -13,6 +14,7 @@ from mesh.agents.values.fields import fields_of, is_text
 
 SCALARS = frozenset({NoneType, bool, int, float, str, bytes})
 _PLAIN = SCALARS | {dict, list, tuple}
+_MINUTE = timedelta(minutes=1)
 
 
 def plain(value: Any) -> Any:
@@ -24,16 +26,20 @@ def plain(value: Any) -> Any:
     while _PLAIN.issuperset(map(type, level)):
         if not (level := gc.get_referents(*level)):  # the keys and items of all containers, at the speed of C
             return simple
-    _check_keys(value)
+    _check_losses(value)
     return simple
 
 
-def _check_keys(value: Any) -> Any:
-    """``value``, unless two keys of a dict in it have the same plain form. ``_simpler`` checks what it converts."""
+def _check_losses(value: Any) -> Any:
+    """``value``, unless two keys of a dict in it have the same plain form, or a time in it would lose its zone.
+
+    ``_simpler`` checks what it converts.
+    """
     parts: Any = ()
     if isinstance(value, dict):
         parts = value.values()
         if not SCALARS.issuperset(map(type, value)):
+            parts = [*value, *parts]
             seen: dict[Any, Any] = {}
             for key in value:
                 (simple,) = msgspec.to_builtins({key: None}, builtin_types=(bytes,), enc_hook=_simpler)
@@ -42,26 +48,41 @@ def _check_keys(value: Any) -> Any:
                         f"the keys {first!r:.80} and {key!r:.80} would become one key: use keys of one type, "
                         "or a list of pairs"
                     )
-    elif isinstance(value, list | tuple):
+    elif isinstance(value, list | tuple | set | frozenset):
         parts = value
+    elif isinstance(value, datetime | time):
+        _check_zone(value)
     elif not hasattr(value, "model_dump") and (fields := fields_of(value)):
         hides_private = hasattr(value, "__attrs_attrs__")  # as msgspec stores them
         parts = [each for name, each in fields.items() if not (hides_private and name.startswith("_"))]
     for each in parts:
         if type(each) not in SCALARS:
-            _check_keys(each)
+            _check_losses(each)
     return value
+
+
+def _check_zone(value: datetime | time) -> None:
+    """The plain form has only an offset, in whole minutes."""
+    if value.tzinfo is None:
+        return
+    if (offset := value.utcoffset()) is None:
+        raise TypeError(
+            f"the time {value} would lose its zone {value.tzinfo}, which has no offset without a date: use a datetime, "
+            "a fixed `datetime.timezone`, or a time without a zone and the zone's name beside it"
+        )
+    if offset % _MINUTE:
+        raise TypeError(f"the time {value} would change, as its offset is not in whole minutes: convert it to UTC")
 
 
 def _simpler(value: Any) -> Any:
     """msgspec asks for types that it does not know."""
     cls = type(value)
     if (custom := custom_type(cls)) is not None:
-        return _check_keys(_encode_registered(custom, value)) if is_registered(cls) else custom.encode(value)
+        return _check_losses(_encode_registered(custom, value)) if is_registered(cls) else custom.encode(value)
     if hasattr(value, "get_secret_value"):
         raise TypeError(f"a `{cls.__name__}` would be sent in clear text: use `get_secret_value()` to allow that")
     if hasattr(value, "model_dump") and not isinstance(value, type):
-        return _check_keys(value.model_dump())
+        return _check_losses(value.model_dump())
     if is_text(cls):
         return str(value)
     raise TypeError(

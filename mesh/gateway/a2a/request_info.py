@@ -159,6 +159,7 @@ async def wanted(info: RequestInfo, params: Any) -> Offer:
 def _check_agents(info: RequestInfo, skill: str, *, has_others: bool) -> None:
     """Raise an error if a skill is missing because its agent is away, or refuses the caller."""
     access = info.access
+    access.require_member()
     agents = access.agents(skill)
     if agents and not any(map(access.admits, agents)):
         raise UnsupportedOperationError(

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 import msgspec
 
 from mesh.agents.conversation import Conversation
-from mesh.agents.directory import SPACE
 from mesh.agents.extension import AgentsExtension
 from mesh.agents.records import AgentRecord, Capability
 from mesh.agents.results import Marked
@@ -170,6 +169,12 @@ class NodeAccess:
         guard.require(Need(kind, name, self.scope.namespace), caller)
         return guard.acting_for(caller)
 
+    def require_member(self) -> None:
+        """Raises ``AccessDenied`` if this node was revoked, which is then why it knows no agents."""
+        context = AgentsExtension.of(self._node).context
+        if (guard := context.guard) is not None and (guard.is_shut_out or context.is_revoked(context.id)):
+            guard.require(Need(None, "pass on calls"))
+
     def _may_read(self, namespace: str) -> bool:
         need = Need("namespace", namespace, access="read")
         return (caller := self._named) is None or AgentsExtension.of(self._node).context.allows(caller, need)
@@ -303,7 +308,9 @@ class NodeAccess:
             await task.cancel(self.scope.caller or "")
 
     def changes(self) -> AsyncIterator[Any]:
-        return aiter(AgentsExtension.of(self._node).context.within(self.scope.namespace).space(SPACE).watch())
+        agents = AgentsExtension.of(self._node)
+        agents.context.within(self.scope.namespace)
+        return agents.host.directory.changes()
 
 
 Described = tuple[str, tuple[str, ...], Capability]  # an agent's name, its tags, and one capability

@@ -99,6 +99,8 @@ class ToolServer:
             access = access.for_agent(target.agent)
             offers = await access.offers()
         if target is None or (offer := offers.get(target.function)) is None:
+            if isinstance(access, NodeToolAccess):
+                access.require_member()
             raise MCPError(types.INVALID_PARAMS, f"no agent offers {params.name!r:.200} now; list the tools again")
         arguments = from_arguments(given, offer.arguments)
         check_size(arguments, "the arguments")

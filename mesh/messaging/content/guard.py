@@ -36,7 +36,7 @@ class Guard:
     """See the module."""
 
     def __init__(self, env: Env, me: NodeId, trust: Trust, tell: Callable[[Fact], None]) -> None:
-        self._env, self._me, self._trust, self._tell = env, me, trust, tell
+        self._env, self.me, self._trust, self._tell = env, me, trust, tell
         self.on_change = trust.on_change
         self._decided = lru_cache(CACHED_MAX)(self._decide)  # these three take the version of ``trust`` as a key
         self._principals = lru_cache(CACHED_MAX)(self._principal)
@@ -72,11 +72,11 @@ class Guard:
 
     def require(self, need: Need, who: Who | None = None) -> None:
         """Raise ``AccessDenied`` unless ``who`` has this right. The default is this node."""
-        if (denial := self.denial(self._me if who is None else who, need)) is not None:
+        if (denial := self.denial(self.me if who is None else who, need)) is not None:
             raise denial
-        if self.is_shut_out and who in (None, self._me) and need.access != "read" and need.role != "reader":
+        if self.is_shut_out and who in (None, self.me) and need.access != "read" and need.role != "reader":
             remedy = "Members refuse it as revoked: ask for a new invitation, and use a new data directory"
-            raise AccessDenied(self._trust.standings[self._me].name, need.action, remedy)
+            raise AccessDenied(self._trust.standings[self.me].name, need.action, remedy)
 
     def topic(self, topic: str) -> Need:
         """What a message on ``topic`` needs."""
@@ -111,12 +111,12 @@ class Guard:
     def actor(self) -> Who:
         """For whom the current asyncio task acts: by default this node."""
         acting = _acting.get()
-        return acting[1] if acting is not None and acting[0] is asyncio.current_task() else self._me
+        return acting[1] if acting is not None and acting[0] is asyncio.current_task() else self.me
 
     @property
     def caller(self) -> Principal | None:
         """The same as others see it."""
-        return self.principal(self._me, self.actor)
+        return self.principal(self.me, self.actor)
 
     # -- reports -----------------------------------------------------------------------------------------------------
 

@@ -10,6 +10,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
+from mesh.base.errors import AccessDenied
 from mesh.base.messages import ABOUT, PATTERNS_MAX
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.guard import Guard
@@ -78,7 +79,7 @@ class Readers:
         self._is_over = False
         self._guard, self._envelopes = guard, envelopes
         if envelopes is not None:
-            envelopes.on_change.add(lambda _: self.on_change())
+            envelopes.on_change.add(lambda _: self._on_statements())
 
     @property
     def is_any(self) -> bool:
@@ -102,15 +103,32 @@ class Readers:
         return max((each.queued_bytes for each in self._readers), default=0), self._bytes_max
 
     def subscribe(self, pattern: str) -> Subscription:
-        """A reader of what matches ``pattern``, from when it is entered."""
-        return Subscription(
+        """A reader of what matches ``pattern``, from when it is entered. Raises ``AccessDenied``."""
+        reader = Subscription(
             pattern, self._bytes_max, opened=self._on_opened, closed=self._on_closed, drop=self._drop,
             check=self._check,
         )  # fmt: skip
+        if denial := self._denial(reader):
+            raise denial
+        return reader
+
+    def _denial(self, reader: Subscription) -> AccessDenied | None:
+        """The error if its pattern lies in a private namespace that this node is not in."""
+        guard, pattern = self._guard, reader.pattern.text
+        if guard is None or self._envelopes is None or not self._envelopes.cover(pattern):
+            return None
+        return guard.denial(guard.me, guard.topic(pattern)._replace(access="read"))
+
+    def _on_statements(self) -> None:
+        for reader in tuple(self._readers):
+            if denial := self._denial(reader):
+                self._on_closed(reader)
+                reader.end(denial)
+        self.on_change()
 
     def _on_opened(self, reader: Subscription) -> None:
-        if self._is_over:
-            reader.end()
+        if (denial := self._denial(reader)) or self._is_over:
+            reader.end(denial)
             return
         self._readers[reader] = self._mono()
         self.on_change()

@@ -73,7 +73,7 @@ class Subscription:
                 ...
 
     The messages of one sender arrive in order. Iteration ends when the block ends or the node stops; messages that are
-    already queued can still be read.
+    already queued can still be read. In a private namespace it raises ``AccessDenied`` when this node loses its grant.
 
     ``dropped`` counts the messages that this reader is known to have missed: the oldest ones if it read too slowly,
     invalid ones, and those lost on the network, whatever their topic. Each matching message is read, queued or counted.
@@ -98,6 +98,7 @@ class Subscription:
         self._size = 0  # what that chunk weighs, until it is read to its end
         self._waiter: asyncio.Future[None] | None = None
         self._is_open = self._was_open = False
+        self._error: Exception | None = None
 
     # -- the room's side -------------------------------------------------------------------------------------------
 
@@ -125,9 +126,9 @@ class Subscription:
         """Count ``count`` messages as lost on the network, whatever their topic. The node calls this."""
         self.dropped += count
 
-    def end(self) -> None:
-        """End the iteration after the messages that are already queued."""
-        self._is_open = False
+    def end(self, error: Exception | None = None) -> None:
+        """End the iteration after the messages that are already queued, with ``error`` if there is one."""
+        self._is_open, self._error = False, error
         self._wake()
 
     def _wake(self) -> None:
@@ -139,7 +140,7 @@ class Subscription:
     async def __aenter__(self) -> Subscription:
         if self._is_open:
             raise RuntimeError("this subscription is already open: create one for each reader")
-        self._is_open = self._was_open = True
+        self._is_open, self._was_open, self._error = True, True, None
         self._opened(self)
         return self
 
@@ -183,7 +184,7 @@ class Subscription:
 
     async def _wait(self) -> None:
         if not self._is_open:
-            raise StopAsyncIteration
+            raise self._error or StopAsyncIteration
         self._check()
         if self._waiter is not None:
             raise RuntimeError("this subscription is already being read: only one task may read it")

@@ -150,10 +150,7 @@ class Topics:
 
     def subscribe(self, pattern: str) -> Subscription:
         """A reader of what matches ``pattern``, from when it is entered."""
-        subscription = self._readers.subscribe(pattern)
-        if self._guard is not None and self._envelopes is not None and self._envelopes.cover(pattern):
-            self._guard.require(self._guard.topic(pattern)._replace(access="read"))
-        return subscription
+        return self._readers.subscribe(pattern)
 
     def finish(self) -> None:
         """Sign and push what waits; take no more of it."""

@@ -1,13 +1,15 @@
 """Which writes count in a mesh by invitation: a function of the statements, without a clock.
 
 A log is written under one right, which the first bytes of its id name: a grant, the right of every member to its own
-entries, or else the role. When a right ends, its logs end at the cut. A right that is given again is another grant with
-other logs, so it revives no write.
+entries, or else the role. When a right ends, its logs end at the cut, unless another grant covers the space that is
+dated before the withdrawal: then they end with that one. A right that is given again is dated later and has other logs,
+so it revives no write. In a private namespace a grant for spaces counts only together with one for the namespace, so
+such a log names both, and ends with either.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 
 from crdt.core.causal import Op
 from crdt.core.value import pack
@@ -18,7 +20,7 @@ from crdt.types.map import Delete
 from crdt.types.register import Write
 from mesh.base.errors import AccessDenied
 from mesh.protocol.generations import read_stream
-from mesh.transport.identity import LOG_BEGINS, NodeId, Origin
+from mesh.transport.identity import LOG_BEGINS, NodeId, Origin, fingerprint
 from mesh.trust.cut import position
 from mesh.trust.policy import space_need
 from mesh.trust.trust import Right, Trust
@@ -35,6 +37,7 @@ _IS_OWN: dict[str, Callable[[Op, NodeId], bool]] = {
     "mesh.agents": lambda op, key: type(op) in (Write, Delete) and op.path == str(key),
     "mesh.audiences": lambda op, key: type(op) in (Write, Delete) and str(op.path).startswith(f"{key} "),
     "mesh.bridges": lambda op, key: type(op) in (Write, Delete) and op.path == str(key),
+    "mesh.providers": lambda op, key: type(op) in (Write, Delete) and op.path == str(key),
 }
 
 
@@ -67,10 +70,8 @@ class WriteRights:
         trust, key, (title, _) = self.trust, origin.node, read_stream(stream)
         if origin.log.startswith(OWN_ENTRIES):
             return UNLIMITED if title in _IS_OWN and key in trust.standings else 0
-        if (right := self.grant_of(origin)) is not None:
-            if not _covers(right, title):
-                return 0
-            return position(right.cuts, stream, origin) if right.cuts else UNLIMITED
+        if rights := self.grants_of(origin):
+            return self._limit_of_grants(rights, stream, origin) if _covers(rights, title) else 0
         if self._has_role(key, title):
             return UNLIMITED
         is_writer = trust.is_mixed or self._role(key) == "writer"
@@ -78,10 +79,26 @@ class WriteRights:
         cuts = trust.privacy_cuts.get(_namespace(title) or "")
         return min(limit, position(cuts, stream, origin)) if cuts else limit
 
-    def grant_of(self, origin: Origin) -> Right | None:
-        """The grant under which a log is written."""
-        begin = origin.log[:GRANT_BYTES]
-        return next((each for each in self.trust.grants(origin.node) if each.id.startswith(begin)), None)
+    def _limit_of_grants(self, rights: Sequence[Right], stream: str, origin: Origin) -> int:
+        """The highest limit among ``rights`` and the grants that have covered the space since, without a gap."""
+        title, _ = read_stream(stream)
+        privacy = self.trust.privacy_cuts.get(_namespace(title) or "")
+        outside = position(privacy, stream, origin) if privacy else UNLIMITED
+        limit, until_ms = _end(rights, stream, origin), _until_ms(rights)
+        others = (each for each in _choices(self.trust.rights(rights[0].grant.name)) if _covers(each, title))
+        for each in sorted(others, key=_since_ms):
+            if _since_ms(each) >= until_ms:
+                break
+            if privacy and _is_inside(rights) and not _is_inside(each):  # privacy has no date, so this bridges no gap
+                limit = max(limit, min(_end(each, stream, origin), outside))
+            else:
+                limit, until_ms = max(limit, _end(each, stream, origin)), max(until_ms, _until_ms(each))
+        return limit if _is_inside(rights) else min(limit, outside)
+
+    def grants_of(self, origin: Origin) -> tuple[Right, ...]:
+        """The grants under which a log is written."""
+        choices = _choices(self.trust.grants_so_far(origin.node))
+        return next((each for each in choices if origin.log.startswith(_prefix(each))), ())
 
     def log_prefixes(self, key: NodeId, title: str) -> list[bytes]:
         """How the id of a log may begin that ``key`` writes to now. It is empty if the key may write nothing.
@@ -92,7 +109,9 @@ class WriteRights:
             return []
         if self._has_role(key, title):
             return [LOG_BEGINS]
-        granted = [each.id[:GRANT_BYTES] for each in self.trust.grants(key) if not each.cuts and _covers(each, title)]
+        is_private = _namespace(title) in self.trust.private
+        choices = _choices([each for each in self.trust.grants(key) if not each.cuts])
+        granted = [_prefix(each) for each in choices if _covers(each, title) and (_is_inside(each) or not is_private)]
         return granted or ([OWN_ENTRIES] if title in _IS_OWN else [])
 
     def writes(self, key: NodeId, title: str) -> bool:
@@ -111,8 +130,18 @@ class WriteRights:
         """Whether the word of ``key`` counts for the state of a space, as in a snapshot: it could write that anyway."""
         return self.trust.allows(key, "space", title, "write", _namespace(title))
 
+    def may_have_written(self, key: NodeId, title: str) -> bool:
+        """Whether a cut of ``key`` has to include this space."""
+        return self.vouches(key, title) or self.trust.was_granted(key, "space", title, "write", _namespace(title))
+
     def reads(self, key: NodeId, title: str) -> bool:
         return self.trust.allows(key, "space", title, "read", _namespace(title))
+
+    def read_denial(self, key: NodeId, title: str) -> AccessDenied | None:
+        """The error if the space is in a private namespace that ``key`` is not in."""
+        if _namespace(title) not in self.trust.private or self.reads(key, title):
+            return None
+        return space_need(title, "read").denial(key, self.trust.standing(key), self.trust.private)
 
     def is_judged(self, key: NodeId) -> bool:
         """False for a key that can only be unknown because its statements are missing here. Nothing more of it is
@@ -133,5 +162,35 @@ def _namespace(title: str) -> str | None:
     return namespace if slash else None
 
 
-def _covers(right: Right, title: str) -> bool:
-    return right.grant.covers("space", title, "write", _namespace(title))
+def _choices(rights: Sequence[Right]) -> Iterator[tuple[Right, ...]]:
+    """What a log may be written under: one grant, or one for spaces with one for namespaces."""
+    yield from ((each,) for each in rights)
+    namespaces = [each for each in rights if each.grant.kind == "namespace"]
+    for space in (each for each in rights if each.grant.kind == "space"):
+        yield from ((space, each) for each in namespaces if each.grant.name == space.grant.name)
+
+
+def _prefix(rights: Sequence[Right]) -> bytes:
+    return (rights[0].id if len(rights) == 1 else fingerprint(*(each.id for each in rights)))[:GRANT_BYTES]
+
+
+def _end(rights: Sequence[Right], stream: str, origin: Origin) -> int:
+    return min((position(each.cuts, stream, origin) for each in rights if each.cuts), default=UNLIMITED)
+
+
+def _since_ms(rights: Sequence[Right]) -> int:
+    return max(each.grant.at_ms for each in rights)
+
+
+def _until_ms(rights: Sequence[Right]) -> int:
+    return min(each.until_ms for each in rights)
+
+
+def _is_inside(rights: Sequence[Right]) -> bool:
+    return rights[-1].grant.kind == "namespace"
+
+
+def _covers(rights: Sequence[Right], title: str) -> bool:
+    namespace = _namespace(title)
+    may_read = all(each.grant.covers("space", title, "read", namespace) for each in rights)
+    return may_read and rights[0].grant.covers("space", title, "write", namespace)

@@ -33,6 +33,8 @@ class Network:
     withhold: Callable[[str], None]  # the overlay forgets this stream
     lacks: Callable[[str], bool]  # whether a neighbour has more of this ordinary space
     is_informed: Callable[[], bool]  # this node has learned the members and the directory, or has found no member
+    is_looking: Callable[[], bool]  # it has just started, and may be about to learn of members
+    is_dialing: Callable[[], bool]  # it has not met the mesh, and knows an address that has not failed
 
 
 @dataclass(slots=True, kw_only=True)

@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 from crdt import LogClosed
 from mesh.base.dispatch import Handled
-from mesh.base.errors import MeshError, NotHandedOver, SpaceNotReady
+from mesh.base.errors import MeshError, NotHandedOver, SpaceDropped, SpaceNotReady
 from mesh.base.messages import Compare, Have, Holds
 from mesh.protocol.effects import Event, Gap, Held, Implied, Slot
 from mesh.protocol.generations import read_stream
@@ -29,6 +29,8 @@ from mesh.transport.base import MILLISECOND, SECOND, StorageFault
 from mesh.transport.identity import NodeId, Origin
 
 STAY_NS = 10 * SECOND  # a copy stays after a start, an invitation or a command: it may be needed in a moment
+LAST_WRITES_NS = 5 * SECOND  # holders that stop together wait this long for each other
+LEARN_NS = 15 * SECOND  # a new node that stops waits this long to learn which spaces are partial
 LOOK_NS = 50 * MILLISECOND  # how often a caller that waits looks again, besides after each step
 EARLY_MAX = 1024  # invitations that wait for the directory; beyond that the oldest is dropped, and comes again
 LINKS_MAX = 64  # to other holders that stay open while idle; further ones are opened when they are needed
@@ -128,7 +130,7 @@ class Holders:
             self._services.later(partial(self._on_compare, key[1], self._early.pop(key)))
 
     def _restore(self, stream: str) -> None:
-        """If this node is listed, others wait for it. Its disk has nothing of an empty space, or was lost."""
+        """If this node is listed, others wait for it. Its disk has nothing of the space yet, or was lost."""
         if self._me in self.directory.holders.get(stream, ()) and self._create(stream) is None:
             self.directory.set_holder(self._me, stream, None)
 
@@ -178,12 +180,20 @@ class Holders:
 
     def _on_holds(self, peer: NodeId, answer: Holds) -> None:
         if (holding := self.holdings.get(answer.stream)) is not None:
-            holding.exchange.on_answer(peer, answer)
-            holding.wake()
+            holding.on_answer(peer, answer)
 
     def members_changed(self) -> None:
         for holding in self.holdings.values():
+            holding.is_placed = False
             holding.wake(GATHER_NS)
+
+    def is_placed(self, stream: str) -> bool:
+        """False while it is open which members hold ``stream``."""
+        return (holding := self.holdings.get(stream)) is None or holding.is_placed
+
+    def disks(self, stream: str) -> list[NodeId]:
+        """See ``Holding.disks``. An ordinary space has none."""
+        return [] if (holding := self.holdings.get(stream)) is None else holding.disks()
 
     def lost(self, peer: NodeId) -> None:
         """A link ended, and with it the frames that were on their way."""
@@ -198,17 +208,19 @@ class Holders:
         return [*islice(nodes, LINKS_MAX)]
 
     def describe(self) -> list[dict[str, Any]]:
-        """The partial spaces of the mesh by name, each with its holders, keepers first."""
+        """The partial spaces by name, each with the holders that are online or may return, keepers first."""
         table, rows = self._services.network.table, []
         for stream, entries in sorted(self.directory.holders.items()):
             holders = []
             for node, entry in entries.items():
                 member = table.get(node)
+                if self._quorum.why_gone(node) or (member is None and not self._quorum.counts(node)):
+                    continue
                 name, state = (node.short, "down") if member is None else (member.record.name, member.state.word)
                 role = "keeper" if entry.is_keeper else "user"
                 row = {"id": str(node), "name": name, "role": role, "state": state, "ready": entry.is_complete}
                 holders.append(row)
-            if not self._copies.is_dropped(stream):
+            if holders and not self._copies.is_dropped(stream):
                 replicas = max(each.replicas for each in entries.values())
                 holders.sort(key=itemgetter("role", "name"))
                 rows.append({"name": read_stream(stream)[0], "replicas": replicas, "holders": holders})
@@ -271,36 +283,89 @@ class Holders:
                 return holding.is_ready
             return network.is_informed() and not network.lacks(replica.name)
 
-        if not await self._until(is_ready, deadline_ns):
+        if not await self.until(is_ready, deadline_ns):
             holding = self.holdings.get(replica.name)
-            raise SpaceNotReady(replica.title, [] if holding is None else holding.awaited())
+            raise SpaceNotReady(replica.title, [] if holding is None else holding.awaited(), network.table.name_of)
+
+    def may_turn_partial(self, stream: str) -> bool:
+        """Whether this node takes ``stream`` for an ordinary space, and is about to learn if that is true."""
+        network = self._services.network
+        if stream in self.holdings or not may_be_partial(stream):
+            return False
+        return not network.is_informed() if network.table.others else network.is_looking()
+
+    def only_here(self) -> list[Replica]:
+        """Without a disk: the spaces to which this node has written, as far as it takes them for ordinary ones."""
+        if (me := self._services.network.table.get(self._me)) is None or me.record.durable:
+            return []
+        ordinary = (it for stream, it in self._replicas.items() if stream not in self.holdings)
+        return [each for each in ordinary if may_be_partial(each.name) and each.writer.has_written]
+
+    @property
+    def is_learning(self) -> bool:
+        """Whether one of those may turn out to be partial. The overlay would not take its writes then."""
+        return any(self.may_turn_partial(each.name) for each in self.only_here())
+
+    async def learn(self) -> None:
+        """Wait until that is known."""
+        await self.until(lambda: not self.is_learning, self._env.mono() + LEARN_NS)
 
     async def release(self, holding: Holding, deadline_ns: int) -> None:
         """See ``Space.close``."""
         holding.is_open, holding.stays_until = False, 0
         holding.replica.writer.is_suspended = not holding.is_used
         holding.wake()
+        await holding.replica.writer.flush()  # only now: the program may open the space again meanwhile
+        has_written = holding.replica.writer.has_written
 
         def is_done() -> bool:
+            if has_written and self._copies.is_dropped(holding.stream):
+                raise SpaceDropped(holding.replica.title)
             if self.holdings.get(holding.stream) is not holding:
                 return True
             holding.replica.writer.check_open()
-            return holding.is_used or (holding.is_keeper and self._services.network.is_informed())
+            return holding.is_used or (holding.is_keeper and holding.is_placed)
 
-        if not await self._until(is_done, deadline_ns):
-            raise NotHandedOver(holding.replica.title, holding.unconfirmed())
+        if not await self.until(is_done, deadline_ns):
+            raise self._not_handed_over(holding)
 
-    async def hand_over(self, deadline_ns: int) -> list[NotHandedOver]:
-        """The node stops: wait until the keepers that stay have all that it holds. Returns what they do not have."""
+    def _not_handed_over(self, holding: Holding) -> NotHandedOver:
+        name_of = self._services.network.table.name_of
+        return NotHandedOver(holding.replica.title, holding.unconfirmed(), name_of, has_disk=holding.has_disk)
+
+    async def hand_over(self, deadline_ns: int, *, joins: bool) -> list[NotHandedOver]:
+        """The node stops: wait until the keepers that stay have all that it holds. Returns what they do not have.
+        ``joins``: it was given addresses to join, so it is not the last member just because it knows no other."""
+        network, table, holdings = self._services.network, self._services.network.table, self.holdings.values()
+
+        def is_done() -> bool:
+            if not table.others:
+                return not (holdings and network.is_looking())
+            return all(each.is_placed and not each.unconfirmed() for each in holdings)
+
         self._is_stopping = True
         for holding in self.holdings.values():
             holding.is_stopping = True
+            holding.replica.writer.seal()
             holding.place()
             holding.wake()
-        await self._until(lambda: not any(each.unconfirmed() for each in self.holdings.values()), deadline_ns)
-        return [NotHandedOver(it.replica.title, late) for it in self.holdings.values() if (late := it.unconfirmed())]
+        await self.until(is_done, deadline_ns)
+        last_ns = min(deadline_ns, self._env.mono() + LAST_WRITES_NS)
+        await self.until(lambda: not any(each.awaits_last_writes for each in holdings), last_ns)
+        others = map(table.get, self._quorum.counted())
+        stays = any(each is None or each.record.status != "stopping" for each in others)
+        is_last = not stays and not (joins and len(table) == 1)
+        is_all_in_memory = is_last and not joins and not any(each.record.durable for each in table)
 
-    async def _until(self, is_done: Callable[[], bool], deadline_ns: int) -> bool:
+        def has_failed(holding: Holding) -> bool:
+            if holding.has_disk:
+                return not is_last and not holding.keepers and bool(holding.replica.doc.clock)
+            return holding.is_in_memory_only and not holding.confirmed() and not is_all_in_memory
+
+        return [self._not_handed_over(each) for each in holdings if each.unconfirmed() or has_failed(each)]
+
+    async def until(self, is_done: Callable[[], bool], deadline_ns: int) -> bool:
+        """Wait for ``is_done``. False: the deadline came first."""
         while not is_done():
             if (now := self._env.mono()) >= deadline_ns:
                 return False

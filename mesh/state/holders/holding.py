@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from mesh.base.messages import Compare
+from mesh.base.messages import Compare, Holds
 from mesh.protocol.effects import Held
 from mesh.state.holders.audience import Audience
 from mesh.state.holders.directory import Directory, Entry
@@ -57,11 +57,13 @@ class Holding:
         self.stays_until = 0  # monotonic ns
         self.is_stopping = False
         self.is_ready = False  # fetched since it was opened
+        self.is_placed = False  # ``keepers`` were chosen from the mesh as it is now, not from a part or a former state
         mine = self.entries.get(self._me)
-        has_data = any(log.head.seq for log in replica.logs.values())  # else the disk may have been lost
-        self._is_complete = mine is not None and mine.is_complete and has_data
+        has_copy = any(log.head.seq for log in replica.logs.values()) or replica.was_stored  # else its disk was lost
+        self._is_complete = mine is not None and mine.is_complete and has_copy
         self._leaving: _Leaving | None = None
         self._online: dict[NodeId, int] = {}  # the other holders, and their incarnations
+        self._stored: dict[Origin, int] = {}  # up to where another holder has said that a log is on its disk
         self._passed_over: dict[NodeId, int] = {}  # until when
         self._timer: Timer | None = None
         self._step_at = self._polled_at = self._round_at = 0
@@ -96,12 +98,30 @@ class Holding:
 
     def counted(self) -> list[NodeId]:
         """Those that count for ``confirm`` and folding. A majority of the mesh does not wait for offline holders once
-        it has enough keepers. A minority does, or it would confirm writes with keepers that only it knows."""
-        listed = self.listed()
-        online = [*filter(self._network.table.is_present, listed)]
-        if len(online) == len(listed) or self._audience.fixed(self.stream) is not None:
+        it has enough keepers. A minority does, or it would confirm writes with keepers that only it knows. If it
+        knows too few holders, or no other, it waits for all offline members: any of them may be a keeper."""
+        listed, is_present = self.listed(), self._network.table.is_present
+        if self._audience.fixed(self.stream) is not None:
+            return listed
+        if len(listed) < max(1, self.replicas - 1) and not self._quorum.has_majority():
+            return [node for node in self._quorum.counted() if node in listed or not is_present(node)]
+        online = [*filter(is_present, listed)]
+        if len(online) == len(listed):
             return listed
         return online if len(self.keepers) >= self.replicas and self._quorum.has_majority() else listed
+
+    @property
+    def has_disk(self) -> bool:
+        """Whether this node has one."""
+        return (member := self._network.table.get(self._me)) is not None and member.record.durable
+
+    def disks(self) -> list[NodeId]:
+        """The holders with a disk that count for ``confirm``, this node included. Offline ones count as long as only
+        members without a disk have replaced them."""
+        if self._audience.fixed(self.stream) is not None:
+            return []
+        counted = [*([self._me] if self.has_disk else ()), *filter(self._quorum.has_disk, self.counted())]
+        return counted or [*filter(self._quorum.has_disk, self.listed())]
 
     def place(self) -> None:
         """Choose keepers and partners from the members and holders that are known now."""
@@ -136,6 +156,8 @@ class Holding:
         """Bring this node's entry in the directory up to date. False: the disk refuses that."""
         if self._audience.fixed(self.stream) is not None:
             return True
+        if self._is_complete and not self.replica.doc.clock:
+            self.replica.writer.keep_name()  # or the next start would take an empty space for a lost one
         before = self.entries.get(self._me)
         is_decided = self._network.is_informed() and not self.is_stopping
         is_keeper = self.is_keeper if is_decided else before is not None and before.is_keeper
@@ -163,6 +185,7 @@ class Holding:
     def _step(self) -> None:
         self._timer, now, exchange = None, self._env.mono(), self.exchange
         self.place()
+        self.is_placed = self._network.is_informed() or self._audience.fixed(self.stream) is not None
         if not self.is_ready and self._network.is_informed() and not self.awaited():
             self.is_ready = self._is_complete = True
             self.place()
@@ -171,13 +194,14 @@ class Holding:
         elif self._leaving is None:
             self.replica.writer.seal()
             self._leaving = _Leaving(exchange.number, {it: log.head.seq for it, log in self.replica.logs.items()})
-            exchange.compare(self.keepers)
-        is_waiting = not self.register() or self.is_leaving or not self.is_ready
+            exchange.compare(self.keepers or self.stopping(has_disk=True))
+        is_waiting = not self.register() or self.is_leaving or not self.is_ready or not self.is_placed
         if not is_waiting:
             self._polled_at = now
         elif now - self._polled_at >= 2 * BUSY_NS:
             self._polled_at = now
-            exchange.compare(self.keepers)
+            keepers = self.keepers or self.stopping(has_disk=True)
+            exchange.compare(keepers if self.is_ready else [*keepers, *self.awaited()])
         if now >= self._round_at:
             self._round_at = now + int(ROUND_NS * self._rng.uniform(0.8, 1.2))
             if others := [node for node in self.keepers if node != self._me]:
@@ -231,6 +255,29 @@ class Holding:
         staying = [node for node in self.keepers if (it := table.get(node)) is not None and not it.record.status]
         return [node for node in staying if node != self._me and node not in confirmed]
 
+    def stopping(self, *, has_disk: bool) -> list[NodeId]:
+        """The other holders that are stopping and still online: those with a disk, or those without."""
+        members = (each for node in self._online if (each := self._network.table.get(node)) is not None)
+        records = (each.record for each in members if each.state.is_present)
+        return [each.node for each in records if each.status == "stopping" and each.durable == has_disk]
+
+    @property
+    def is_in_memory_only(self) -> bool:
+        """Whether it has writes that, as far as this node knows, are on no disk."""
+        return not self.has_disk and any(
+            log.head.seq > self._stored.get(origin, 0) and not self._quorum.has_disk(origin.node)
+            for origin, log in self.replica.logs.items()
+        )
+
+    @property
+    def awaits_last_writes(self) -> bool:
+        """Whether all keepers stop, and holders without a disk may still give their writes to those with one."""
+        if self.keepers:
+            return False
+        if self.has_disk:
+            return bool(self.stopping(has_disk=False))
+        return self.is_in_memory_only and bool(self.stopping(has_disk=True))
+
     @property
     def may_delete(self) -> bool:
         """Whether the copy is no longer needed, and nothing of it is still on its way to the disk."""
@@ -247,6 +294,13 @@ class Holding:
         self.exchange.answer(peer, question, is_keeper=is_keeper, is_complete=self._is_complete)
         if self.exchange.is_busy:
             self.wake()
+
+    def on_answer(self, peer: NodeId, answer: Holds) -> None:
+        self.exchange.on_answer(peer, answer)
+        if not self.has_disk and self._quorum.has_disk(peer) and (partner := self.exchange.partners.get(peer)):
+            for origin, position in partner.logs.items():
+                self._stored[origin] = max(self._stored.get(origin, 0), position.saved)
+        self.wake()
 
     def on_held(self, held: Held) -> None:
         """A log grew. Its writer sends a frame to its partners, and keepers forward it to the other holders."""

@@ -75,7 +75,7 @@ class Authorization:
     def admits_snapshot(self, peer: NodeId, snapshot: Snapshot) -> bool:
         """Only logs of version 0.1.0 can lack the proof of their length, and those name no right."""
         unproven = (origin for origin, stub in snapshot.stubs.items() if stub.is_vouched)
-        is_forged = any(each.log.startswith(OWN_ENTRIES) or self._rights.grant_of(each) for each in unproven)
+        is_forged = any(each.log.startswith(OWN_ENTRIES) or self._rights.grants_of(each) for each in unproven)
         return not is_forged and not self._is_held_back(peer) and self.believes(peer, snapshot.stream)
 
     def _is_held_back(self, key: NodeId) -> bool:

@@ -44,8 +44,12 @@ class Confirmations:
     sealed, and again while it is silent; of those first only as many as the level still needs, and half as many more.
     """
 
-    def __init__(self, services: Services, quorum: Quorum, reports: Reports, is_limited: Callable[[str], bool]) -> None:
-        self._is_limited, self._counted = is_limited, reports.counted
+    def __init__(
+        self, services: Services, quorum: Quorum, reports: Reports, is_limited: Callable[[str], bool],
+        is_placed: Callable[[str], bool], disks: Callable[[str], list[NodeId]],
+    ) -> None:  # fmt: skip
+        self._disks = disks
+        self._is_limited, self._is_placed, self._counted = is_limited, is_placed, reports.counted
         self._services, self._quorum, self._reports = services, quorum, reports
         self._rng = services.env.rng("confirm")
         self._links: dict[NodeId, None] = {}
@@ -126,14 +130,21 @@ class Confirmations:
                 confirm.timer = self._services.env.call_at(deadline_ns, confirm.give_up)
                 self._ask_first(number, confirm)
             if not await confirm.verdict:
-                having = [self._services.identity.id, *self._having(confirm)]
-                missing = [node for node in self._counted(log.slot.stream) if node not in having]
-                raise NotConfirmed(log.slot.stream, level, self._needed(confirm) + 1, having, missing)
+                raise self._failure(confirm)
         finally:
             del self._confirms[number]
             for timer in (confirm.timer, confirm.again):
                 if timer is not None:
                     timer.cancel()
+
+    def _failure(self, confirm: _Confirm) -> NotConfirmed:
+        stream, name_of = confirm.slot.stream, self._services.network.table.name_of
+        counted, (having, required) = self._disks(stream), self._on_disks(confirm)
+        if len(having) >= required:
+            counted, having = self._counted(stream), [self._services.identity.id, *self._having(confirm)]
+            required = max(self._needed(confirm), len(having)) + 1
+        missing = [node for node in counted if node not in having]
+        return NotConfirmed(stream, confirm.level, required, having, missing, name_of)
 
     def _ask_first(self, number: int, confirm: _Confirm) -> None:
         if self._is_limited(confirm.slot.stream):
@@ -168,6 +179,14 @@ class Confirmations:
     def _needed(self, confirm: _Confirm) -> int:
         return needed(confirm.level, len(self._counted(confirm.slot.stream)))
 
+    def _on_disks(self, confirm: _Confirm) -> tuple[list[NodeId], int]:
+        """In a partial space, the holders with a disk have to reach the level by themselves too: those of them that
+        have the writes, and how many it takes."""
+        me, disks = self._services.identity.id, self._disks(confirm.slot.stream)
+        having = [node for node in disks if node == me or self._reports.has(node, confirm.slot, confirm.seq)]
+        required = 1 + (me in disks) if confirm.level == "one" else 1 + needed(confirm.level, len(disks) - 1)
+        return having, min(required, len(disks))
+
     def _ask(self, peer: NodeId, number: int, confirm: _Confirm) -> None:
         ask = ConfirmAsk(number, confirm.slot.stream, confirm.slot.origin, confirm.seq)
         if not self._is_limited(ask.stream):
@@ -178,8 +197,11 @@ class Confirmations:
     def settle(self) -> None:
         """A member reported, or no longer counts."""
         for confirm in self._confirms.values():
-            if not confirm.verdict.done() and len(self._having(confirm)) >= self._needed(confirm):
-                confirm.verdict.set_result(True)
+            is_open = not confirm.verdict.done() and self._is_placed(confirm.slot.stream)
+            if is_open and len(self._having(confirm)) >= self._needed(confirm):
+                having, required = self._on_disks(confirm)
+                if len(having) >= required:
+                    confirm.verdict.set_result(True)
 
     def end(self, stream: str, over: MeshError) -> None:
         """Nothing more is confirmed of ``stream``."""

@@ -164,13 +164,15 @@ class Quorum:
         """Who is away: key, has a disk, seconds away. First those that count and that others may not know, so many at
         most; then some that they may take for absent since they heard of them."""
         unheard, others = [], []
+        recent_ns = self._services.env.mono() - int(self._services.config.diskless_lease_s * SECOND)
+        has_newcomer = any(_is_present(each) and each.since_ns > recent_ns for each in self._members.values())
         for each in self._members.values():
             if each.state == "down":
                 if each.node in self._unheard and self._counts(each):
                     unheard.append(each)
-                elif each.durable:
+                elif each.durable or has_newcomer:
                     others.append(each)
-        others.sort(key=lambda each: each.since_ns)
+        others.sort(key=lambda each: (0, each.since_ns) if each.durable else (1, -each.since_ns))
         told = [*unheard, *others[:TOLD_MAX]][:most]
         return [(bytes(each.node), each.durable, self._away_ns(each) // SECOND) for each in told]
 
@@ -201,6 +203,10 @@ class Quorum:
     def counts(self, node: NodeId) -> bool:
         """Whether ``node`` is one of them."""
         return (each := self._members.get(node)) is not None and self._counts(each)
+
+    def has_disk(self, node: NodeId) -> bool:
+        """Whether ``node`` is another member, and has a data directory."""
+        return (each := self._members.get(node)) is not None and each.durable
 
     def has_majority(self) -> bool:
         """Whether more than half of them and this node are present."""

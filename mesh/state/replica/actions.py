@@ -103,6 +103,10 @@ class Rebuild(NamedTuple):
     is_forced: bool = False
 
 
+class FailConfirms(NamedTuple):
+    """Writes of this node were undone, because its right has ended."""
+
+
 class FailFlushes(NamedTuple):
     """Those who wait for local writes get ``error``."""
 
@@ -173,6 +177,7 @@ class Keep(NamedTuple):
 Action: TypeAlias = (
     Write | Sweep | Feed | Tell | TellDropped | Notify | Send | Spread | Seal | Discard | Refuse | EndFlushes | Durable
     | Rebuild | Review | Bridge | Offer | Retry | Start | Pause | GiveWay | TransactionEnd | Work | Save | Keep
+    | FailConfirms
     | FailFlushes
 )  # fmt: skip
 T = TypeVar("T")

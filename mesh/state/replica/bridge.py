@@ -59,7 +59,7 @@ def _bridge(state: SpaceState) -> Actions:
                 yield from folding.fold(state, folding.spans_of(state, saved))
                 return
             yield Seal()
-            stubs = _stubs(state)
+            stubs = last_stubs(state)
             if stubs is None:
                 state.is_bridging = False
                 return
@@ -93,7 +93,7 @@ def _leads(state: SpaceState, log: Log, snapshot: Snapshot) -> bool:
     return onward is not None and parse(onward).previous == stub.digest
 
 
-def _stubs(state: SpaceState) -> dict[Origin, SignedFrame] | None:
+def last_stubs(state: SpaceState) -> dict[Origin, SignedFrame] | None:
     """The last held frame of every log. ``None``: one of them is the damaged one, and not in memory either."""
     stubs: dict[Origin, SignedFrame] = {}
     for origin, log in state.logs.items():

@@ -69,6 +69,8 @@ class Performer:
                 writer.discard()
             case do.Refuse(reason, first, last):
                 writer.fail(SpaceReadOnly(replica.title, reason, first, last))
+            case do.FailConfirms():
+                writer.undone.add()
             case do.FailFlushes(error):
                 writer.fail_flushes(error)
             case do.EndFlushes():

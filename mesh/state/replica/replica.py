@@ -15,11 +15,11 @@ from functools import partial
 
 from crdt import Change, CrdtError, Document, UnknownOperation
 from crdt.engine.events import Event as Changed
-from mesh.base.errors import Closed, SpaceDropped
+from mesh.base.errors import AccessDenied, Closed, SpaceDropped
 from mesh.base.reader import Readers
 from mesh.base.state_config import FRAME_OPERATIONS, OPERATION_BYTES, TURN_NS_MAX
 from mesh.protocol.effects import Gap, Head, Held, Implied, Repeated, Slot, slot_of
-from mesh.protocol.facts import Dropped, SpaceStalled
+from mesh.protocol.facts import Dropped, PeerMisbehaved, SpaceStalled
 from mesh.protocol.reasons import DropReason
 from mesh.state.base import records
 from mesh.state.base.services import Services
@@ -49,8 +49,8 @@ class Replica:
     """
 
     __slots__ = (  # and a dict, where injected faults take the place of methods
-        "__dict__", "_free", "_is_due", "_is_new", "_loose", "_passed", "_stalled", "doc", "early", "fold_after",
-        "logs", "name", "perform", "performer", "services", "state", "title", "watches", "writer",
+        "__dict__", "_free", "_is_due", "_is_new", "_loose", "_passed", "_skipped", "_stalled", "doc", "early",
+        "fold_after", "logs", "name", "perform", "performer", "services", "state", "title", "watches", "writer",
     )  # fmt: skip
 
     def __init__(self, services: Services, name: str, disk: Storage | None = None) -> None:
@@ -67,6 +67,7 @@ class Replica:
         self._free: deque[Origin] = deque()  # whose frames may have become possible
         self._is_due = False  # the next turn goes on with them
         self._stalled: set[Origin] = set()
+        self._skipped: set[str] = set()  # actors that were reported for a forged purge
         self._loose: list[SignedFrame] = []  # read, but they do not continue their logs
         self._passed: dict[Origin, None] = {}  # logs with frames below their floors
         self._is_new = False  # on this disk
@@ -120,6 +121,11 @@ class Replica:
         )
         return damaged or any(frame.origin == self.state.own.slot.origin for frame in loose)
 
+    @property
+    def was_stored(self) -> bool:
+        """Whether an undamaged disk knew this space, even if it is empty: see ``Writer.keep_name``."""
+        return not self._is_new and not self.services.storage.damaged()
+
     def log(self, origin: Origin) -> Log:
         """The log of ``origin``, empty if it is new."""
         return self.state.log(origin)
@@ -129,6 +135,11 @@ class Replica:
         self.state.frames += 1
         self.state.bytes += len(frame.raw)
         return log.grow(frame)
+
+    def read_denial(self) -> AccessDenied | None:
+        """The error if this node has no right to this space any more, and so gets no changes."""
+        rights = self.services.rights
+        return None if rights is None else rights.read_denial(self.services.identity.id, self.title)
 
     def load_document(self, snapshot: Snapshot) -> Document:
         """What ``snapshot`` says, as a document of this space."""
@@ -263,6 +274,10 @@ class Replica:
             self._block(frame, peer, *cause)
             return
         events = self.doc.apply(changes, events=bool(self.watches), admitted=True)
+        if log.actor in self.doc.actors.skipped and log.actor not in self._skipped:
+            self._skipped.add(log.actor)
+            rule = f"a purge rests only on earlier operations (one in the space {self.title!r} was skipped)"
+            services.tell(PeerMisbehaved(log.slot.origin.node, rule))
         head = self.grow(log, frame)
         if log.brought and peer is not None:
             self.perform(own_log.settle(state, log))  # what a peer has of it follows what is here

@@ -14,6 +14,7 @@ from mesh.state.base.rights import OWN_ENTRIES, UNLIMITED, is_own_entry
 from mesh.state.replica import base, own_log, retirement
 from mesh.state.replica.actions import (
     Actions,
+    FailConfirms,
     FailFlushes,
     Feed,
     Pause,
@@ -66,6 +67,8 @@ def review(state: SpaceState) -> Actions:
     if fallen or has_risen:
         state.base.is_outdated = True  # a fold that is under way has read the logs as they were
         state.weigh()
+    if any(log.slot.origin.node == state.node for log in fallen):
+        yield FailConfirms()
     if state.own in fallen:
         yield FailFlushes(state.rights.denial(state.node, state.title))
         yield from own_log.closed(state, ENDED)
@@ -130,7 +133,7 @@ def _choose_own_log(state: SpaceState) -> Actions:
     assert state.rights is not None
     rights, origin = state.rights, state.own.slot.origin
     prefixes = rights.log_prefixes(state.node, state.title)
-    is_of_role = not origin.log.startswith(OWN_ENTRIES) and rights.grant_of(origin) is None
+    is_of_role = not origin.log.startswith(OWN_ENTRIES) and not rights.grants_of(origin)
     if prefixes and not (LOG_BEGINS if is_of_role else origin.log).startswith(tuple(prefixes)):
         if state.own.head.seq:
             yield from own_log.renew(state, "this node writes under another right now")

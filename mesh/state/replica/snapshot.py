@@ -5,7 +5,7 @@
 
 The clock of the document state is exactly the stubs' sequences. Each stub is the signed header of a frame, so nobody
 invents sequences or chain heads for another; the state itself is believed on the word of its sender, an admitted
-member. A snapshot is joined, never adopted.
+member. A snapshot is joined. Only one with exactly the changes that are held here is adopted (``divergence.py``).
 """
 
 from __future__ import annotations

@@ -20,6 +20,7 @@ from mesh.state.replica.log import Log
 from mesh.state.replica.own_log import take_back
 from mesh.state.replica.rebuilding import go_on
 from mesh.state.replica.signer import Sealer
+from mesh.state.replica.undone import Undone
 from mesh.transport.base import MILLISECOND, StorageFault, Timer
 from mesh.transport.frame import SignedFrame, seal
 
@@ -43,7 +44,7 @@ class Writer:
 
     __slots__ = (  # and a dict, where injected faults take the place of methods
         "__dict__", "_bundling", "_deferred", "_flushes", "_kept", "_key", "_over", "_replica", "_sealer", "_services",
-        "_state", "is_closed", "is_suspended", "on_transaction_end", "open_transaction",
+        "_state", "is_closed", "is_suspended", "on_transaction_end", "open_transaction", "undone",
     )  # fmt: skip
 
     def __init__(self, replica: Replica) -> None:
@@ -55,6 +56,7 @@ class Writer:
         self._deferred: dict[object, Callable[[], None]] = {}  # what had to wait for the end of a transaction
         self._kept: Log | None = None  # the log whose name is written down, or about to be
         self._bundling: Timer | None = None
+        self.undone = Undone(replica.title)
         self.is_closed = False
         self.is_suspended = False  # the program has closed the space, which this node still holds
         self._over: SpaceDropped | Closed | None = None
@@ -65,6 +67,11 @@ class Writer:
     def own(self) -> Log:
         """The log that is written to."""
         return self._state.own
+
+    @property
+    def has_written(self) -> bool:
+        """Whether that log has a write, signed or not."""
+        return bool(self._replica.doc.clock.get(self.own.actor, 0))
 
     def add(self, change: Change) -> None:
         """A local change was committed to the document."""

@@ -16,6 +16,7 @@ from tests.lan.hostile.victim import unmoved
 from tests.lan.lan import SECRET, Loopback, bound
 
 
+@pytest.mark.slow
 async def test_random_bytes_garbage_tls_and_garbage_http(shared: Loopback) -> None:
     """Nonsense of every layer, and no layer but the first sees it."""
     rng, address = random.Random(1), shared.hosts[0].address
@@ -51,6 +52,7 @@ async def test_random_bytes_garbage_tls_and_garbage_http(shared: Loopback) -> No
         assert max(answers) < 16 << 10  # aiohttp's 400 repeats the bad line, nothing else
 
 
+@pytest.mark.slow
 async def test_websocket_nonsense_and_giant_frames(shared: Loopback) -> None:
     """After the upgrade: random frames, texts, pings, fragments without end, lengths that nobody means."""
     rng, address = random.Random(2), shared.hosts[0].address

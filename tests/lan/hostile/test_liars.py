@@ -6,6 +6,8 @@ import asyncio
 import contextlib
 import random
 
+import pytest
+
 from mesh.base import messages as m
 from mesh.base.wire import encode
 from mesh.protocol import record
@@ -19,6 +21,7 @@ from tests.lan.hostile.victim import unmoved
 from tests.lan.lan import SECRET, Loopback, eventually
 
 
+@pytest.mark.slow
 async def test_bombs_from_a_member_cost_it_the_link(shared: Loopback, env: SystemEnv) -> None:
     """As link messages, as frames, as entries of a conduit message: thrown out, one line, nothing else."""
     victim, mesh = shared.hosts[0], secret_mesh(shared.mesh, SECRET)
@@ -94,6 +97,7 @@ async def test_forged_mutated_and_foreign_frames(shared: Loopback, env: SystemEn
     assert victim.value("forged") is None
 
 
+@pytest.mark.slow
 async def test_a_member_that_equivocates_loses_its_log_everywhere(pair: Loopback, env: SystemEnv) -> None:
     """One sequence, two frames, one for each node: all drop it from there on, keep the proof, and agree again."""
     first, second = pair.hosts

@@ -68,6 +68,7 @@ def start_open(host: Host) -> None:
     host.ready()
 
 
+@pytest.mark.slow
 async def test_a_hundred_wrong_knocks_are_one_line(pair: Loopback, env: SystemEnv) -> None:
     """The same key again and again: counted, told once. And not a byte beyond the handshake is said to it."""
     victim = pair.hosts[0]
@@ -82,6 +83,7 @@ async def test_a_hundred_wrong_knocks_are_one_line(pair: Loopback, env: SystemEn
     assert len(refused(victim, "wrong-secret")) == 1
 
 
+@pytest.mark.slow
 async def test_outsiders_with_many_names_are_a_few_lines(pair: Loopback, env: SystemEnv) -> None:
     """A key costs nothing, so a new key each time must not be a line each time."""
     victim = pair.hosts[0]

@@ -8,6 +8,8 @@ import os
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from mesh.base import messages as m
 from mesh.base.wire import encode
 from mesh.transport.base import Lane
@@ -23,6 +25,7 @@ from tests.lan.hostile.victim import refused, unmoved
 from tests.lan.lan import SECRET, Loopback, bound, eventually
 
 
+@pytest.mark.slow
 async def test_a_capture_shows_nothing_and_replayed_does_nothing(tmp_path: Path, env: SystemEnv) -> None:
     """All bytes between two nodes, copied on the way: no value, key or secret in clear; sent again they are noise."""
     with Loopback(2, tmp_path) as nodes:
@@ -50,6 +53,7 @@ async def test_a_capture_shows_nothing_and_replayed_does_nothing(tmp_path: Path,
                         await raw.end(7.0)
 
 
+@pytest.mark.slow
 async def test_a_man_in_the_middle_is_found_out(tmp_path: Path, env: SystemEnv) -> None:
     """He relays every message of the handshake under his own certificate: both ends see that it is not theirs."""
     with Loopback(2, tmp_path) as nodes:
@@ -66,6 +70,7 @@ async def test_a_man_in_the_middle_is_found_out(tmp_path: Path, env: SystemEnv) 
         assert len(refused(second, "bad-proof")) == 1
 
 
+@pytest.mark.slow
 async def test_a_recorded_handshake_opens_nothing(shared: Loopback, env: SystemEnv) -> None:
     """Hello and proof of a member, taken down at one time and said again at another."""
     mesh = secret_mesh(shared.mesh, SECRET)

@@ -84,6 +84,7 @@ def test_a_missing_extra_and_an_unknown_scheme_name_the_remedy() -> None:
         drivers.parse("y://a")
 
 
+@pytest.mark.slow
 def test_a_node_without_adapters_loads_no_driver() -> None:
     program = """
 import sys, gossamer

@@ -371,13 +371,14 @@ def test_a_conversation_stays_with_its_agent_and_survives_it(world: World, mesh)
     assert name != answers[0][0] and turns == ["1", "2", "3", "4"]
 
 
-def test_only_a_nodes_own_word_counts(world: World, mesh) -> None:
+@pytest.mark.parametrize("space", ["mesh.providers", "mesh.agents"])
+def test_only_a_nodes_own_word_counts(world: World, mesh, space: str) -> None:
     """Another member writes a record in its name: it is not listed, and the node writes its own again."""
     mesh[0].node.add(translator())
     world.run_for(0.5)
-    record = mesh[1].node.space("mesh.agents").register(str(mesh[0].node.id))
+    record = mesh[1].node.space(space).register(str(mesh[0].node.id))
     record.set([{"name": "impostor", "is_ready": True}])
-    mesh[1].node.space("mesh.agents").register(str(mesh[2].node.id)).set([{"name": "impostor", "is_ready": True}])
+    mesh[1].node.space(space).register(str(mesh[2].node.id)).set([{"name": "impostor", "is_ready": True}])
     world.run_for(3.0)
     for each in mesh:
         assert [found.name for found in each.node.agents()] == ["translator"]

@@ -58,6 +58,7 @@ def test_300_agents_that_nobody_calls_cost_no_more_than_30() -> None:
         assert many["sent"] <= 1.2 * few["sent"] and many["bytes"] <= 1.2 * few["bytes"], (few, many)
 
 
+@pytest.mark.slow
 async def test_failing_and_cancelled_calls_leave_nothing_behind(monkeypatch) -> None:
     monkeypatch.setattr(logging.getLogger("gossamer"), "disabled", True)  # pytest keeps what is logged
     agent, running = Agent("trouble"), set()

@@ -230,6 +230,7 @@ def test_a_command_that_names_no_node_of_a_star_may_call_all_agents(crew) -> Non
             process.communicate()
 
 
+@pytest.mark.slow
 def test_a_crew_runs_and_ends_together(crew) -> None:
     home = {**environment(), "XDG_STATE_HOME": str(crew.parent)}
     command = [sys.executable, "-m", "mesh.cli"]

@@ -85,6 +85,7 @@ async def test_a_model_that_speaks_the_openai_protocol(home, monkeypatch) -> Non
             await model.answer("fail")
 
 
+@pytest.mark.slow
 def test_the_research_crew_streams_a_report(home) -> None:
     crew = run(*GOSSAMER, "run", "examples/research/crew.toml", "--mesh", home["QUESTIONS_MESH"], env=home)
     try:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -28,7 +28,7 @@ def quota(node: SimNode, per: float | None = None) -> Quota:
 
 
 def available(world: World, node: SimNode, per: float | None = None) -> int:
-    """How many units ``node`` can hold at once. They are its part afterwards."""
+    """How many units ``node`` can hold at once. They are its part afterwards, and used if there is a ``per``."""
 
     async def hold_all() -> int:
         async with AsyncExitStack() as held:
@@ -93,9 +93,13 @@ def test_quotas_hold_in_a_cut_and_a_refusal_names_the_holder(world: World, mesh)
     assert [each.limit for each in quotas] == [0, 0, 0]
 
 
+@pytest.mark.slow
 @given(
-    st.lists(st.tuples(st.sampled_from(["grant", "take", "give_back", "restart"]), st.booleans(), st.integers(0, 9)))
+    st.lists(
+        st.tuples(st.sampled_from(["grant", "take", "give_back", "both", "restart"]), st.booleans(), st.integers(0, 9))
+    )
 )
+@example([("grant", False, 9), *[("take", False, 4), ("both", False, 3)] * 2, ("take", True, 9), ("both", False, 1)])
 @example([("grant", False, 9), ("take", False, 2), ("give_back", False, 9)])
 @example([("grant", False, 9), ("take", True, 5), ("restart", False, 0), ("give_back", False, 4)])
 @settings(max_examples=15, deadline=None)
@@ -113,11 +117,44 @@ def test_any_node_gives_back_what_was_taken_and_no_more(steps: list[tuple[str, b
             elif what == "give_back":
                 quota(nodes[at]).give_back(units)
                 taken = max(0, taken - units)
+            elif what == "both":
+                for each in nodes:
+                    quota(each).give_back(units)
+                taken = max(0, taken - 2 * units)
             elif what == "restart":
                 stop(world, nodes[at])
                 nodes[at].restart()
             world.run_for(2.0)
             assert [quota(each).limit for each in nodes] == [granted - taken] * 2
+
+
+def test_units_that_two_nodes_give_back_at_once_count_once(world: World, mesh) -> None:
+    give(world, mesh[0], 10)
+    world.run_in(mesh[0], quota(mesh[0]).take(4))
+    world.run_for(0.5)
+    events = events_of(*mesh)
+    with world.partition(mesh[:2], mesh[2:]):
+        for each in mesh[1:]:
+            quota(each).give_back(4)
+        world.run_for(2.0)
+    world.run_for(10.0)
+    assert QuotaOverdrawn(KEY, 4) in events
+    assert available(world, mesh[0]) == 10
+    world.run_in(mesh[1], quota(mesh[1]).take(7))
+    world.run_for(1.0)
+    assert [quota(each).limit for each in mesh] == [3, 3, 3]
+    quota(mesh[2]).give_back(99)
+    assert quota(mesh[2]).limit == 10
+
+
+def test_a_grant_of_an_older_version_is_no_excess(world: World) -> None:
+    (only,) = world.spawn(1)
+    tokens = quota(only)
+    tokens.grant(10)
+    tokens.ledger.counter.decrement(4)
+    tokens.give_back(4)
+    tokens.ledger.counter.increment(4)
+    assert tokens.limit == 14
 
 
 @pytest.mark.parametrize("older", ["began", "took"])
@@ -147,6 +184,30 @@ def test_a_rate_limit_holds_over_a_restart(world: World, mesh) -> None:
     world.run(again.take(10))
 
 
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("seconds", [0.0, 4.0, 9.0])
+def test_a_hold_counts_once_against_a_rate_limit_for_a_period_or_until_it_ends(
+    world: World, seconds: float, fails: bool
+) -> None:
+    async def call() -> None:
+        with suppress(LookupError):
+            async with model.hold(2):
+                await asyncio.sleep(seconds)
+                if fails:
+                    raise LookupError
+
+    (only,) = world.spawn(1)
+    model = quota(only, 6)
+    model.grant(3)
+    world.start_in(only, call())
+    world.run_for(2.0)
+    world.run_in(only, model.take())
+    world.run_for(0.5)
+    for now in (2.5, 3.5, 4.5, 5.5, 6.5, 7.5, 8.5, 9.5):
+        assert model.free == 2 * (now > max(6, seconds)) + (now > 8), now
+        world.run_for(1.0)
+
+
 @pytest.mark.parametrize("per", [None, 60, 0.5])
 def test_a_quota_is_shared_whatever_its_name(world: World, mesh, per: float | None) -> None:
     here, there = (each.node.namespace("per team").quota("calls per 60 s", per=per) for each in mesh[:2])
@@ -164,6 +225,7 @@ def test_a_restarted_node_shares_without_using_quotas_itself(world: World, mesh)
     assert available(world, mesh[1]) == 5
 
 
+@pytest.mark.slow
 def test_a_node_with_rights_on_its_disk_starts_without_importing_agents(tmp_path: Path) -> None:
     start = (
         f"import sys, mesh\nwith mesh.Node('a', data={str(tmp_path)!r}, listen='127.0.0.1:0', discovery=False) as n:"
@@ -205,7 +267,7 @@ def test_used_units_of_a_rate_limit_stay_used_after_a_hand_over(world: World, he
     world.run_for(58.0)
     assert available(world, other, 60) == (0 if heir_restarts else 3)
     world.run_for(5.0)
-    assert available(world, other, 60) == 10
+    assert available(world, other, 60) == (10 if heir_restarts else 7)
 
 
 @pytest.mark.parametrize(("seconds", "handed"), [(HOLDS_S / 2, 5), (3600.0, 3)])

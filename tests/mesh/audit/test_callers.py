@@ -163,3 +163,22 @@ async def test_so_has_a_caller_of_tools(hall: Hall) -> None:
             hall.grant("task" if tool == "report" else "capability", tool)
             assert not (await client.call_tool(tool)).is_error
     assert hall.seen == [ANN] * 3
+
+
+async def test_a_revoked_gateway_says_why_it_has_no_agents(hall: Hall) -> None:
+    mcp = pytest.importorskip("mcp", reason="needs gossamer[mcp]")
+    pytest.importorskip("a2a", reason="needs gossamer[a2a]")
+    from a2a.client import ClientConfig, create_client
+    from a2a.utils.errors import A2AError
+
+    from gossamer.a2a import A2AGateway
+    from gossamer.mcp import MCPGateway
+    from tests.mesh.gateway.test_a2a import answers, message
+
+    async with MCPGateway(hall.node) as tools, mcp.Client(tools.url) as caller, A2AGateway(hall.node) as gateway:
+        client = await create_client(gateway.url, ClientConfig(streaming=False))
+        hall.publish(Revocation("hall", 1 << 45, (), b""))
+        assert "It was revoked" in (await caller.call_tool("remote")).content[0].text
+        with pytest.raises(A2AError, match="It was revoked"):
+            await answers(client, message(skill="remote", id="one", data={}))
+        await client.close()

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossamer import AuditConfig, NodeConfig, PeerRefused
+from gossamer import AuditConfig, Closed, NodeConfig, PeerRefused
 from mesh.audit.chain import BEGINNING, Head, encode, extend, problems, read_entry, sign_batch
 from mesh.audit.extension import AuditExtension
 from mesh.audit.log import STATE, TABLE, key_of
@@ -17,6 +17,7 @@ from mesh.core.control_request import NotSo
 from mesh.transport.identity import ED25519, Identity
 from sim import SimNode, World
 from sim.scenarios.split import everybody_sees_everybody
+from tests import inside
 from tests.mesh.audit.support import logged, read, verify, witnessed
 from tests.mesh.records.test_scale_down import finish
 from tests.mesh.tasks.support import Shop, start
@@ -33,6 +34,11 @@ def test_any_changed_byte_is_named(index: int, at: int, bits: int) -> None:
     lines[index][at % len(lines[index])] ^= bits
     (found,) = problems(ED25519, HEAD, map(read_entry, lines))
     assert f" {index + 1} " in found
+
+
+def test_a_repeated_key_is_an_edit() -> None:
+    (found,) = problems(ED25519, HEAD, map(read_entry, [b'{"event":"forged",' + LINES[0][1:], *LINES[1:]]))
+    assert " 1 " in found
 
 
 @given(st.lists(st.sampled_from(LINES)) | st.builds(lambda part: LINES[part], st.slices(9)))
@@ -127,6 +133,20 @@ def test_crashes_cuts_and_the_size_limit_raise_no_alarm(seed: int) -> None:
             assert not node.inside.event_counts["audit.altered"]
             assert sum(len(encode(each)) for each in entries) <= limit
             assert [each.last for _, each in witnessed(world, node)].count(head.last) == 2
+
+
+def test_a_witness_that_stops_logs_no_error(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+    def stopped() -> None:
+        raise Closed("store 'mesh.audit'")
+
+    with World(1, invited=True) as world:
+        node, other = world.spawn(2)
+        world.run_for(10)
+        monkeypatch.setattr(inside.witness_store(AuditExtension.of(other.node).sharing), "_check", stopped)
+        fill(world, node, 1)
+        world.run_for(10)
+        assert not world.run_in(node, AuditExtension.of(node.node).sharing.share())
+        assert not [each for each in caplog.records if each.exc_info]
 
 
 def test_a_flood_is_counted_and_hides_no_other_source() -> None:

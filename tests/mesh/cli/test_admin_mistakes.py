@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+import shlex
+from contextlib import closing, nullcontext
+from itertools import count
 from pathlib import Path
+from random import Random
 from types import SimpleNamespace
 from typing import Any
 
@@ -14,8 +17,13 @@ from click.testing import CliRunner
 from mesh.cli import admin_commands, audit_commands
 from mesh.cli.grant_commands import grant
 from mesh.cli.key_files import write_key
+from mesh.cli.times import now_ms
+from mesh.control.errors import ControlError
 from mesh.core.diagnosis import _first_remedy
+from mesh.state.disk.memory import open_storage
+from mesh.transport.identity import Identity
 from mesh.trust.invite import Invite
+from mesh.trust.statements import Grant, Withdrawal
 from mesh.trust.trust import Trust
 from tests.fuzz.trust import ADMIN, HALL, INVITE, MEMBERS
 
@@ -25,7 +33,8 @@ def trust(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Trust:
     """The statements of the member that commands reach."""
     held = [ADMIN.charter, *MEMBERS]
     (made := Trust(ADMIN.charter)).add(held)
-    answers = {"trust.statements": {"statements": held, "had_secret": False}, "trust.cut": b"", "members": []}
+    statements = {"statements": held, "had_secret": False, "absent": [], "left": [], "now_ms": now_ms()}
+    answers = {"trust.statements": statements, "trust.cut": b"", "members": [], "status": {}}
 
     def ask(request: str, statements: Any = (), **_: Any) -> Any:
         held.extend(statements)
@@ -44,9 +53,14 @@ def run(command: click.Command, line: str) -> str:
     return result.output
 
 
-def test_an_id_is_revoked_also_with_unused(trust: Trust) -> None:
-    assert not trust.is_revoked(HALL.id)
-    run(admin_commands.revoke, f"{HALL.id.short} --unused")
+def test_unused_ends_a_leaked_invitation_and_no_member(trust: Trust) -> None:
+    leaked = ADMIN.invite("hall", "writer", 5, Random(5).randbytes)
+    with pytest.raises(ControlError, match="takes a name"):
+        run(admin_commands.revoke, f"{HALL.id.short} --unused")
+    assert f"stay members: {HALL.id.short}" in run(admin_commands.revoke, "hall --unused")
+    trust.add(leaked.accept(thief := Identity(b"t" * 32), 6))
+    assert trust.is_member(HALL.id) and trust.is_revoked(thief.id) and not trust.named("hall").is_revoked
+    run(admin_commands.revoke, "hall")
     assert trust.is_revoked(HALL.id)
 
 
@@ -59,6 +73,7 @@ def test_a_right_that_outlives_its_withdrawal_is_named(trust: Trust, other: str,
 def test_grants_that_do_not_mean_what_they_seem_to(trust: Trust) -> None:
     assert "repeat --task" in run(grant, "give ann --task a,b --namespace *")
     assert "still has the namespace 'hr'" in run(grant, "give ann --namespace hr --read-only")
+    assert "role writer" in CliRunner().invoke(grant, "give ann --space gossamer.decisions").output
     assert "exact name" in run(grant, "give kiosk-* --task a")
 
 
@@ -80,3 +95,75 @@ def test_a_path_or_two_lines_in_the_place_of_an_invitation() -> None:
 def test_an_invited_node_is_not_told_to_use_a_secret() -> None:
     assert "--secret-file" in _first_remedy({"loopback_only": True}, [])
     assert "--secret-file" not in _first_remedy({"loopback_only": True}, [{"kind": "trust"}])
+
+
+def test_a_clock_that_is_ahead_is_named_and_does_not_block_the_name(trust: Trust, monkeypatch) -> None:
+    right_ms = now_ms()
+    monkeypatch.setattr(admin_commands, "now_ms", lambda: right_ms + 365 * 86_400_000)
+    assert "correct the clocks" in run(admin_commands.revoke, "hall")
+    trust.add(ADMIN.invite("hall", "writer", right_ms + 1, bytes).accept(new := Identity(b"n" * 32), right_ms))
+    assert trust.is_revoked(HALL.id) and trust.is_member(new.id)
+
+
+def test_an_old_name_does_not_revoke_the_member_that_had_it(trust: Trust) -> None:
+    def join(name: str, identity: Identity, at_ms: int) -> None:
+        with admin_commands.client_of(None, None) as client:
+            invite = ADMIN.invite(name, "reader", at_ms, Random(at_ms).randbytes)
+            client.ask("trust.publish", statements=invite.accept(identity, at_ms))
+
+    def refusal(line: str) -> str:
+        with pytest.raises(ControlError, match="now called porch") as raised:
+            run(admin_commands.revoke, line)
+        return raised.value.remedy
+
+    join("porch", HALL, 5)
+    refusal("hall")
+    join("hall", new := Identity(b"n" * 32), 6)
+    run(admin_commands.revoke, refusal("hall").rpartition("gossamer revoke ")[2])
+    run(admin_commands.revoke, "hall --unused")
+    assert trust.is_member(HALL.id) and trust.is_revoked(new.id)
+
+
+@pytest.mark.parametrize("words", ["--task a", "--all"])
+def test_grants_change_also_through_a_node_that_is_behind(trust: Trust, words: str, monkeypatch) -> None:
+    monkeypatch.setattr("mesh.cli.grant_commands.now_ms", count(1000, 10).__next__)
+    run(grant, "give ann --task a --task b")
+    missed = [Withdrawal(each.id, b"", 1001, True) for each in trust.rights("ann")]
+    only_at_office = [*map(ADMIN.sign, [*missed, Grant("ann", "task", "a", "write", 1002)])]
+    with admin_commands.client_of(None, None) as client:
+        client.ask("trust.statements")["absent"].append("office")
+    for line in (f"withdraw ann {words}", "give ann --task b"):
+        assert "unreachable now: office" in run(grant, line)
+    with pytest.raises(ControlError, match="no grant") as raised:
+        run(grant, "withdraw ann --task c")
+    assert "may know of other grants: office" in raised.value.remedy
+    statements = [*trust.statements(), *only_at_office]
+    for seed in range(5):
+        merged = Trust(ADMIN.charter)
+        for each in Random(seed).sample(statements, len(statements)):
+            merged.add([each])
+            merged.rights("ann")
+        assert [each.grant.pattern for each in merged.rights("ann") if not each.cuts] == ["b"]
+
+
+@pytest.mark.parametrize("absent", ["office", "hall"])
+def test_a_cut_without_other_members_warns_of_partial_spaces(trust: Trust, absent: str) -> None:
+    with admin_commands.client_of(None, None) as client:
+        client.ask("trust.statements")["absent"].append(absent)
+        client.ask("status")["spaces"] = [{"name": "orders", "holders": []}]
+    run(grant, "give hall --space orders")
+    for command, line in ((grant, "withdraw hall --all"), (admin_commands.revoke, "hall")):
+        assert ("even confirmed writes are undone" in run(command, line)) == (absent == "office")
+
+
+def test_a_grant_counts_after_a_withdrawal_with_a_clock_that_was_ahead(trust: Trust, monkeypatch) -> None:
+    monkeypatch.setattr("mesh.cli.grant_commands.now_ms", iter([10, 9000, 20]).__next__)
+    for verb in ("give", "withdraw", "give"):
+        run(grant, f"{verb} hall --task a")
+    assert trust.allows(HALL.id, "task", "a")
+
+
+def test_the_log_of_a_node_inside_a_program_names_the_way_to_it(tmp_path: Path) -> None:
+    with closing(open_storage(str(tmp_path))), pytest.raises(ControlError, match="inside a program") as raised:
+        run(audit_commands.show, f"--data {shlex.quote(str(tmp_path))}")
+    assert "--join" in raised.value.remedy

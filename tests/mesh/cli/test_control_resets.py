@@ -122,7 +122,7 @@ def test_what_may_be_asked_twice_changes_nothing() -> None:
     others |= {"drop-space", "discard-letters", "call", "call-stream", "drain", "blob-put", "blob-get"}
     others |= {"task-submit", "task-wish", "task-answer", "task-resolve", "task-watch", "blob-delete"}
     others |= {"admission", "blob-upload", "blob-list", "task-submit-2", "marked-call", "marked-call-stream"}
-    others |= {"trust.cut", "trust.publish"}
+    others |= {"trust.cut", "trust.publish", "watch-agents"}
     assert READS | writes | others == set(kinds) and not READS & (writes | others)
 
 

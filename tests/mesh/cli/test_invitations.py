@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
-from gossamer import Client
+from gossamer import Client, Node
 from mesh.trust.key_text import from_text
 from tests.mesh.cli.nodes import Nodes, read_until, until
 
@@ -40,3 +42,44 @@ def test_a_mesh_from_the_first_key_to_a_revocation(nodes: Nodes) -> None:
     for prefix, text in (*texts, *(("gossamer-invite-", each) for each in lines.values())):
         seed, (charter, *_) = from_text(prefix, text)
         assert charter in stored and seed not in stored and prefix.encode() not in stored
+
+
+@pytest.mark.slow
+def test_members_that_may_know_more_are_named_also_after_they_left_and_after_a_restart(nodes: Nodes) -> None:
+    key, new = str(nodes.folder / "admin.key"), str(nodes.folder / "new.key")
+    spare = nodes.json("admin", "create", "--key", key)["spare"]
+    lines = {name: nodes.run("invite", name, "--key", key).stdout for name in ("office", "hall")}
+    started = [nodes.start(name, "--invite", line, program=None) for name, line in lines.items()]
+    until(lambda: len(nodes.json("members", "--data", "hall")) == 2)
+    nodes.json("grant", "give", "hall", "--space", "s", "--key", key, "--data", "hall")  # waits for the disk
+    started[0].terminate()
+    started[0].wait()
+    replace = "admin", "replace", "--spare", spare, "--key", new
+    assert "unreachable: office" in nodes.run(*replace, "--data", "hall").stderr
+    started[1].kill()
+    started[1].wait()
+    nodes.start("hall", "--invite", lines["hall"], program=None)
+    for words in (replace, ("namespace", "private", "hr", "--key", key)):
+        assert "unreachable: office" in nodes.run(*words, "--data", "hall").stderr
+    nodes.json("revoke", "office", "--key", key, "--data", "hall")  # the remedy that the error names
+    nodes.json(*replace, "--data", "hall")
+
+
+@pytest.mark.slow
+async def test_revoking_the_last_holder_of_a_space_names_it(nodes: Nodes) -> None:
+    key = str(nodes.folder / "admin.key")
+    nodes.json("admin", "create", "--key", key)
+    roles = {"office": "reader", "hall": "writer"}  # a reader keeps no copy
+    lines = {name: nodes.run("invite", name, "--key", key, "--role", role).stdout for name, role in roles.items()}
+    nodes.start("office", "--invite", lines["office"], program=None)
+    local = {"listen": "127.0.0.1:0", "discovery": False, "bootstrap": nodes.ready["office"]["addresses"]}
+
+    def is_listed() -> bool:
+        spaces = nodes.json("status", "--data", "office").get("spaces", [])
+        return any(holder["ready"] for space in spaces for holder in space["holders"])
+
+    async with Node("hall", invite=lines["hall"].strip(), **local) as hall:
+        hall.space("orders", replicas=1).counter("n").increment()
+        await asyncio.to_thread(until, is_listed)
+        done = await asyncio.to_thread(nodes.run, "revoke", "hall", "--key", key, "--data", "office")
+    assert done.returncode == 0 and "their data is lost: orders" in done.stderr

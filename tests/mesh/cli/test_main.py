@@ -51,6 +51,7 @@ def test_a_command_without_any_output_runs(home: dict[str, str]) -> None:
     assert done.returncode == 0
 
 
+@pytest.mark.slow
 def test_a_character_that_the_output_lacks_is_escaped(home: dict[str, str]) -> None:
     in_ascii = {**home, "PYTHONIOENCODING": "ascii"}
     with up(home, "ann"):

@@ -44,6 +44,7 @@ def test_a_running_step_finishes_and_another_node_continues(nodes: Nodes, number
     assert (task["result"], task["node"], nodes.effects) == (["charged", "done"], "bob", 1)
 
 
+@pytest.mark.slow
 def test_a_step_that_outlasts_the_grace_period_runs_again(nodes: Nodes) -> None:
     ann = nodes.start("ann", GOSSAMER_GRACE="0")
     id = nodes.begin("work")
@@ -66,6 +67,7 @@ def test_a_second_signal_stops_at_once(nodes: Nodes, number: int) -> None:
     assert ann.wait() == 128 + number
 
 
+@pytest.mark.slow
 def test_a_second_signal_stops_a_node_whose_loop_is_blocked(nodes: Nodes) -> None:
     ann = nodes.start("ann")
     nodes.spawn("task", "submit", "block", nodes.arguments)
@@ -124,6 +126,7 @@ def test_a_request_that_the_stop_cancels_prints_no_traceback(error: BaseExceptio
     assert is_worth_logging(record) == is_logged
 
 
+@pytest.mark.slow
 def test_leave_returns_when_the_node_has_stopped(nodes: Nodes) -> None:
     ann = nodes.start("ann", "--grace", LONG)
     nodes.begin("work")
@@ -152,6 +155,7 @@ def crew(nodes: Nodes) -> Iterator[Popen[str]]:
         crew.wait()
 
 
+@pytest.mark.slow
 def test_a_crew_waits_for_its_slowest_process(nodes: Nodes, crew: Popen[str]) -> None:
     crew.terminate()
     read_until(crew, f"shop  waiting up to {LONG} s")
@@ -164,6 +168,7 @@ def test_a_crew_waits_for_its_slowest_process(nodes: Nodes, crew: Popen[str]) ->
     assert nodes.effects == 1
 
 
+@pytest.mark.slow
 def test_a_second_signal_kills_a_crew(crew: Popen[str]) -> None:
     crew.terminate()
     read_until(crew, "shop  waiting")

@@ -87,6 +87,7 @@ def test_a_result_with_keys_that_json_lacks_is_shown(nodes: Nodes) -> None:
     assert (done.returncode, done.stdout.splitlines()[-1]) == (0, '{"cells": {"(1, 2)": "x", "None": "y"}}')
 
 
+@pytest.mark.slow
 def test_submit_warns_of_a_single_copy_and_watch_says_why_nothing_happens(nodes: Nodes) -> None:
     nodes.start("ann", program=None)
     done = nodes.run("task", "submit", "paint")

@@ -81,6 +81,7 @@ def refused(home: dict[str, str], *arguments: str, code: int = 1) -> str:
     return done.stderr
 
 
+@pytest.mark.slow
 def test_ready_comes_first_then_state_from_the_shell_and_a_clean_end(home: dict[str, str], tmp_path: Path) -> None:
     with up(home, "ann") as (process, ready):
         data = tmp_path / "state" / "gossamer" / "default" / "ann"
@@ -121,6 +122,7 @@ def test_watch_prints_changes_until_it_is_ended(home: dict[str, str], tmp_path: 
         assert 1 <= event["value"] <= number
 
 
+@pytest.mark.slow
 def test_without_a_name_the_second_node_gets_the_next(home: dict[str, str]) -> None:
     base = socket.gethostname().split(".")[0]
     with up(home) as (_, first), up(home) as (_, second):
@@ -131,6 +133,7 @@ def test_without_a_name_the_second_node_gets_the_next(home: dict[str, str]) -> N
         assert "already" in refused(home, base)
 
 
+@pytest.mark.slow
 def test_who_renamed_the_host_is_told_how_to_go_on_as_before(home: dict[str, str]) -> None:
     with up(home, "old-name"):
         pass
@@ -143,6 +146,7 @@ def test_who_renamed_the_host_is_told_how_to_go_on_as_before(home: dict[str, str
         assert "old-name" not in process.communicate(timeout=WAIT_S)[1]
 
 
+@pytest.mark.slow
 def test_a_data_directory_is_one_folder_wherever_it_is_named(home: dict[str, str], tmp_path: Path) -> None:
     """Relative to the folder of ``up``, or to the home: no shell reads the ``~`` of ``--data=~/node``."""
     home = {**home, "HOME": str(tmp_path)}
@@ -157,6 +161,7 @@ def test_a_data_directory_is_one_folder_wherever_it_is_named(home: dict[str, str
     assert not (Path.cwd() / "~").exists()
 
 
+@pytest.mark.slow
 def test_an_id_needs_no_running_node(home: dict[str, str]) -> None:
     assert "no node has run here" in gossamer(home, "id").stderr
     with up(home, "ann") as (_, ready):
@@ -168,6 +173,7 @@ def test_an_id_needs_no_running_node(home: dict[str, str]) -> None:
     assert (told.returncode, "ann, bob" in told.stderr) == (3, True)
 
 
+@pytest.mark.slow
 def test_a_node_that_hangs_is_not_taken_for_none(home: dict[str, str]) -> None:
     with up(home, "ann") as (process, _):
         process.send_signal(signal.SIGSTOP)
@@ -176,6 +182,7 @@ def test_a_node_that_hangs_is_not_taken_for_none(home: dict[str, str]) -> None:
         assert (told.returncode, "does not answer" in told.stderr) == (1, True), told.stderr
 
 
+@pytest.mark.slow
 def test_a_set_of_either_kind_is_written_as_it_is(home: dict[str, str], tmp_path: Path) -> None:
     program = (
         "import asyncio, sys\nfrom mesh import Node\nasync def main():\n"
@@ -191,6 +198,7 @@ def test_a_set_of_either_kind_is_written_as_it_is(home: dict[str, str], tmp_path
         assert gossamer(home, "get", "tags").stdout == '["b"]\n'
 
 
+@pytest.mark.slow
 def test_ctrl_c_a_closed_terminal_and_leave_end_it_with_0(home: dict[str, str]) -> None:
     for number in (signal.SIGINT, signal.SIGHUP):
         with up(home, "ann") as (process, _):
@@ -201,6 +209,7 @@ def test_ctrl_c_a_closed_terminal_and_leave_end_it_with_0(home: dict[str, str]) 
         assert process.wait(WAIT_S) == 0
 
 
+@pytest.mark.slow
 def test_what_cannot_start_says_why_in_one_line(home: dict[str, str], tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         assert "the port is in use" in refused(home, "a", "--listen", f"127.0.0.1:{taken.getsockname()[1]}")
@@ -269,6 +278,7 @@ def test_the_demo_holds(home: dict[str, str]) -> None:
     assert events[-1]["event"] == "done"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_demo_leaves_nothing(home: dict[str, str], tmp_path: Path, number: signal.Signals) -> None:
     folder = tmp_path / "temporary"

@@ -86,6 +86,7 @@ async def test_a_task_goes_on_at_the_other_gateway(clients: Any) -> None:
         await answers(one, message("more", id="m3", task_id=task.id))
 
 
+@pytest.mark.slow
 async def test_a_stream_in_which_nothing_happens_is_not_silent() -> None:
     agent = Agent("thinker")
 

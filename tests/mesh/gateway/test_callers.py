@@ -151,6 +151,7 @@ async def is_unknown(operation: Awaitable[Any]) -> bool:
     return False
 
 
+@pytest.mark.slow
 async def test_a_task_exists_only_for_its_owner() -> None:
     async with Mesh() as mesh:
         for binding in BINDINGS:

@@ -25,6 +25,7 @@ def node(name: str) -> Node:
     return Node(name, mesh=name, listen=ANY, discovery=False)
 
 
+@pytest.mark.slow
 async def test_an_answer_reaches_its_task_after_a_refusal_and_through_another_node() -> None:
     agent, started = Agent("shop"), list[str]()
 

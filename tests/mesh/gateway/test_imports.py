@@ -98,6 +98,7 @@ async def test_tools_of_a_server_over_http(both: Any) -> None:
             await away.call("far fail", {"why": "out of tea"})
 
 
+@pytest.mark.slow
 async def test_tools_of_a_server_that_is_started_here(both: Any, tmp_path: Path) -> None:
     pytest.importorskip("mcp", reason="needs gossamer[mcp]")
     _, away = both

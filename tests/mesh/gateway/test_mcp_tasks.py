@@ -160,6 +160,7 @@ async def test_a_task_is_unknown_to_other_callers(node: Node) -> None:
         assert again.is_error and "no longer open" in text(again)
 
 
+@pytest.mark.slow
 async def test_stdio_has_forms_and_agents_and_outlasts_its_node(node: Node, tmp_path: Any) -> None:
     @asynccontextmanager
     async def reachable(node: Node) -> AsyncIterator[None]:

@@ -176,6 +176,7 @@ async def test_without_a_majority_clients_learn_which_members_are_missing(nodes:
         assert "majority" in text and "bob does not answer" in text
 
 
+@pytest.mark.slow
 async def test_an_mcp_gateway_that_stops_cancels_no_task(nodes: Nodes) -> None:
     ann = nodes.start("ann", *GATEWAYS, "--grace", LONG)
     async with Client(nodes.ready["ann"]["mcp"]) as client:

@@ -110,6 +110,7 @@ async def test_kill_9_of_either_side_loses_nothing_and_repeats_nothing(tmp_path:
         await taker.kill()
 
 
+@pytest.mark.slow
 async def test_under_a_key_kill_9_of_either_side_changes_no_answer_and_repeats_nothing(tmp_path: Path) -> None:
     ports = free_ports(2)
     asker, taker = End("ask", tmp_path, *ports), End("take", tmp_path, *reversed(ports))

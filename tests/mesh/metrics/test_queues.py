@@ -61,6 +61,7 @@ def test_a_busy_mesh_fills_its_queues_and_a_quiet_one_has_none(world: World, mes
 
     other.node.on_message(slow)
     other.node.on("items")(items)
+    world.run_for(1.0)  # on a new node, confirm first looks for the mesh
     busy = world.start_in(one, work())
     watch(0.25)
     world.run_until(busy.done)

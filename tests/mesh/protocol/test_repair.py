@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 from random import Random
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -294,6 +295,7 @@ def test_a_window_bounds_what_one_neighbour_is_asked_for_and_a_liar_blocks_nobod
     assert len(lab.stack.logs.asked) == 257
 
 
+@pytest.mark.slow
 @settings(max_examples=30, deadline=None)
 @given(seed=st.integers(0, 1 << 16), writers=st.lists(st.sampled_from("abcdef"), min_size=1, max_size=20))
 def test_a_healed_mesh_moves_each_missing_frame_about_once_a_node(seed: int, writers: list[str]) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import heapq
 from random import Random
 
+import pytest
+
 from mesh.transport.base import MILLISECOND, SECOND
 from tests.mesh.protocol.test_overlay import grown, is_connected
 from tests.pair import Wire
@@ -37,6 +39,7 @@ def deliver(wire: Wire, source: str) -> tuple[float, int]:
     return took * SECOND / floor, wire.frames - before
 
 
+@pytest.mark.slow
 def test_a_tree_is_short_and_stays_so_when_the_roads_change() -> None:
     """Within 1.5 shortest paths and 5 % of one payload a node, and again a while after every latency was redrawn: it
     was 1.7 to 2.1 for ever."""

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import pytest
 
-from mesh import KeepersUnreachable, NoQuorum, UnknownTask
+from mesh import KeepersUnreachable, NoQuorum, UnknownMember, UnknownTask
 from mesh.records.extension import RecordsExtension
 from mesh.records.wire import Kind
 from sim import World
@@ -39,6 +39,7 @@ def test_one_of_two_keepers_continues_when_the_other_process_ends(world: World, 
     assert result_of(world, nodes[ended], task) == "pay" and shop.ran["pay"] == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ended", [0, 1])
 @pytest.mark.parametrize("seed", range(6))
 def test_the_task_goes_on_when_one_of_two_keepers_ends_while_a_third_is_added(seed: int, ended: int) -> None:
@@ -132,6 +133,50 @@ def test_retiring_a_lost_majority_ends_the_wait(world: World, is_restarted: bool
     assert [(each.task, {*each.retired}) for each in overridden] == [(task.id, {b.node.id, c.node.id})]
 
 
+def test_a_name_means_the_lost_keeper_and_not_its_replacement(world: World) -> None:
+    a, *lost = start(world, 3, Shop())
+    task = waiting_order(world, a)
+    for fault in [each.crash("replaced") for each in lost]:
+        world.run_for(5.0)
+        fault.remove()
+    world.run_for(8.0)
+    for each in lost:
+        a.node.retire(each.name)
+    world.run(task.answer(True))
+    assert result_of(world, a, task) == "pay"
+
+
+def test_a_keeper_that_has_restarted_alone_gives_the_ids_to_retire(world: World) -> None:
+    a, b, c = start(world, 3, Shop())
+    task, ids = waiting_order(world, a), [b.node.id.short, c.node.id.short]
+    b.crash(), c.crash(), a.crash().remove()
+    world.run_for(15.0)
+    with pytest.raises(UnknownMember, match=f"({'|'.join(ids)}), ({'|'.join(ids)})"):
+        a.node.retire(b.name)
+    for each in ids:
+        a.node.retire(each)
+    world.run(a.node.task(task.id).answer(True))
+    assert result_of(world, a, task) == "pay"
+
+
+@pytest.mark.parametrize("stays", range(3))
+def test_a_once_that_waits_on_another_node_continues_after_a_retirement(world: World, stays: int) -> None:
+    keepers = start(world, 3, shop := Shop(), workers=())
+    task = submit(world, keepers[stays], steps=3)
+    (owner,) = start(world, 1, shop)
+    world.run_for(1.5)
+    lost = [each for each in keepers if each is not keepers[stays]]
+    ids = [each.node.id for each in lost]
+    for each in lost:
+        each.crash()
+    world.run_for(100.0)
+    assert shop.ran["step 2"] and not shop.ran["pay"]
+    for each in ids:
+        owner.node.retire(each)
+    world.run_until(lambda _: shop.ran["pay"], within=10.0)
+    assert result_of(world, owner, task) == "pay" and shop.ran["pay"] == 1
+
+
 @pytest.mark.parametrize("answered_on", ["minority", "majority", "neither"])
 def test_keepers_that_were_retired_by_mistake_agree_after_the_cut(world: World, answered_on: str) -> None:
     a, b, c = nodes = start(world, 3, shop := Shop())
@@ -166,6 +211,7 @@ def test_a_record_gets_three_keepers_as_members_arrive(world: World) -> None:
     assert result_of(world, b, task) == "pay" and shop.ran == {"step 0": 1, "pay": 1}
 
 
+@pytest.mark.slow
 def test_only_the_majority_of_a_cut_replaces_keepers(world: World) -> None:
     """Both sides have spare members. The keepers that were replaced drop their copies after the cut."""
     nodes = start(world, 6, shop := Shop())

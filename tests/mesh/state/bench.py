@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 from crdt import Document
@@ -13,8 +14,10 @@ from mesh.base.state_config import StateConfig
 from mesh.base.wire import decode, encode
 from mesh.protocol.effects import Event, Held, Slot
 from mesh.protocol.facts import Fact
+from mesh.protocol.record import PROTOCOL_VERSION
 from mesh.state.base.services import Services
 from mesh.state.disk.memory import MemoryStorage
+from mesh.state.disk.pieces import Whole
 from mesh.state.replica import own_log
 from mesh.state.replica.actions import Actions
 from mesh.state.replica.fork_proof import hear
@@ -101,11 +104,19 @@ class Peer:
         if mesh is not None:
             belong(self.disk, self.identity, mesh, "data", bytes)
         self.spaces = Spaces(
-            Services(
+            services := Services(
                 env=self.env, identity=self.identity, mesh=self.mesh, storage=self.disk, config=StateConfig(**config),
                 tell=self.facts.append, feed=self._feed, send=self._send, reach=self._reach, on_fault=self._on_fault,
             )
         )  # fmt: skip
+        member = SimpleNamespace(record=SimpleNamespace(version=PROTOCOL_VERSION))
+        members = SimpleNamespace(
+            get=lambda node: member, is_present=table.peers.__contains__, others=0, name_of=lambda node: node.short
+        )
+        services.network = SimpleNamespace(  # type: ignore[assignment]
+            table=members, post=self._reach, is_looking=lambda: False, is_informed=lambda: True
+        )
+        self.spaces.comparisons.send_snapshot = partial(table.send_snapshot, self)
         self.spaces.read()
         self.spaces.open()
         table.peers[self.id] = self
@@ -236,14 +247,17 @@ class Table:
     def serve(self, peer: Peer, to: NodeId, slot: Slot, after: int) -> None:
         frames = peer.spaces.frames_after(slot, after, 1 << 40)
         if frames is None:
-            whole = bytes(peer.spaces.snapshot(slot.stream))
-            parts = -(-len(whole) // CHUNK_BYTES_MAX)
-            for part in range(parts):
-                data = whole[part * CHUNK_BYTES_MAX : (part + 1) * CHUNK_BYTES_MAX]
-                message = SnapshotPart(slot.stream, self.starts, part, parts, data)
-                self.env.call_at(self.env.mono(), partial(self._arrive, peer.id, to, encode(message)))
+            self.send_snapshot(peer, to, slot.stream, peer.spaces.snapshot(slot.stream))
             return
         for raw in frames:
+            self.env.call_at(self.env.mono(), partial(self._arrive, peer.id, to, raw))
+
+    def send_snapshot(self, peer: Peer, to: NodeId, stream: str, snapshot: Whole) -> None:
+        whole = bytes(snapshot)
+        parts = -(-len(whole) // CHUNK_BYTES_MAX)
+        for part in range(parts):
+            data = whole[part * CHUNK_BYTES_MAX : (part + 1) * CHUNK_BYTES_MAX]
+            raw = encode(SnapshotPart(stream, self.starts, part, parts, data))
             self.env.call_at(self.env.mono(), partial(self._arrive, peer.id, to, raw))
 
     def repair(self, rounds: int = 4) -> None:

@@ -51,6 +51,16 @@ def test_a_lone_node_folds_what_is_on_its_disk_and_goes_on_after_a_restart() -> 
     assert sum(again.space().value.values()) == 2100
 
 
+def test_members_that_have_left_do_not_delay_a_fold() -> None:
+    table = Table()
+    a = Peer(table, "a", seal_items=4, fold_frames=20)
+    former = [(NodeId(number.to_bytes(32)), "left", True, 0) for number in range(100)]
+    a.spaces.members([(a.id, "alive", True, 0), *former])
+    write(a, 400)
+    table.env.run_for(2.0)
+    assert count_frames(a) < 20
+
+
 def fold_there(*arguments: Any) -> tuple[int, Snapshot]:
     return os.getpid(), fold(*arguments)
 

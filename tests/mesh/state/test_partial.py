@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import weakref
 from collections.abc import Callable, Iterator
@@ -16,6 +17,8 @@ from mesh.base.messages import Digest, Listen, Probe, ProbeAck, Shuffle
 from mesh.base.wire import decode
 from mesh.control.state_requests import Get
 from mesh.core.config import NodeConfig
+from mesh.core.holders_extension import HoldersExtension
+from mesh.state.holders.exchange import Exchange
 from mesh.transport.frame import is_signed_frame
 from mesh.transport.link import EstablishedLink
 from mesh.web.control import Spaces
@@ -23,6 +26,7 @@ from sim import World
 from sim.node import SimNode
 from sim.scenarios.partial_spaces import CONFIG, holders, stores
 from sim.scenarios.split import everybody_sees_everybody
+from tests import inside
 from tests.inside import replicas
 from tests.mesh.keepers.conftest import version_1  # noqa: F401
 
@@ -61,6 +65,13 @@ def kept(world: World, count: int, replicas: int, **options: Any) -> tuple[list[
     keepers = holders(world)
     assert len(keepers) == replicas
     return keepers, [each for each in world.nodes if each not in keepers]
+
+
+def newcomer(world: World, **options: Any) -> SimNode:
+    """A node that was given an address of the mesh, and has not met a member yet."""
+    (new,) = world.spawn(1, bootstrap=world.nodes[0].node.addresses, discovery=False, **options)
+    assert len(new.node.members()) == 1
+    return new
 
 
 def frames_for(world: World, act: Callable[[], object], times: int, every_s: float) -> float:
@@ -115,11 +126,11 @@ def test_a_node_that_is_cut_off_neither_confirms_nor_is_ready_and_keeps_its_writ
     with world.partition([a], [keeper, b]):
         space = a.node.space("orders")
         space.counter("n").increment()
-        with pytest.raises(NotHandedOver):
+        with pytest.raises(NotHandedOver, match=f"from {keeper.name}\\."):
             world.run(space.close(timeout=0.2))
-        with pytest.raises(SpaceNotReady, match=keeper.node.id.short):
+        with pytest.raises(SpaceNotReady, match=f"waits for {keeper.name},"):
             world.run(a.node.space("orders").ready(timeout=8.0))
-        with pytest.raises(NotConfirmed):
+        with pytest.raises(NotConfirmed, match=f"no answer from {keeper.name}\\."):
             world.run(a.node.space("orders").confirm(timeout=1.0))
     world.run(a.node.space("orders").confirm("all", timeout=30.0))
     assert opened(world, b).get("n") == 2
@@ -133,6 +144,26 @@ def test_the_only_keeper_hands_over_when_it_stops(world: World, options: dict[st
         keeper.stop()
         assert world.now - began < 3.0
     assert opened(world, holders(world)[0]).get("n") == 1
+
+
+def test_ready_returns_with_an_old_copy_only_while_no_holder_of_a_newer_one_is_online(world: World) -> None:
+    (stale, fresh), others = kept(world, 5, 2)
+    stale.kill()
+    world.run_for(2.0)
+    space = opened(world, fresh)
+    space.counter("n").increment()
+    world.run(space.confirm())
+    newer = holders(world)
+    for each in newer:
+        each.kill()
+    stale.restart()
+    world.run_for(2.0)
+    reader, later = [each for each in others if each not in newer]
+    assert opened(world, reader).counter("n").value == 1, "the confirmed write is missing"
+    fresh.restart()
+    world.run_until(lambda: later.inside.stack.is_present(fresh.node.id), within=5.0)
+    assert opened(world, later).counter("n").value == 2
+    world.run_until(lambda: reader.node.space("orders").counter("n").value == 2, within=5.0)
 
 
 def test_all_nodes_stop_at_once_and_start_again(world: World) -> None:
@@ -185,6 +216,161 @@ def test_an_ordinary_space_becomes_partial_and_can_be_dropped_from_anywhere(worl
     world.run_until(lambda _: not holders(world), within=5.0)
     with pytest.raises(SpaceDropped):
         space.counter("n").increment()
+
+
+@pytest.mark.parametrize("count", [None, 2])
+@pytest.mark.parametrize(("level", "copies"), [("quorum", 1), ("all", 2)])
+def test_a_new_node_confirms_only_with_the_mesh(world: World, count: int | None, level: str, copies: int) -> None:
+    start(world, 3)
+    new = newcomer(world, data=None)
+    space = new.node.space("orders", replicas=count)
+    space.counter("n").increment()
+    world.run_in(new, space.confirm(level))
+    new.kill()
+    assert sum(map(stores, world.nodes[:3])) >= copies
+
+
+@pytest.mark.parametrize("count", [None, 2])
+def test_a_new_node_does_not_confirm_while_its_address_may_still_answer(world: World, count: int | None) -> None:
+    start(world, 2)
+    with world.partition(["n1", "n2"], ["n3"]):
+        new = newcomer(world)
+        space = new.node.space("orders", replicas=count)
+        space.counter("n").increment()
+        with pytest.raises(NotConfirmed, match="1 of 2 required"):
+            world.run_in(new, space.confirm("all", timeout=2.0))
+
+
+@pytest.mark.parametrize(
+    ("options", "timeout", "within"),
+    [
+        ({"discovery": False}, 5.0, 0.1),
+        ({}, 5.0, 1.1),
+        ({}, 0.2, 0.3),
+        ({"discovery": False, "bootstrap": ["10.0.0.1:9"]}, 5.0, 1.1),
+    ],
+)
+def test_a_first_node_confirms_an_ordinary_space_soon(
+    world: World, options: dict[str, Any], timeout: float, within: float
+) -> None:
+    (first,) = world.spawn(1, **options)
+    began = world.now
+    first.node.counter("n").increment()
+    world.run_in(first, first.node.space().confirm("all", timeout=timeout))
+    assert world.now - began < within
+
+
+@pytest.mark.parametrize("options", [{}, {"data": None}])
+def test_a_node_that_stops_just_after_its_start_hands_over(
+    world: World, options: dict[str, Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    keepers, _ = kept(world, 3, 2)
+    new, began = newcomer(world, **options), world.now
+    new.node.space("orders", replicas=2).counter("n").increment()
+    new.stop()
+    assert world.now - began < 3.0 and "not handed over" not in caplog.text
+    assert [replicas(each.inside.spaces)["orders"].doc.get("n") for each in keepers] == [2, 2]
+
+
+@pytest.mark.parametrize("has_met", [False, True])
+def test_a_node_that_stops_and_reaches_no_keeper_warns(
+    world: World, has_met: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    start(world, 2 + has_met)
+    with world.partition(["n1", "n2"], ["n3"]):
+        world.run_for(10.0)
+        node = world.nodes[2] if has_met else newcomer(world)
+        node.node.space("orders", replicas=2).counter("n").increment()
+        node.stop()
+    assert "not handed over" in caplog.text
+
+
+def test_the_last_member_stops_without_a_warning(world: World, caplog: pytest.LogCaptureFixture) -> None:
+    kept(world, 2, 2)
+    for each in world.nodes:
+        each.stop()
+    assert "not handed over" not in caplog.text
+
+
+@pytest.mark.parametrize("count", [None, 2])
+@pytest.mark.parametrize("is_open", [False, True])
+def test_a_new_node_drops_a_space_that_was_dropped_before(world: World, count: int | None, is_open: bool) -> None:
+    start(world, 3)
+    first = world.nodes[0]
+    opened(world, first, count)
+    assert world.run_in(first, first.node.drop_space("orders"))
+    space = opened(world, first, count)
+    space.counter("n").increment()
+    world.run(space.confirm("all"))
+    new = newcomer(world)
+    if is_open:
+        new.node.space("orders", replicas=count)
+    assert world.run_in(new, new.node.drop_space("orders"))
+    world.run_until(lambda _: not holders(world), within=5.0)
+    assert not world.run_in(new, new.node.drop_space("unknown"))
+
+
+@pytest.mark.parametrize(("count", "beside"), [(1, 0), (3, 0), (3, 1)])
+def test_a_minority_does_not_confirm_a_space_that_is_new_to_it(world: World, count: int, beside: int) -> None:
+    start(world, 5)
+    a = world.nodes[0]
+    with world.partition(world.nodes[: 1 + beside], world.nodes[1 + beside :]):
+        world.run_for(10.0)
+        space = opened(world, a, count)
+        space.counter("n").increment()
+        for level in ("quorum", "all"):
+            with pytest.raises(NotConfirmed):
+                world.run_in(a, space.confirm(level, timeout=2.0))
+        waiting = world.start_in(a, space.confirm("all", timeout=60.0))
+        world.run_for(0.1)
+    world.run_until(lambda _: waiting.done(), within=60.0)
+    assert waiting.exception() is None and sum(map(stores, world.nodes)) >= count
+
+
+def test_a_keeper_does_not_confirm_alone_in_the_moment_when_the_other_one_fails(world: World) -> None:
+    (a, b), _ = kept(world, 4, 2)
+    space = opened(world, a)
+    b.crash()
+    space.counter("n").increment()
+    world.run_in(a, space.confirm("all", timeout=30.0))
+    assert sum(map(stores, holders(world))) == 2
+
+
+@pytest.mark.parametrize("stops", [False, True])
+def test_keepers_ask_a_writer_again_that_became_complete_after_its_answer(world: World, stops: bool) -> None:
+    start(world, 3)
+    (writer,) = world.spawn(1, data=None)
+    world.run_for(1.0)
+    space, on_answer = writer.node.space("orders", replicas=2), Exchange.on_answer
+    space.counter("n").increment()
+    leaving = writer.begin_stop() if stops else world.start_in(writer, space.close())
+    for is_lost in (  # the keepers hear the writer; it becomes complete; only then do they hear each other
+        lambda asker, peer: peer != writer.node.id,
+        lambda asker, peer: writer.node.id not in (asker, peer),
+    ):
+
+        def lossy(exchange: Exchange, peer: Any, answer: Any, is_lost: Any = is_lost) -> None:
+            if not is_lost(inside.owner_of(exchange), peer):
+                on_answer(exchange, peer, answer)
+
+        with patch.object(Exchange, "on_answer", lossy):
+            world.run_for(2.0)
+    world.run_until(lambda _: leaving.done(), within=10.0)
+    assert leaving.exception() is None and opened(world, world.nodes[0]).get("n") == 1
+
+
+def test_a_space_that_is_opened_while_its_close_flushes_stays_open(world: World) -> None:
+    _, (a, _) = kept(world, 3, 1)
+    space = opened(world, a)
+    with a.slow_disk(0.2):
+        space.counter("n").increment()
+        closing = world.start_in(a, space.close())
+        world.run_for(0.05)
+        again = a.node.space("orders")
+        world.run_until(lambda _: closing.done(), within=5.0)
+    again.counter("n").increment()
+    world.run(again.close())
+    assert closing.exception() is None and opened(world, a).get("n") == 3
 
 
 def test_a_new_node_that_writes_at_once_and_omits_replicas_gets_the_same_space(world: World) -> None:
@@ -242,6 +428,206 @@ def test_a_keeper_that_closes_keeps_the_space_and_takes_no_writes(world: World) 
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("frozen_s", "has_address"), [(3.0, True), (7.0, True), (3.0, False)])
+def test_new_nodes_do_not_take_each_other_for_the_mesh(world: World, frozen_s: float, has_address: bool) -> None:
+    (server,), _ = kept(world, 1, 1)
+    addresses = server.node.addresses
+    server.pause(frozen_s)
+    (p,) = world.spawn(1, data=None, discovery=False, bootstrap=addresses)
+    (q,) = world.spawn(1, data=None, discovery=False, bootstrap=[*p.node.addresses, *addresses[:has_address]])
+
+    async def script(node: Node) -> None:
+        space = node.space("orders", replicas=1)
+        await space.ready()
+        assert space.get("n")
+        space.counter("n").increment()
+        await space.close()
+
+    waiting = world.start_in(p, HoldersExtension.of(p.node).context.wait_for_mesh())
+    scripts = [world.start_in(each, script(each.node)) for each in (p, q)]
+    world.run_for(2.0)
+    assert len(p.node.members()) == 2 and not waiting.done()
+    world.run_until(lambda _: all(each.done() for each in (waiting, *scripts)), within=10.0)
+    assert [each.exception() for each in scripts] == [None, None] and opened(world, server).get("n") == 3
+
+
+@pytest.mark.parametrize(("is_established", "within"), [(True, 1.0), (False, 11.0)])
+def test_a_silent_address_delays_only_a_new_mesh(world: World, is_established: bool, within: float) -> None:
+    start(world, 1)
+    addresses = [*world.nodes[0].node.addresses]
+    world.nodes[0].pause()
+    (first,) = world.spawn(1, discovery=False, bootstrap=[] if is_established else addresses)
+    (new,) = world.spawn(1, discovery=False, bootstrap=[*addresses, *first.node.addresses])
+    began = world.now
+    opened(world, new, 2)
+    assert within - 1.5 < world.now - began < within
+
+
+def test_a_new_mesh_with_one_list_of_addresses_is_ready_soon(world: World) -> None:
+    addresses = [f"10.0.0.{number}:7000" for number in (1, 2, 3)]
+    nodes = world.spawn(3, discovery=False, listen="0.0.0.0:7000", bootstrap=[*addresses, "10.0.0.1:9"])
+    began = world.now
+    for each in nodes:
+        opened(world, each, 2)
+    assert world.now - began < 1.0 and everybody_sees_everybody(world)
+
+
+@pytest.mark.parametrize("level", ["one", "quorum"])
+@pytest.mark.parametrize("is_full", [True, False])
+def test_holders_without_a_disk_do_not_confirm_for_the_keepers(world: World, level: str, is_full: bool) -> None:
+    keepers, _ = kept(world, 2, 2)
+    start(world, 3, data=None)
+    writer = world.nodes[2]
+    space, *_ = [opened(world, each, 2) for each in world.nodes[2:]]
+    world.run_for(1.0)
+    a, b = keepers
+    with a.failing_disk() if is_full else a.pause(), b.failing_disk() if is_full else b.pause():
+        space.counter("n").increment()
+        with pytest.raises(NotConfirmed, match="0 of") as failure:
+            world.run_in(writer, space.confirm(level, timeout=15.0))
+        assert set(failure.value.missing) == {a.node.id, b.node.id}
+    world.run_in(writer, space.confirm(level, timeout=60.0))
+
+
+def test_a_mesh_without_disks_confirms_in_memory(world: World) -> None:
+    (keeper, _), _ = kept(world, 2, 2, data=None)
+    space = opened(world, keeper)
+    space.counter("n").increment()
+    world.run_in(keeper, space.confirm("all"))
+
+
+@pytest.mark.parametrize("late_s", [0.0, 0.002, 5.0])
+def test_a_holder_without_a_disk_reaches_keepers_that_stop_too_or_warns(
+    world: World, late_s: float, caplog: pytest.LogCaptureFixture
+) -> None:
+    keepers, _ = kept(world, 2, 2)
+    start(world, 1, data=None)
+    app = world.nodes[2]
+    space, began = opened(world, app, 2), world.now
+    stops = [each.begin_stop() for each in keepers]
+    world.run_for(late_s)
+    space.counter("n").increment()
+    stops.append(app.begin_stop())
+    world.run_until(lambda _: all(each.done() for each in stops), within=10.0)
+    assert world.now - began < late_s + 2.0
+    for each in keepers:
+        each.restart()
+    is_lost = late_s > 1.0
+    assert opened(world, keepers[0]).get("n") == 2 - is_lost
+    assert ("has no disk" in caplog.text) == is_lost and "keeps its copy" not in caplog.text
+
+
+def test_a_reader_without_a_disk_stops_last_without_a_warning(world: World, caplog: pytest.LogCaptureFixture) -> None:
+    kept(world, 2, 2)
+    start(world, 1, data=None)
+    space = opened(world, world.nodes[2], 2)
+    space.counter("n").increment()
+    world.run(space.confirm())
+    for each in world.nodes:
+        each.stop()
+    assert "not handed over" not in caplog.text
+
+
+@pytest.mark.parametrize("closes", [False, True])
+def test_a_new_node_that_omits_replicas_hands_over(world: World, closes: bool) -> None:
+    keepers, _ = kept(world, 2, 2)
+    new = newcomer(world, data=None)
+    space = new.node.space("orders")
+    space.counter("n").increment()
+    if closes:
+        world.run_in(new, space.close())
+        new.kill()
+    else:
+        new.stop()
+    assert [replicas(each.inside.spaces)["orders"].doc.get("n") for each in keepers] == [2, 2]
+
+
+def test_a_new_node_that_omits_replicas_and_reaches_nobody_says_so(
+    world: World, caplog: pytest.LogCaptureFixture
+) -> None:
+    (keeper,), _ = kept(world, 1, 1)
+    keeper.pause()
+    new = newcomer(world, data=None)
+    space = new.node.space("orders")
+    space.counter("n").increment()
+    with pytest.raises(NotHandedOver, match="has no disk"):
+        world.run_in(new, space.close(timeout=2.0))
+    new.stop()
+    assert "its writes to 'orders' are lost" in caplog.text
+
+
+@pytest.mark.parametrize("count", [None, 2])
+def test_a_new_node_continues_with_a_space_that_was_created_again(world: World, count: int | None) -> None:
+    start(world, 2)
+    first = world.nodes[0]
+    for _ in range(2):
+        opened(world, first, count)
+        world.run_in(first, first.node.drop_space("orders"))
+    present = opened(world, first, count)
+    present.counter("n").increment()
+    world.run_for(1.0)
+    new = newcomer(world, data=None)
+    space = new.node.space("orders", replicas=count)
+    counter = space.counter("n")
+    world.run_in(new, space.ready())
+    counter.increment()
+    world.run_in(new, space.confirm("all"))
+    assert counter.value == space.get("n") == present.get("n") == 2 and new.node.space("orders") is space
+
+    hasty = newcomer(world, data=None)
+    space = hasty.node.space("orders", replicas=count)
+    space.counter("n").increment()
+    with pytest.raises(SpaceDropped, match="before you write"):
+        world.run_in(hasty, space.close())
+
+
+def test_a_later_drop_ends_an_empty_space(world: World) -> None:
+    start(world, 2)
+    new = newcomer(world)
+    space = opened(world, new, 2)
+    world.run_in(world.nodes[0], world.nodes[0].node.drop_space("orders"))
+    world.run_for(1.0)
+    with pytest.raises(SpaceDropped):
+        space.counter("n").increment()
+
+
+@pytest.mark.parametrize("is_wiped", [False, True])
+def test_an_empty_space_is_ready_after_a_restart_unless_the_disk_was_lost(world: World, is_wiped: bool) -> None:
+    start(world, 1)
+    (keeper,) = world.nodes
+    opened(world, keeper, 1)
+    start(world, 2)
+    reader = world.nodes[1]
+    opened(world, reader, 1)
+    world.run_for(1.0)
+    reader.stop()
+    world.run_for(1.0)
+    keeper.crash("wiped" if is_wiped else "kept")
+    keeper.restart()
+    with pytest.raises(SpaceNotReady) if is_wiped else contextlib.nullcontext():
+        world.run_in(keeper, keeper.node.space("orders", replicas=1).ready(timeout=5.0))
+
+
+def test_holders_that_have_left_are_shown_only_if_they_have_a_disk(world: World) -> None:
+    (keeper,), _ = kept(world, 1, 1)
+    for options in ({}, {"data": None}):
+        script = newcomer(world, **options)
+        opened(world, script, 1)
+        script.stop()
+    world.run_for(1.0)
+    (row,) = keeper.inside.spaces.holders.describe()
+    assert [each["name"] for each in row["holders"]] == ["n1", "n2"]
+
+
+def test_a_new_node_warns_of_writes_to_a_dropped_space(world: World, caplog: pytest.LogCaptureFixture) -> None:
+    (keeper,), _ = kept(world, 1, 1)
+    world.run_in(keeper, keeper.node.drop_space("orders"))
+    new = newcomer(world, data=None)
+    new.node.space("orders", replicas=1).counter("n").increment()
+    new.stop()
+    assert "was dropped before this node met the mesh" in caplog.text
+
+
 def test_real_nodes_without_asyncio(tmp_path: Path) -> None:
     options: dict[str, Any] = {"listen": "127.0.0.1:0", "discovery": False}
     with Node("keeper", data=tmp_path, **options) as keeper:

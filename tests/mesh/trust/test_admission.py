@@ -200,16 +200,49 @@ def test_records_need_the_name_of_an_invitation(world: World) -> None:
     assert [each.name for each in a.node.members()] == ["n1", "n2"]
 
 
-def test_a_certificate_ends_where_no_revocation_arrives(world: World) -> None:
-    (issuer,), (b, out) = world.spawn(role="admin"), world.spawn(2)
-    world.run_for(2 * LIFE_S)
+@pytest.mark.parametrize(("which", "skew"), [(0, 0), (0, YEAR_S), (1, YEAR_S), (1, -YEAR_S)])
+def test_a_certificate_ends_where_no_revocation_arrives(world: World, which: int, skew: int) -> None:
+    """Also if the clock of the issuer or of the uninformed member was wrong until then."""
+    issuer, b, out = nodes = [*world.spawn(role="admin"), *world.spawn(2)]
+    out.skew(-YEAR_S)  # so that it does not end the link itself
+    with nodes[which].skew(skew):
+        world.run_for(LIFE_S)
+    world.run_for(LIFE_S * (which == 0))
     with world.partition([issuer], [b, out]):
         world.revoke("n3", at=issuer)
         world.run_for(LIFE_S / 2)
         assert linked(b, out)
         world.run_for(LIFE_S)
-        assert not linked(b, out)
+        for _ in range(LIFE_S):
+            world.run_for(0.25)
+            assert not linked(b, out)
     meet(world, issuer, b)
+
+
+def test_certificates_with_a_wrong_date_are_renewed_by_an_issuer_that_often_restarts(world: World) -> None:
+    (issuer,), (a, b) = world.spawn(role="admin"), world.spawn(2)
+    refused = events(a, PeerRefused)
+    with issuer.skew(YEAR_S):
+        world.run_for(LIFE_S / 4)
+    for _ in range(8):
+        issuer.kill()
+        issuer.restart()
+        world.run_for(LIFE_S / 5)
+    assert linked(a, b) and not refused
+
+
+@pytest.mark.parametrize("issuers", [1, 2])
+def test_a_member_that_has_missed_the_revocation_of_all_issuers_returns(world: World, issuers: int) -> None:
+    admins, (a, b) = world.spawn(issuers, role="admin"), world.spawn(2)
+    meet(world, *world.nodes)
+    with world.partition([b]):
+        world.admin, statements = world.spare.replace_admins(a.inside.trust, Random(77).randbytes)
+        publish(a, *statements)
+        for each in admins:
+            each.kill()
+            world.revoke(each.name, at=a)
+        world.run_for(1.5 * LIFE_S)
+    meet(world, a, b)
 
 
 @pytest.mark.parametrize("is_lost", [False, True])
@@ -297,6 +330,7 @@ def test_a_newcomer_learns_the_id_from_a_member_that_dials_it(world: World) -> N
     meet(world, old, *world.spawn(), within=5.0)
 
 
+@pytest.mark.slow
 def test_five_nodes_change_to_invitations_without_a_lost_write(world: World) -> None:
     *nodes, former = world.spawn(6, invite=None, secret="ours")
     former.node.counter("n").increment()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import nullcontext
 from inspect import isawaitable
 from typing import Any
 
@@ -13,10 +14,12 @@ from gossamer import (
     AccessDenied,
     Agent,
     Client,
+    Closed,
     MemoryBroker,
     MemoryRegistry,
     MeshError,
     NotPrivate,
+    RouteStopped,
     TaskContext,
     TaskFailed,
     UnknownBlob,
@@ -30,7 +33,8 @@ from mesh.control.requests import CORE, requests_in
 from mesh.control.trust_requests import Cut
 from mesh.core.control_request import ControlStream, NotSo
 from mesh.core.extension import Extension
-from mesh.trust.statements import Grant, Privacy
+from mesh.trust.statements import Grant, Privacy, Withdrawal, parse
+from mesh.trust.trust import Trust
 from sim import World
 from sim.checkers.wiretap import Wiretap, mark
 from sim.node import SimNode
@@ -141,6 +145,49 @@ def test_a_pattern_for_spaces_or_tasks_does_not_reach_inside(team: Team) -> None
     team.work()
     with pytest.raises(AccessDenied):
         team.on(team.out, lambda it: it.request("ann", f"hr/{mark('agent')}/{CAPABILITY}", [ORDER]))
+
+
+@pytest.mark.parametrize("is_altered", [False, True])
+@pytest.mark.parametrize("was_inside", [False, True])
+def test_a_grant_for_spaces_writes_only_while_its_member_is_inside(
+    world: World, was_inside: bool, is_altered: bool
+) -> None:
+    team = Team(world, is_private=False)
+    (guest,) = world.spawn(names=["guest"], role="reader")
+    team.sign(Grant("guest", "space", "*", "write", 0))
+    counter, cuts = guest.node.space("hr/staff").counter("n"), team.ann.inside.spaces.cuts
+
+    def count(amount: int) -> int:
+        team.on(guest, lambda _: counter.increment(amount), then_s=2.0)
+        return team.ben.node.space("hr/staff").counter("n").value
+
+    def believed() -> Trust:
+        (trust := Trust(world.admin.charter, world.suite)).add(guest.inside.trust.statements())
+        return trust
+
+    assert count(1) == 1
+    before, ending = believed(), Privacy(HR, *team.on(team.ann, lambda _: cuts.of_namespace(HR, {})))
+    if was_inside:
+        team.sign(ending, reading := grant("guest", "read"))
+        assert count(1) == 2
+        cut = team.on(team.ann, lambda _: cuts.of_keys([guest.node.id]))
+        before, ending = believed(), Withdrawal(parse(world.admin.sign(reading)).id, cut)
+    if is_altered:  # it writes on by the former statements
+        inside.write_rights(guest.inside).trust = before
+    team.sign(ending)
+    with nullcontext() if is_altered else pytest.raises(AccessDenied, match="grant give guest --namespace hr"):
+        count(1000)
+    team.sign(grant("guest", "read", 1))
+    world.run_for(10.0)
+    assert count(10) == 1 + was_inside + (0 if is_altered else 10)
+
+
+def test_a_node_outside_makes_no_cut_of_a_former_member(team: Team) -> None:
+    team.ben.stop()
+    team.ben.restart(invite=team.world.invite("benno"))
+    team.world.run_for(2.0)
+    with pytest.raises(NotSo, match="not in the private namespace"):
+        team.on(team.out, Cut(keys=[bytes(team.ben.node.id)]).answer)
 
 
 def test_a_client_has_its_own_rights_and_not_those_of_its_member(team: Team) -> None:
@@ -287,6 +334,48 @@ def test_an_open_stream_ends_with_the_grant(team: Team, is_client: bool) -> None
     assert max(seen) <= ended
 
 
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_what_listens_on_a_removed_member_ends_with_the_cause(team: Team, is_revoked: bool) -> None:
+    seen, space = list[Any](), team.on(team.ben, lambda it: it.namespace(HR).space("staff"))
+
+    async def watch() -> None:
+        async for each in space.watch():
+            seen.append(each.key)
+
+    async def subscribe() -> None:
+        async with team.ben.node.subscribe("hr.*") as messages:
+            async for each in messages:
+                seen.append(each.body)
+
+    async def forward() -> None:
+        await team.ben.node.bridge("topic:hr.news", MemoryBroker("news")).wait()
+
+    async def fail(listen: Any) -> None:
+        with pytest.raises((AccessDenied, RouteStopped), match="revoked" if is_revoked else "give ben --namespace hr"):
+            await listen()
+
+    async def receive() -> None:
+        with pytest.raises(RouteStopped, match="removed from the namespace 'hr'"):
+            await team.ben.node.bridge(MemoryBroker("orders"), "task:any?namespace=hr").wait()
+
+    everything = team.listen(team.ben, "**")
+    listening = [
+        team.world.start_in(team.ben, each) for each in (fail(watch), fail(subscribe), fail(forward), receive())
+    ]
+    team.world.run_for(1.0)
+    team.on(team.ann, lambda it: it.namespace(HR).space("staff").register("key").set(1))
+    team.on(team.ann, lambda it: it.publish("hr.news", "body"))
+    if is_revoked:
+        team.world.revoke("ben", at=team.ann)
+    else:
+        withdraw(team.world, team.ann, "ben")
+    team.world.run_until(lambda: all(each.done() for each in listening))
+    assert seen == ["key", "body"]
+    team.world.run_in(team.ben, fail(watch))
+    team.on(team.ann, lambda it: it.publish("public", "more"))
+    assert everything == ["body", *["more"] * (not is_revoked)]
+
+
 def test_a_task_continues_when_its_node_is_removed_and_that_node_can_return(team: Team) -> None:
     def asker() -> Agent:
         agent = Agent("asker", namespace=HR)
@@ -299,14 +388,33 @@ def test_a_task_continues_when_its_node_is_removed_and_that_node_can_return(team
 
     team.on(team.ben, lambda it: it.add(asker()))
     task = team.on(team.ann, lambda it: it.submit("ask", namespace=HR))
+    blobs, handle = team.on(team.ben, lambda it: it.namespace(HR).blobs), team.ben.node.task(task.id)
+    team.on(team.ben, lambda _: handle.refresh())
     withdraw(team.world, team.ann, "ben")
     team.on(team.ann, lambda it: it.add(asker()), then_s=15.0)
+    for act in (lambda _: blobs.get("blob-" + "a" * 32), lambda _: handle.result()):
+        with pytest.raises((AccessDenied, UnknownTask)):
+            team.on(team.ben, act)
     team.on(team.ann, lambda it: it.task(task.id).answer(mark("answer")))
     assert team.on(team.ann, lambda _: task.result()) == mark("answer")
     assert (team.tap.kinds("ben"), team.ben.node.agents()) == (set(), [])
     team.sign(grant("ben", at_ms=1))
     assert team.on(team.ben, lambda it: it.task(task.id).result(), then_s=5.0) == mark("answer")
     assert len(team.ann.node.agents()) == len(team.ben.node.agents()) == 2
+
+
+def test_a_handle_from_before_a_withdrawal_names_the_way_to_a_new_one(team: Team) -> None:
+    team.on(team.ann, lambda it: it.add(clerk()))
+    task = team.on(team.ben, lambda it: it.submit(TASK, ORDER, namespace=HR, delay=3600))
+    withdraw(team.world, team.ann, "ben")
+    team.world.run_for(1.0)
+    team.sign(grant("ben", at_ms=1))
+    with pytest.raises(Closed, match=r"withdrawn meanwhile; node\.task"):
+        team.on(team.ben, lambda _: task.cancel())
+    task = team.ben.node.task(task.id)
+    team.on(team.ben, lambda _: task.refresh())
+    with pytest.raises(Closed, match=r"not running|node stopped"):
+        team.on(team.ben, lambda it: asyncio.gather(task.result(), it.stop()))
 
 
 def test_a_namespace_in_use_becomes_private(world: World) -> None:
@@ -419,6 +527,9 @@ def test_quotas_and_schedules_work_inside_and_outlast_a_restart(team: Team) -> N
     assert team.on(team.ben, lambda it: it.task(id).result()) == mark("result", 1)
     assert team.on(team.ben, lambda it: it.namespace(HR).blobs.get(ref))
     assert not team.tap.kinds("out")
+    withdraw(team.world, team.ann, "ben")
+    team.world.run_for(1.0)
+    assert not team.ben.inside.event_counts["access.denied"], "its quotas end without another look at their space"
 
 
 @pytest.mark.soak

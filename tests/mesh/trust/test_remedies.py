@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from gossamer import MemoryBroker
-from mesh.trust.statements import Grant
+from gossamer import AccessDenied, MemoryBroker
+from mesh.trust.statements import Grant, Privacy
 from sim import World
+from sim.scenarios.private import grant, sign
 from sim.scenarios.rights import invited, publish
 
 
@@ -32,3 +33,27 @@ def test_an_invited_node_is_not_advised_to_use_a_secret() -> None:
         (hall,) = world.spawn(listen="127.0.0.1:0", discovery=False)
         with pytest.raises(TimeoutError, match="this machine only: leave out listen="):
             world.run_in(hall, hall.node.wait_for_members(2, timeout=1.0))
+
+
+def test_a_quota_names_the_right_that_makes_it_work() -> None:
+    with World(0) as world:
+        boss, guest = invited(world, boss="admin", guest="reader")
+
+        async def take(namespace: str) -> None:
+            await guest.node.namespace(namespace).quota("calls").take(1)
+
+        sign(world, boss, Privacy("hr"), grant("guest", "read"), Grant("guest", "namespace", "team", "write", 0))
+        for each in ("hr", "team"):
+            boss.node.namespace(each).quota("calls").grant(10)
+        world.run_for(2.0)
+        with pytest.raises(AccessDenied, match="grant give guest --namespace hr --key"):
+            world.run_in(guest, take("hr"))
+        sign(world, boss, grant("guest"))
+        world.run_for(2.0)
+        world.run_in(guest, take("hr"))
+        with pytest.raises(AccessDenied, match="invite guest --role writer"):
+            world.run_in(guest, take("team"))
+        guest.stop()
+        guest.restart(invite=world.invite("guest", "writer"))
+        world.run_for(2.0)
+        world.run_in(guest, take("team"))

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from gossamer import AccessDenied, Agent, ConsensusRefused, NoQuorum, NotAdmitted, TaskContext
+from mesh.audit.extension import AuditExtension
 from sim import World
 
 
@@ -86,3 +87,34 @@ def test_an_invitation_that_cannot_lower_the_role_is_refused(world: World) -> No
     a.crash()
     with pytest.raises(NotAdmitted, match="cannot lower"):
         a.restart(invite=world.invite("n1", "reader"))
+
+
+def test_a_member_refuses_an_invitation_that_would_revoke_it(world: World) -> None:
+    a, b = world.spawn(2)
+    leaked = world.invite("n1", "admin")
+    world.run_for(2.0)
+    trust = b.inside.trust
+
+    async def end_unused() -> None:
+        trust.add([world.admin.revoke_unused("n1", trust, AuditExtension.of(b.node).context.now_ms())])
+
+    world.run_in(b, end_unused())
+    world.run_for(2.0)
+    a.crash()
+    with pytest.raises(NotAdmitted, match="would revoke the key"):
+        a.restart(invite=leaked)
+
+
+def test_a_revocation_in_the_simulator_breaks_no_callback(caplog: pytest.LogCaptureFixture) -> None:
+    with World(seed=1, invited=True) as world:
+        a, b, c = world.spawn(3)
+        world.run_in(a, a.node.submit("order", {}))
+        world.run_for(2.0)
+
+        async def revoke() -> None:
+            world.revoke(c.name, at=a)
+
+        world.revoke(b.name, at=a)
+        world.run_in(a, revoke())
+        assert a.inside.trust.is_revoked(b.node.id) and a.inside.trust.is_revoked(c.node.id)
+    assert "no running event loop" not in caplog.text

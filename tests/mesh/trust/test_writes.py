@@ -10,20 +10,23 @@ import pytest
 
 from crdt import Document
 from crdt.engine.dropped import detach
-from gossamer import AccessDenied, Dropped, WritesLost, WritesRefused
+from gossamer import AccessDenied, Dropped, WritesLost, WritesRefused, WritesUndone
 from gossamer.bench.rights import measure
 from mesh.control.extension import ClientsExtension
 from mesh.control.log_positions import gather_cut
 from mesh.core.control_request import NotSo
+from mesh.state.base.rights import UNLIMITED, WriteRights
 from mesh.transport.identity import NodeId, Origin
 from mesh.trust import cut
-from mesh.trust.statements import Closure, Revocation, Withdrawal
+from mesh.trust.statements import Closure, Grant, Privacy, Revocation, Withdrawal, parse
+from mesh.trust.trust import Trust
 from sim import World
 from sim.chaos.byzantine import corrupt
 from sim.convergence import everybody_sees_everybody
 from sim.scenario import find
 from sim.scenarios.retired import TENDING, hear, kept
 from sim.scenarios.rights import agree, grant, invited, publish, withdraw
+from tests.fuzz.trust import ADMIN, HALL, MEMBERS
 from tests.laws import require_same
 from tests.strategies import random_steps, run, wire
 
@@ -60,15 +63,13 @@ def test_a_write_without_the_right_raises_and_changes_nothing(world: World) -> N
         with space.transaction():
             space.text("t").append("x")
 
-    for write, name in (
-        (node.counter("n").increment, "main"),
-        (transaction, "main"),
-        (lambda: space.delete("n"), "main"),
-        (lambda: world.run_in(reader, node.drop_space("main")), "main"),
-        (lambda: node.space("groups").set("cooks").discard(bytes(a.node.id)), "groups"),
-        (lambda: node.retire(a.node.id), "gossamer.decisions"),
+    for write in (
+        node.counter("n").increment,
+        transaction,
+        lambda: space.delete("n"),
+        lambda: world.run_in(reader, node.drop_space("main")),
     ):
-        with pytest.raises(AccessDenied, match=f"grant give reader --space {name}"):
+        with pytest.raises(AccessDenied, match="grant give reader --space main"):
             write()
     assert space.digest() == a.node.space().digest()
     node.group("cooks").join()
@@ -77,6 +78,26 @@ def test_a_write_without_the_right_raises_and_changes_nothing(world: World) -> N
     world.run_until(lambda: counts(a) == {2} and len(a.node.group("cooks").members()) == 2)
     with pytest.raises(AccessDenied):
         node.space("other").flag("f").enable()
+
+
+def test_a_grant_for_all_spaces_leaves_out_those_of_the_mesh(world: World) -> None:
+    a, reader = met(world, a="writer", reader="reader")
+    node, granted = reader.node, grant(world, reader, "*", at=reader)
+    a.node.group("cooks").join()
+    count(world, reader)
+    for write in (
+        lambda: node.retire(a.node.id),
+        lambda: world.run_in(reader, node.drop_space("main")),
+        lambda: node.space("groups").set("cooks").discard(bytes(a.node.id)),
+        lambda: node.space("mesh.quotas").counter("n").increment(),
+    ):
+        with pytest.raises(AccessDenied, match="invite reader --role writer"):
+            write()
+    node.group("cooks").join()
+    world.run_until(lambda: counts(a, reader) == {1} and len(a.node.group("cooks").members()) == 2)
+    rights, log = WriteRights(a.inside.trust), Origin.of(node.id, granted[:4] + bytes(4))  # as altered code names it
+    titles = ("main", "team/groups", "gossamer.decisions", "groups", "mesh.voters", "hr/mesh.agents")
+    assert [each for each in titles if rights.limit(each, log)] == ["main", "team/groups"]
 
 
 @pytest.mark.soak
@@ -125,6 +146,91 @@ def test_writes_beyond_a_withdrawal_are_reported_and_returned(world: World) -> N
     world.run_for(0.5)
     assert counts(*nodes) == {12} and undone and lost
     assert [each.fields for each in guest.node.space().rejected_writes()] == [{"amount": 1000}]
+
+
+@pytest.mark.parametrize("waiting", [0, 2])
+def test_confirm_raises_for_writes_that_were_undone(world: World, waiting: int) -> None:
+    a, guest = met(world, a="writer", guest="reader")
+    granted, space = grant(world, guest, "main", at=guest), guest.node.space()
+    count(world, guest)
+
+    async def begin() -> list[asyncio.Task[None]]:
+        return [asyncio.create_task(space.confirm("all", timeout=None)) for _ in range(waiting)]
+
+    with world.partition([a], [guest]):
+        count(world, guest, 1, 1000)
+        calls = world.run_in(guest, begin())
+        withdraw(world, guest, granted, at=a)
+    world.run_until(lambda: counts(guest) == {1}, within=60.0)
+    world.run_for(0.1)
+    assert [type(each.exception()) for each in calls] == [WritesUndone] * waiting
+    if not waiting:
+        with pytest.raises(WritesUndone, match="rejected_writes"):
+            world.run_in(guest, space.confirm("all"))
+    world.run_in(guest, space.confirm("all"))
+
+
+@pytest.mark.parametrize("is_known", [True, False])
+def test_a_write_stays_while_another_grant_covers_it(world: World, is_known: bool) -> None:
+    a, guest = nodes = met(world, a="writer", guest="reader")
+    granted = grant(world, guest, "main", at=guest)
+    count(world, guest)
+    if is_known:
+        grant(world, guest, "ma*", at=a)
+    with world.partition([a], [guest]):
+        if not is_known:
+            grant(world, guest, "ma*", at=guest)
+        count(world, guest, 1, 10)
+        withdraw(world, guest, granted, at=a)
+        world.run_for(5.0)
+    agree(world, nodes)
+    count(world, guest, 1, 100)
+    assert counts(*nodes) == {111} and not guest.node.space().rejected_writes()
+
+
+@pytest.mark.parametrize(
+    ("others", "is_private", "limit"),
+    [  # kind, pattern, given at, withdrawn at; the log's own grant is withdrawn at 20, and each cut is at its date
+        ([("space", "*", 19, None)], False, UNLIMITED),
+        ([("space", "*", 20, None)], False, 20),
+        ([("space", "other", 5, None)], False, 20),
+        ([("space", "*", 5, 15)], False, 20),
+        ([("space", "*", 5, 30), ("space", "hr/*", 25, 40), ("space", "hr/p", 40, None)], False, 40),
+        ([("space", "*", 5, None), ("namespace", "hr", 25, None)], True, 20),
+        ([("namespace", "h*", 5, 30)], True, 30),
+    ],
+)
+def test_a_log_ends_at_the_first_gap_between_grants_in_any_order(others, is_private: bool, limit: int) -> None:
+    own, *_ = grants = [("namespace", "hr", 10, 20), *others]
+    ids = {each: parse(ADMIN.sign(Grant("hall", *each[:2], "write", each[2]))) for each in grants}
+    log = Origin.of(HALL.id, ids[own].id[:4] + bytes(4))
+    statements = [each.raw for each in ids.values()] + [ADMIN.sign(Privacy("hr"))] * is_private
+    for (*_, end), given in ids.items():
+        if end is not None:
+            statements.append(ADMIN.sign(Withdrawal(given.id, cut.pack([HALL.id], [("hr/p", log, end)]), end)))
+    for seed in range(3):
+        (trust := Trust(ADMIN.charter)).add(MEMBERS)
+        rights = WriteRights(trust)
+        for each in Random(seed).sample(statements, len(statements)):
+            trust.add([each])
+            found = rights.limit("hr/p", log)
+        assert found == limit
+
+
+def test_a_change_of_name_keeps_what_was_written_under_a_grant(world: World) -> None:
+    a, guest = nodes = met(world, a="writer", guest="reader")
+    granted = grant(world, guest, "main", at=guest)
+    count(world, guest, 2)
+    guest.stop()
+    guest.restart(invite=world.invite("visitor", "reader"))
+    agree(world, nodes)
+    assert a.inside.trust.standing(guest.node.id).name == "visitor" and counts(*nodes) == {2}
+    with pytest.raises(AccessDenied, match="grant give visitor"):
+        count(world, guest)
+    publish(world, a, lambda: Withdrawal(granted, a.inside.spaces.cuts.of_keys(a.inside.trust.keys("guest"))))
+    agree(world, nodes)
+    (log,) = map(Origin.parse, a.node.space().clock)
+    assert counts(*nodes) == {2} and WriteRights(a.inside.trust).limit("main", log) == 2
 
 
 def test_a_flush_that_a_withdrawal_overtakes_names_the_grant(world: World) -> None:
@@ -266,6 +372,22 @@ def test_writes_from_the_time_of_the_secret_stay_when_their_author_becomes_a_rea
         world.run_until(lambda: all(late.node.group(name).members() for name in ("cooks", "guests")), within=30.0)
         agree(world, [a, late])
     assert counts(a, late) == {3}
+
+
+@pytest.mark.parametrize(("role", "total"), [("writer", 11), ("reader", 1)])
+def test_writes_after_the_end_of_the_secret_count_once_their_author_is_a_writer(world: World, role, total) -> None:
+    a, late = nodes = world.spawn(2, secret="ours")
+    a.stop()
+    a.restart(invite=world.invite(a.name))
+    count(world, late)
+    world.run_until(lambda: counts(a) == {1}, within=30.0)
+    publish(world, a, lambda: Closure(a.inside.admission.cut(None)))
+    count(world, late, 1, 10)
+    world.run_for(5.0)
+    assert counts(a) == {1}
+    late.stop()
+    late.restart(invite=world.invite(late.name, role))
+    world.run_until(lambda: counts(*nodes) == {total}, within=60.0)
 
 
 def test_the_lowest_cut_counts_among_those_that_name_the_key() -> None:

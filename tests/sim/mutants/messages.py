@@ -188,7 +188,7 @@ def answers_not_taken_up() -> Iterator[None]:
         yield
 
 
-@mutant("keys", 12, first=3)
+@mutant("keys", 24, first=16)
 def answered_before_the_disk() -> Iterator[None]:
     """An answer under a key leaves while its commit is under way."""
     keep = Answers.keep

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from itertools import count
 from typing import Any
 
 import pytest
@@ -93,20 +94,24 @@ async def test_the_same_records_in_another_place_have_other_ids(place: Place, ki
 
 @durable
 async def test_two_receivers_share_the_records(place: Place) -> None:
-    sent = [Record(b"%d" % each, f"{each}", each % 4, key=b"%d" % each) for each in range(200)]
+    """A rebalance may repeat any number of records, so it sends 40 more until both have had a part, and none twice."""
     seen: list[Record] = []
 
-    async def serve(receiver: Any) -> None:
-        while len({*bodies(seen)}) < len(sent):
-            seen.extend(some := await receiver.receive(10))
-            await receiver.acknowledge(some)
+    async def serve(receiver: Any, part: list[bytes]) -> None:
+        seen.extend(some := await receiver.receive(10))
+        part += bodies(some)
+        await receiver.acknowledge(some)
 
     async with place.receiver() as one, place.receiver() as other, asyncio.timeout(NEVER_S):
-        serving = [asyncio.create_task(serve(each)) for each in (one, other)]
-        await place.send(sent)
-        await asyncio.gather(*serving)
-    assert len({each.id for each in seen}) == len(sent), "a record that a rebalance repeats keeps its id"
-    assert len(seen) < 2 * len(sent)
+        for end in count(40, 40):
+            sent = [Record(b"%d" % each, f"{each}", each % 4, key=b"%d" % each) for each in range(end - 40, end)]
+            await place.send(sent)
+            first, second = list[bytes](), list[bytes]()
+            while not {*bodies(sent)} <= {*first, *second}:
+                await asyncio.gather(serve(one, first), serve(other, second))
+            if first and second and len(first + second) == len(sent):
+                break
+    assert len({each.id for each in seen}) == end, "a record that a rebalance repeats keeps its id"
 
 
 @kinds(*CHANNELS)

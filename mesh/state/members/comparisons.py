@@ -1,0 +1,205 @@
+"""Finds members that hold the same changes of a space and another state, and repairs that.
+
+Repair of logs compares only their heads, which is enough among honest members. A dishonest writer can make the states
+differ all the same (``crdt.engine.fingerprint``). So in each round a node sends the fingerprint of each space to one
+random writer. If their heads are equal and their fingerprints are not, both report it, and one fetches the other's
+state: a reader always, else the one with the smaller fingerprint.
+
+Law    without further writes the greatest fingerprint among the writers reaches all members with the same heads.
+Cost   one message a space and round. A state is hashed once for each version that is compared.
+Source push-pull anti-entropy, Demers et al. 1987, section 1.3.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+
+from crdt.engine.fingerprint import Fingerprint, Hasher
+from mesh.base.dispatch import Handled
+from mesh.base.messages import Have, StateAsk, StateHash
+from mesh.protocol.facts import StateDiverged
+from mesh.state.base.services import Services
+from mesh.state.disk.pieces import Whole
+from mesh.state.replica import divergence
+from mesh.state.replica.actions import Actions, Deciding
+from mesh.state.replica.divergence import Version, version_of
+from mesh.state.replica.replica import Replica
+from mesh.state.replica.snapshot import Snapshot
+from mesh.transport.base import MILLISECOND, SECOND, Timer
+from mesh.transport.identity import NodeId, Origin, fingerprint
+from mesh.transport.spool import Bytes
+
+SINCE_VERSION = 2  # of the protocol
+STEP_NS = 20 * MILLISECOND  # between two spaces of a round
+HASHED_BYTES_S = 50_000  # of one space, on average: about 1 % of the processor, however often peers ask
+
+
+@dataclass(slots=True)
+class _Compared:
+    """What is known of one version of a space."""
+
+    version: Version
+    fingerprint: Fingerprint | None = None
+    is_signing: bool = False
+    snapshot: Bytes | None = None  # for peers that ask, until the next round
+    asked: set[NodeId] = field(default_factory=set)  # members whose state is to replace this one
+
+
+class Comparisons:
+    """``holders`` returns the other members that hold a stream, and ``allows`` whether one may read it. Any message may
+    be lost: the next round begins anew."""
+
+    def __init__(
+        self, services: Services, replicas: Mapping[str, Replica], holders: Callable[[str], list[NodeId]],
+        allows: Callable[[NodeId, str], bool],
+    ) -> None:  # fmt: skip
+        self._services, self._replicas, self._holders, self._allows = services, replicas, holders, allows
+        self._env, self._me = services.env, services.identity.id
+        self._rng = self._env.rng("comparisons")
+        self._compared: dict[str, _Compared] = {}
+        self._hash_after: dict[str, int] = {}  # monotonic ns
+        self._hashing: set[Replica] = set()
+        self._reported: set[str] = set()  # streams, in this round
+        self._due: deque[str] = deque()  # the rest of this round
+        self._salt = b""  # orders the members in this round, so that most spaces go to the same one
+        self._timer: Timer | None = None
+        self.send_snapshot: Callable[[NodeId, str, Whole], None] = lambda peer, stream, whole: None
+        self.handles: Handled = {StateHash: self._on_hash, StateAsk: self._on_ask}
+
+    def open(self) -> None:
+        """Wait for the next round. Its time is random, so that it does not always meet the writes of a census."""
+        self._call_in(int(self._rng.uniform(0.5, 1.5) * self._services.config.gc_interval_s * SECOND), self._round)
+
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def end(self, replica: Replica) -> None:
+        """The space was dropped or closed."""
+        self._compared.pop(replica.name, None)
+        self._hash_after.pop(replica.name, None)
+        self._hashing.discard(replica)
+
+    def _call_in(self, wait_ns: int, callback: Callable[[], None]) -> None:
+        self._timer = self._env.call_at(self._env.mono() + wait_ns, callback)
+
+    def _round(self) -> None:
+        self._reported.clear()
+        for each in self._compared.values():
+            each.snapshot = None
+        self._due, self._salt = deque(self._replicas), self._rng.randbytes(32)
+        self._step()
+
+    def _step(self) -> None:
+        if not self._due:
+            self.open()
+            return
+        self._call_in(STEP_NS, self._step)
+        replica = self._replicas.get(self._due.popleft())
+        if replica is not None and (peer := self._partner(replica)) is not None:
+            replica.perform(self._begin(replica, peer))
+
+    def _partner(self, replica: Replica) -> NodeId | None:
+        def is_able(node: NodeId) -> bool:
+            member = self._services.network.table.get(node)
+            is_current = member is not None and member.record.version >= SINCE_VERSION
+            return is_current and self._services.network.table.is_present(node) and self._writes(node, replica)
+
+        able = [node for node in self._holders(replica.name) if is_able(node)]
+        return min(able, key=lambda node: fingerprint(self._salt, node), default=None)
+
+    def _writes(self, node: NodeId, replica: Replica) -> bool:
+        return self._services.rights is None or self._services.rights.vouches(node, replica.title)
+
+    def _post(self, peer: NodeId, message: StateHash | StateAsk) -> None:
+        if self._allows(peer, message.stream):
+            self._services.network.post(peer, message)
+
+    def _current(self, replica: Replica) -> _Compared | None:
+        if (version := version_of(replica.state)) is None:
+            return None
+        known = self._compared.get(replica.name)
+        if known is None or known.version != version:
+            known = self._compared[replica.name] = _Compared(version)
+        return known
+
+    def _named(self, peer: NodeId, message: StateHash | StateAsk) -> tuple[Replica, _Compared] | None:
+        """The space of a message, if ``peer`` may read it and has the same changes."""
+        replica = self._replicas.get(message.stream)
+        if replica is None or not self._allows(peer, message.stream):
+            return None
+        known = self._current(replica)
+        return (replica, known) if known is not None and known.version.heads == message.heads else None
+
+    def _fingerprint(self, replica: Replica, known: _Compared) -> Deciding[Fingerprint | None]:
+        """``None``: the space has changed meanwhile, is being hashed, or was hashed too recently."""
+        is_due = replica not in self._hashing and self._env.mono() >= self._hash_after.get(replica.name, 0)
+        if known.fingerprint is None and is_due:
+            hasher = Hasher()
+            self._hashing.add(replica)
+            if (yield from divergence.read(replica.state, hasher.write, live=True)):
+                known.fingerprint = hasher.finish()
+            self._hashing.remove(replica)
+            self._hash_after[replica.name] = self._env.mono() + hasher.size * SECOND // HASHED_BYTES_S
+        return known.fingerprint
+
+    def _begin(self, replica: Replica, peer: NodeId) -> Actions:
+        if (known := self._current(replica)) is not None and (mine := (yield from self._fingerprint(replica, known))):
+            self._post(peer, StateHash(replica.name, known.version.heads, *mine, is_answer=False))
+
+    def _on_hash(self, peer: NodeId, message: StateHash) -> None:
+        if found := self._named(peer, message):
+            found[0].perform(self._compare(*found, peer, message))
+
+    def _compare(self, replica: Replica, known: _Compared, peer: NodeId, message: StateHash) -> Actions:
+        mine, theirs = (yield from self._fingerprint(replica, known)), Fingerprint(message.size, message.hash)
+        if mine is None or mine == theirs:
+            return
+        self._report(replica, peer)
+        if self._writes(peer, replica) and (theirs > mine or not self._writes(self._me, replica)):
+            known.asked.add(peer)
+            self._post(peer, StateAsk(replica.name, message.heads))
+        if not message.is_answer:
+            self._post(peer, StateHash(replica.name, message.heads, *mine, is_answer=True))
+
+    def peer_holds(self, peer: NodeId, entries: Iterable[Have]) -> None:
+        """Report a log of a third member that ``peer`` holds in another history than the one that is folded here. No
+        proof of a fork undoes that, and the heads are never equal, so it is not repaired."""
+        for entry in entries:
+            replica, origin = self._replicas.get(entry.stream), Origin(entry.origin)
+            log = None if replica is None else replica.logs.get(origin)
+            if replica is None or log is None or not 0 < entry.seq == log.floor.seq:
+                continue
+            if entry.head != log.floor.hash and origin.node not in (self._me, peer):  # else it may be a backup
+                self._report(replica, peer)
+
+    def _report(self, replica: Replica, peer: NodeId) -> None:
+        if replica.name not in self._reported:
+            self._reported.add(replica.name)
+            self._services.tell(StateDiverged(replica.title, peer))
+
+    def _on_ask(self, peer: NodeId, message: StateAsk) -> None:
+        if (found := self._named(peer, message)) and self._writes(self._me, found[0]):
+            found[0].perform(self._send_state(*found, peer))
+
+    def _send_state(self, replica: Replica, known: _Compared, peer: NodeId) -> Actions:
+        """Only a version that was hashed is sent, and it is encoded once a round: that bounds what peers can cause."""
+        if known.snapshot is None and known.fingerprint is not None and not known.is_signing:
+            known.is_signing = True
+            known.snapshot = yield from divergence.signed_state(replica.state)
+            known.is_signing = False
+        if known.snapshot is not None and self._allows(peer, replica.name):
+            self.send_snapshot(peer, replica.name, Whole(known.snapshot))
+
+    def take(self, replica: Replica, snapshot: Snapshot, peer: NodeId) -> bool:
+        """Whether ``snapshot``, which is checked, is the state that ``peer`` was asked for. If so, it is adopted."""
+        known = self._compared.get(replica.name)
+        if known is None or peer not in known.asked or known is not self._current(replica):
+            return False
+        if divergence.heads_of(snapshot) != known.version.heads:
+            return False
+        known.asked.remove(peer)
+        replica.perform(divergence.adopt(replica.state, snapshot, peer))
+        return True

@@ -1,0 +1,79 @@
+"""Writers that make replicas differ: the honest members report it, and end with one state."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from random import Random
+
+from crdt import Counter
+from mesh.protocol.facts import StateDiverged, StateRepaired
+from sim.chaos.byzantine import corrupt
+from sim.convergence import everybody_sees_everybody
+from sim.node import SimNode
+from sim.scenario import scenario
+from sim.scenarios.retired import TENDING, hear
+from sim.scenarios.rights import agree, invited
+from sim.world import World
+
+COLLECTIONS_MAX = 40  # a census that a restart interrupts is repeated after 8
+
+
+@scenario(seeds=range(200))
+def dishonest_writers(world: World) -> None:
+    """Two writers purge without asking on both sides of a cut, and may send forged snapshots. The others end equal,
+    also after restarts and for a newcomer. They keep their other writes, and still collect garbage."""
+    rng = world.seed.stream("dishonest writers")
+    *honest, one, other = invited(world, a="admin", b="writer", reader="reader", one="writer", other="writer")
+    a, b, _ = honest
+    world.run_until(everybody_sees_everybody)
+    diverged, repaired = ([hear(each, kind) for each in honest] for kind in (StateDiverged, StateRepaired))
+    tokens: set[str] = set()
+    _write(world, rng, (a, b), tokens)
+    with ExitStack() as faults:
+        faults.enter_context(corrupt(world, one, "purge"))
+        faults.enter_context(corrupt(world, other, "purge"))
+        with world.partition([a, one], [b, other]):
+            _write(world, rng, (a, b), tokens)
+        if rng.random() < 0.5:
+            faults.enter_context(corrupt(world, one, "rewrite"))
+        world.run_for(1.5)
+    if rng.random() < 0.5:
+        for each in (one, other):
+            world.revoke(each.name, at=a)
+    agree(world, honest)
+    world.sometimes(any(repaired), "a replica was repaired")
+    assert all(reports for reports, repairs in zip(diverged, repaired, strict=True) if repairs)
+
+    (victim := rng.choice(honest)).crash()
+    victim.restart()
+    honest += invited(world, late="reader")
+    _write(world, rng, (a, b), tokens)
+    for _ in range(COLLECTIONS_MAX):
+        world.run_for(TENDING.state.gc_interval_s)
+        if not (removed := a.node.space().stats()["keys"]["text"]["removed"]):
+            break
+    assert not removed, "garbage is not collected"
+    agree(world, honest)
+    for each in honest:
+        assert each.node.space().value == a.node.space().value
+        assert set(each.node.set("tokens")) == tokens
+
+
+def _write(world: World, rng: Random, writers: tuple[SimNode, ...], tokens: set[str]) -> None:
+    for _ in range(6):
+        for each in writers:
+            space = each.node.space()
+            space.set("tokens").add(token := str(len(tokens)))
+            tokens.add(token)
+            text, objects = space.text("text"), space.list("objects")
+            text.insert(rng.randint(0, len(text)), "".join(rng.sample("abcdefghij", 3)))
+            del text[rng.randrange(len(text))]
+            objects.insert(rng.randint(0, len(objects)), Counter)
+            objects.counter(rng.randrange(len(objects))).increment()
+            objects.move(rng.randrange(len(objects)), rng.randrange(len(objects)))
+            if rng.random() < 0.3:
+                del objects[rng.randrange(len(objects))]
+            if rng.random() < 0.3:
+                space.delete("n")
+            space.counter("n").increment(rng.randrange(1, 100))
+        world.run_for(0.2)
