@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import os
 import sys
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 PUT_WAIT_S = 86_400.0  # for a file of any size
 DELETE_WAIT_S = 60.0  # a node that has just started waits for the mesh, and a member may be slow
 STDIN = Path("-")
+DESCRIPTORS = "/dev/stdin", "/dev/fd/", "/proc/self/fd/"
 
 
 @command("blob")
@@ -25,7 +26,9 @@ STDIN = Path("-")
 @click.argument("what", metavar="FILE|REF")
 @click.option("--copies", type=click.IntRange(1, 16), default=2, show_default=True, help="put: on how many members.")
 @click.option("--keep", type=click.FloatRange(min=1), default=None, help="put: seconds after which it may go.")
-@click.option("-o", "--output", type=PathName(dir_okay=False), default=None, help="get: write it to this file.")
+@click.option(
+    "-o", "--output", type=PathName(dir_okay=False, readable=False), default=None, help="get: write it to this file."
+)
 @click.option("--namespace", default="default", help="A private namespace, which has blobs of its own.")
 @node_options
 def blob(
@@ -50,21 +53,23 @@ def _put(client: Client, namespace: str, file: Path, copies: int, keep: float | 
     import shutil
     import tempfile
 
-    spool: Path | None = None
-    try:
-        if file == STDIN:  # the node needs a file, because it reads the data twice
-            handle, name = tempfile.mkstemp(prefix="gossamer-")
-            spool = file = Path(name)
-            with os.fdopen(handle, "wb") as target:
-                shutil.copyfileobj(sys.stdin.buffer, target)
+    with ExitStack() as opened:
+        if file == STDIN or _is_stream(file):  # the node needs a file, because it reads the data twice
+            source = sys.stdin.buffer if file == STDIN else opened.enter_context(file.open("rb"))
+            spool = opened.enter_context(tempfile.NamedTemporaryFile(prefix="gossamer-"))
+            shutil.copyfileobj(source, spool)
+            spool.flush()
+            file = Path(spool.name)
         path = str(file.expanduser().absolute())
         stored = client.ask("blob-put", wait=PUT_WAIT_S, path=path, copies=copies, keep=keep, namespace=namespace)
-    finally:
-        if spool is not None:
-            spool.unlink(missing_ok=True)
     out.value(stored, stored["ref"])
     if stored["copies"] < copies:
         click.echo(f"on {stored['copies']} of {copies} members: no more with a disk and room are reached", err=True)
+
+
+def _is_stream(file: Path) -> bool:
+    """Whether it can be read only once, or only here: under the name of a descriptor, the node would find its own."""
+    return file.is_fifo() or (str(file).startswith(DESCRIPTORS) and file.exists())
 
 
 def _get(client: Client, namespace: str, ref: str, output: Path | None) -> None:
@@ -74,17 +79,12 @@ def _get(client: Client, namespace: str, ref: str, output: Path | None) -> None:
             sys.stdout.buffer.write(part)
         sys.stdout.buffer.flush()
         return
-    from mesh.keepers.temporary import open_beside
+    from mesh.keepers.temporary import OutputFile
 
-    target = open_beside(output)
-    unfinished = Path(target.name)
-    try:
-        with target:
-            target.writelines(parts)
-        unfinished.replace(output)
-    except BaseException:
-        unfinished.unlink(missing_ok=True)
-        raise
+    with closing(OutputFile(output)) as file:
+        for part in parts:
+            file.write(part)
+        file.finish()
 
 
 def _delete(client: Client, namespace: str, ref: str, out: Output) -> None:

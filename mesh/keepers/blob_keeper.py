@@ -10,7 +10,20 @@ from msgspec.structs import replace
 
 from mesh.base.errors import StorageFault
 from mesh.keepers.keeper import Keeper
-from mesh.keepers.log import FIRST, SLACK_MS, chained, is_complete, is_tombstone, lacks, local_until
+from mesh.keepers.log import (
+    FIRST,
+    SLACK_MS,
+    TOMBSTONE_MS,
+    chained,
+    is_complete,
+    is_deleted,
+    is_tombstone,
+    lacks,
+    last_delete,
+    local_until,
+    tombstone,
+    with_delete,
+)
 from mesh.keepers.record_store import NEARLY
 from mesh.keepers.wire import (
     DONE,
@@ -33,7 +46,6 @@ from mesh.keepers.wire import (
 from mesh.transport.identity import NodeId
 
 ABANDONED_S = 600.0  # an incomplete upload is kept this long
-TOMBSTONE_MS = 30 * 86_400_000  # well above the 7 days for which a member that is down is remembered
 TOMBSTONES_MAX = 20_000  # on one keeper, about 12 MB of memory; beyond it, the oldest are removed
 
 
@@ -72,6 +84,8 @@ class BlobKeeper(Keeper):
                 return await self._reserve(question, header, asker)
             case Append() if header is not None and is_complete(header):
                 return await self._append_again(header, question)
+            case Append():
+                question = replace(question, head=with_delete(question.head, question, header))
         answer = await super()._about(question, header, asker)
         if isinstance(question, Append) and answer.code == DONE:
             self._use(id)
@@ -101,6 +115,7 @@ class BlobKeeper(Keeper):
         lines = chained(new.chain, new.epoch, new.bodies)
         await self._fill(header, new.after, lines)
         if new.closed_ms:
+            self._join(header, new)
             header.epoch = max(header.epoch, new.epoch)
             self._keep(header, new, new.closed_ms)
             self._store.put(header, header.seq)
@@ -150,6 +165,13 @@ class BlobKeeper(Keeper):
             return theirs.until_ms > self._pruned_ms
         return lacks(mine, theirs)
 
+    def _join(self, mine: Header, theirs: Header | Append) -> None:
+        if mine.closed_ms and theirs.closed_ms and is_deleted(mine, theirs):
+            mine.until_ms = 0  # the data is the same, but only the puts after the delete say how long it stays
+            if isinstance(theirs, Header):
+                mine.copies = theirs.copies
+        mine.head = with_delete(mine.head, mine, theirs)
+
     async def _extend(self, more: Extend, mine: Header | None, asker: NodeId) -> Answer:
         theirs = more.header
         if is_tombstone(theirs):
@@ -163,6 +185,9 @@ class BlobKeeper(Keeper):
                 return Answer(MISSING)
             if more.after <= mine.seq:
                 mine.copies = theirs.copies
+        elif mine is not None and more.now_ms and is_deleted(theirs, mine):
+            return Answer(FENCED, mine.chain, copy(mine))
+        more = replace(more, header=replace(theirs, head=with_delete(theirs.head, theirs, mine)))
         if mine is not None and is_complete(mine):
             await self._fill(mine, more.after, more.lines)
         elif not self._store.has_space(theirs.size - self._store.sizes.get(theirs.id, 0)):
@@ -173,7 +198,7 @@ class BlobKeeper(Keeper):
         return answer
 
     async def _store_tombstone(self, more: Extend, mine: Header | None) -> Answer:
-        """Replace the copy by the tombstone, unless it is of a later put."""
+        """Replace the copy by the tombstone, unless it is of a later put: that only notes the delete."""
         theirs, now = more.header, self._clock()
         if mine is None or theirs.epoch > mine.epoch:
             await self._store.purge(theirs.id)
@@ -181,6 +206,9 @@ class BlobKeeper(Keeper):
             until = min(local_until(theirs, more.now_ms, now), now + TOMBSTONE_MS)
             mine = tombstone(theirs, until)
             self._store.put(mine, 0, 0, [FIRST])
+        elif last_delete(theirs) > last_delete(mine):
+            self._join(mine, theirs)
+            self._store.put(mine, mine.seq)
         return Answer(DONE, mine.chain, copy(mine))
 
     # -- upkeep ------------------------------------------------------------------------------------------------------
@@ -199,7 +227,7 @@ class BlobKeeper(Keeper):
             for each in store.open():
                 is_upload = not is_tombstone(each) and each.id not in store.damaged
                 if is_upload and store.used.setdefault(each.id, now) < now - ABANDONED_S:
-                    store.remove(each)
+                    store.expire(each, self._clock())
 
     async def discard(self, id: str) -> None:
         """Remove the remains of a damaged copy that is not worth a repair."""
@@ -209,8 +237,3 @@ class BlobKeeper(Keeper):
                 self._store.damaged.discard(id)
             elif not is_complete(header):
                 await self._store.purge(id)
-
-
-def tombstone(blob: Header, until_ms: int) -> Header:
-    """The tombstone with the id and the epoch of ``blob``."""
-    return Header(blob.kind, blob.id, blob.copies, blob.epoch, seq=1, chain=FIRST.chain, until_ms=until_ms)

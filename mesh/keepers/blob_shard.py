@@ -39,6 +39,7 @@ class BlobShard(Shard):
         super().__init__(node, "blobs", context, placement, bytes_max)
         self._has_work = asyncio.Event()
         self._unrepairable: set[str] = set()  # damaged blobs whose failed repair was logged
+        self.store.on_tombstone = self.repair.sweep_soon
         placement.on_change.add(self._has_work.set)
         self._tasks += [
             context.spawn(self._scrub(), "scrub of blobs"),

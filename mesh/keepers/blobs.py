@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterable
-from contextlib import aclosing
+from contextlib import aclosing, closing
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
@@ -14,15 +15,14 @@ from typing import TypeAlias
 from mesh.base.durations import to_seconds
 from mesh.core.node import CoreNode
 from mesh.keepers.base import COPIES, UNOWNED
-from mesh.keepers.blob_keeper import TOMBSTONE_MS, tombstone
 from mesh.keepers.chunks import Fingerprint, is_name
 from mesh.keepers.download import Download
 from mesh.keepers.errors import BlobDamaged, BlobNotDeleted, KeepersUnreachable
-from mesh.keepers.log import BLOB, FIRST, FOREVER_MS, is_tombstone
+from mesh.keepers.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, is_tombstone, tombstone
 from mesh.keepers.lookup import Lookup, locate
 from mesh.keepers.shard import Shard
 from mesh.keepers.sources import Bytes, File, Readable, Source, Staged, Work, as_stream, evenly
-from mesh.keepers.temporary import open_beside
+from mesh.keepers.temporary import OutputFile
 from mesh.keepers.upload import Upload
 from mesh.keepers.wire import DONE, Extend, Header
 from mesh.trust.policy import WRITE_BLOBS
@@ -32,6 +32,7 @@ Data: TypeAlias = (
 )
 
 COPIES_MAX = 16
+READER_POLL_S = 0.05  # while a FIFO has no reader
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,27 +168,22 @@ class Blobs:
     async def save(self, ref: BlobRef | str, path: str | os.PathLike[str]) -> int:
         """Write a blob of any size to a file, and return the number of bytes.
 
-        The file appears only when it is complete. If several calls write to one path, the last to finish wins.
+        The file appears only when it is complete. If several calls write to one path, the last to finish wins. An
+        existing file keeps its mode, a symbolic link is followed, and a pipe or a device is written directly.
         """
-        target, size, offload = Path(path), 0, self._offload
-        file = open_beside(target)
-        unfinished = target.with_name(Path(file.name).name)
-        try:
+        size = 0
+        with closing(await _open_output(Path(path))) as file:
             async with aclosing(self.read(ref)) as parts:
                 async for part in parts:
-                    size += await offload(partial(file.write, part))
-            await offload(file.close)
-            await offload(partial(os.replace, unfinished, target))
-        except BaseException:
-            unfinished.unlink(missing_ok=True)
-            raise
-        finally:
-            file.close()
+                    await self._offload(partial(file.write, part))
+                    size += len(part)
+            await self._offload(file.finish)
         return size
 
     async def read(self, ref: BlobRef | str) -> AsyncGenerator[bytes, None]:
         """Yield the parts of a blob in order. A part that is damaged on one keeper is read from another."""
         id, name = name_of(ref), Fingerprint()
+        self._context.require_open()
         await self._wait_for_mesh()
         async with aclosing(Download(self._shard, await locate(self._shard, id)).parts()) as parts:
             async for data in parts:
@@ -203,6 +199,15 @@ class Blobs:
         for each in found:
             if each.is_closed:
                 yield BlobRef(each.id, each.head["size"], 0)
+
+
+async def _open_output(path: Path) -> OutputFile:
+    """A thread that waited for the reader of a FIFO could not be cancelled, so this polls."""
+    while True:
+        try:
+            return OutputFile(path, wait=False)
+        except BlockingIOError:
+            await asyncio.sleep(READER_POLL_S)
 
 
 def name_of(ref: BlobRef | str) -> str:

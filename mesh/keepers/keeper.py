@@ -73,7 +73,9 @@ class Keeper:
             header = await self._store.header(known.id)
             if header is not None and (lacks(known, version(header)) or hand_overs not in (None, self.hand_overs)):
                 return False
-            if header is not None:
+            if header is not None and header.closed_ms and header.until_ms <= self._clock():
+                self._store.expire(header, self._clock())
+            elif header is not None:
                 self._store.remove(header)
             return True
 
@@ -226,6 +228,9 @@ class Keeper:
     def _lacks(self, mine: Header | None, theirs: Version) -> bool:
         return lacks(mine, theirs)
 
+    def _join(self, mine: Header, theirs: Header | Append) -> None:
+        """Change ``mine`` before it takes the time and the epoch of ``theirs``."""
+
     async def _extend(self, more: Extend, mine: Header | None, asker: NodeId) -> Answer:
         """Store part of another member's copy, if that copy is the better one."""
         theirs, id = more.header, more.header.id
@@ -248,6 +253,7 @@ class Keeper:
             mine.head, mine.closed_ms, mine.until_ms = theirs.head, 0, 0
         elif not mine.seq:
             return Answer(MISSING)  # only the owner and the notes were sent, and no entries
+        self._join(mine, theirs)
         if theirs.closed_ms and (mine.closed_ms or mine.seq == theirs.seq):
             self._keep(mine, theirs, more.now_ms)
         mine.copies = max(mine.copies, theirs.copies)

@@ -9,18 +9,23 @@ A blob is a record of an empty entry and its parts. Its id is the hash of its da
 good. Each put raises its epoch. A delete leaves a tombstone with an epoch just above the highest that it saw: this
 removes the copies of earlier puts, and none of a later one. A tombstone has the form of an upload that has only begun,
 so that members of protocol version 1 find no data there, and upload it again.
+
+A put that replaces a tombstone carries the delete on, in the ``head`` of its copies. Copies from before the delete add
+nothing to them, and they become the tombstone again when they expire.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from hashlib import blake2b
+from typing import Any
 
 from mesh.keepers.base import UNOWNED, Epoch
 from mesh.keepers.wire import Append, Header, Line, Version
 
 BLOB = "blob"  # the kind of a blob's record
 FOREVER_MS = (1 << 53) - 1
+TOMBSTONE_MS = 30 * 86_400_000  # well above the 7 days for which a member that is down is remembered
 SLACK_MS = 1000  # by which the expiry times of two copies may differ, because a message takes time
 
 Rank = tuple[bool, Epoch, int, bytes]
@@ -52,6 +57,32 @@ def is_complete(header: Header | None) -> bool:
 def is_tombstone(copy: Header | Version | None) -> bool:
     """Whether it stands for a deleted blob."""
     return copy is not None and not copy.closed_ms and copy.until_ms > 0
+
+
+def tombstone(blob: Header, until_ms: int) -> Header:
+    """The tombstone with the id and the epoch of ``blob``."""
+    return Header(blob.kind, blob.id, blob.copies, blob.epoch, seq=1, chain=FIRST.chain, until_ms=until_ms)
+
+
+def last_delete(copy: Header | Append | None) -> int:
+    """The epoch number of the latest delete that a blob's copy, part or tombstone knows of; 0 if there is none."""
+    if copy is None:
+        return 0
+    if isinstance(copy, Header) and is_tombstone(copy):
+        return copy.epoch[0]
+    number = copy.head.get("deleted")
+    return number if type(number) is int and 0 < number <= FOREVER_MS else 0
+
+
+def with_delete(head: dict[str, Any], *copies: Header | Append | None) -> dict[str, Any]:
+    """``head`` with the latest delete that any of ``copies`` knows of."""
+    number = max(map(last_delete, copies), default=0)
+    return {**head, "deleted": number} if number else head
+
+
+def is_deleted(copy: Header, other: Header | Append | None) -> bool:
+    """Whether ``other`` knows of a delete that came after the latest put of ``copy``."""
+    return copy.epoch[0] < last_delete(other)
 
 
 def supersedes(one: Header, other: Header) -> bool:

@@ -19,7 +19,7 @@ from typing import Any
 
 from mesh.base.errors import StorageFault
 from mesh.keepers.id_filter import IdFilter
-from mesh.keepers.log import BLOB, FOREVER_MS
+from mesh.keepers.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, last_delete, tombstone
 from mesh.keepers.wire import Header, Line, Row, decode_line, decode_row, encode
 from mesh.keepers.write_buffer import REMOVED, WriteBuffer
 from mesh.state.store import Store
@@ -53,6 +53,7 @@ class RecordStore:
         self._committing: set[str] = set()  # … and in it
         self.damaged: set[str] = set()  # records of which a part cannot be read
         self.on_damage: Callable[[str], object] = lambda id: None
+        self.on_tombstone: Callable[[], object] = lambda: None  # one was restored, which other members may lack
         self._open: dict[str, Header] = {}
         self._small: dict[str, list[Line]] = {}  # all entries of open records that are one value …
         self._small_read: dict[str, list[Line]] = {}  # … and of closed ones that were read recently
@@ -277,6 +278,14 @@ class RecordStore:
             self._remove_closed(id)
         self._remove_rest(id)
 
+    def expire(self, header: Header, now_ms: int) -> None:
+        """Remove a record whose time is over. A blob that replaced a tombstone leaves that tombstone."""
+        self.remove(header)
+        if header.kind == BLOB and (number := last_delete(header)):
+            deleted = Header(BLOB, header.id, header.copies, (number, ""))
+            self.put(tombstone(deleted, now_ms + TOMBSTONE_MS), 0, 0, [FIRST])
+            self.on_tombstone()
+
     async def purge(self, id: str) -> None:
         """Remove a record, including the entries that a damaged header has left behind."""
         keys, scan = [f"c/{id}"], self._store.scan(f"e/{id}/")
@@ -318,7 +327,7 @@ class RecordStore:
                 for id in ids:
                     header = await self.header(id)
                     if header is not None and header.closed_ms and header.until_ms // 1000 == second:
-                        self.remove(header)
+                        self.expire(header, now_ms)
                 self.buffer.set(key, REMOVED)
                 await self.buffer.written()
         except StorageFault:  # a sweep finds the records that a damaged list named

@@ -22,7 +22,18 @@ from mesh.base.errors import Closed, HandlerFailed, MeshError, StorageFault
 from mesh.core.extension import Context
 from mesh.keepers.base import COPIES
 from mesh.keepers.keeper import PAGE_BYTES_MAX, Keeper
-from mesh.keepers.log import BLOB, is_complete, is_tombstone, rank, supersedes, version
+from mesh.keepers.log import (
+    BLOB,
+    FIRST,
+    is_complete,
+    is_deleted,
+    is_tombstone,
+    last_delete,
+    rank,
+    supersedes,
+    version,
+    with_delete,
+)
 from mesh.keepers.placement import Placement
 from mesh.keepers.questions import QuestionBatcher
 from mesh.keepers.record_store import RecordStore
@@ -107,6 +118,10 @@ class Repair:
             if mine is None:
                 return Outcome.PENDING
             if theirs is not None and _is_obsolete(mine, theirs):
+                if is_tombstone(mine) and last_delete(mine) > last_delete(theirs):  # that copy has to carry it on
+                    answer = await self._questions.ask(member, Extend(mine, 0, b"", [FIRST], self._context.now_ms()))
+                    if not isinstance(answer, Answer) or answer.code != DONE:
+                        break
                 await self._keeper.drop(mine)
                 return Outcome.HELD
             try:
@@ -332,8 +347,9 @@ class Repair:
 
 
 def renewal(theirs: Header, mine: Header, now_ms: int) -> Extend:
-    """Return a message that gives the complete blob ``theirs`` the epoch, expiry and number of copies of ``mine``."""
+    """Return a message that gives the complete blob ``theirs`` the epoch, expiry, copies and delete of ``mine``."""
     header = replace(theirs, copies=mine.copies, epoch=mine.epoch, closed_ms=mine.closed_ms, until_ms=mine.until_ms)
+    header.head = with_delete(theirs.head, mine)
     return Extend(header, theirs.seq, theirs.chain, [], now_ms)
 
 
@@ -348,5 +364,6 @@ def _is_upload(header: Header) -> bool:
 
 def _is_obsolete(mine: Header, theirs: Header) -> bool:
     """Whether ``mine`` is a blob that was deleted, or the tombstone of one that was put again."""
-    are_opposed = (is_complete(mine) and is_tombstone(theirs)) or (is_tombstone(mine) and is_complete(theirs))
-    return are_opposed and supersedes(theirs, mine)
+    if is_complete(mine):
+        return is_deleted(mine, theirs)
+    return is_tombstone(mine) and is_complete(theirs) and supersedes(theirs, mine)

@@ -10,7 +10,7 @@ from functools import partial
 from mesh.keepers.base import COPIES, UNOWNED
 from mesh.keepers.chunks import Fingerprint, pack
 from mesh.keepers.errors import BlobsFull, KeepersUnreachable
-from mesh.keepers.log import BLOB, FIRST, FOREVER_MS, is_complete, is_tombstone
+from mesh.keepers.log import BLOB, FIRST, FOREVER_MS, is_complete, is_tombstone, with_delete
 from mesh.keepers.lookup import PAUSES_S, Lookup
 from mesh.keepers.repair import renewal
 from mesh.keepers.shard import Shard
@@ -69,6 +69,7 @@ class Upload:
         newest = max((each.epoch for each in found.headers.values()), default=UNOWNED)
         if newest > self._epoch:
             self._epoch = newest[0] + 1, self._epoch[1]
+        self._head = with_delete(self._head, self._header(), *found.headers.values())
         await self._renew(found.answers)
         # A damaged copy is sent again, even where there are enough others.
         targets = [each for each in found.damaged if each in found.complete and self._placement.accepts(each)]
@@ -87,10 +88,14 @@ class Upload:
         """While the keepers are offline, a reader would conclude from these tombstones that the blob is deleted."""
         members = [each for each, header in found.headers.items() if is_tombstone(header) and each not in self._stored]
         if members:
-            now, until = self._times()
-            header = Header(BLOB, self._id, self._copies, self._epoch, seq=self._name.parts + 1)
-            header.closed_ms, header.until_ms = now, until
-            await self._shard.questions.ask_all(members, Extend(header, header.seq, b"", [], now))
+            header = self._header()
+            header.seq = self._name.parts + 1
+            await self._shard.questions.ask_all(members, Extend(header, header.seq, b"", [], header.closed_ms))
+
+    def _header(self) -> Header:
+        """The header of a copy that this put completes now, without its log."""
+        now, until = self._times()
+        return Header(BLOB, self._id, self._copies, self._epoch, head=self._head, closed_ms=now, until_ms=until)
 
     def _times(self) -> tuple[int, int]:
         now = max(1, self._context.now_ms())
@@ -98,10 +103,9 @@ class Upload:
 
     async def _renew(self, answers: Mapping[NodeId, Answer]) -> None:
         """Count the intact copies among these answers, once they have the epoch and the expiry of this put."""
-        now, until = self._times()
-        mine = Header(BLOB, self._id, self._copies, self._epoch, closed_ms=now, until_ms=until)
+        mine = self._header()
         asked = {
-            member: self._shard.questions.ask(member, renewal(each.header, mine, now))
+            member: self._shard.questions.ask(member, renewal(each.header, mine, mine.closed_ms))
             for member, each in answers.items()
             if each.header is not None and _is_sound(each) and member in self._placement.pool
         }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import os
 import random
 from pathlib import Path
 
@@ -214,6 +215,45 @@ def test_saves_to_one_path_all_succeed_and_leave_one_whole_blob(world: World, me
     with pytest.raises(UnknownBlob):
         world.run(mesh[0].node.blobs.save("blob-" + "a" * 32, tmp_path / name))
     assert (tmp_path / name).read_bytes() in data and [each.name for each in tmp_path.iterdir()] == [name]
+
+
+@pytest.mark.parametrize("mode", [None, 0o600, 0o444, 0o775])
+@pytest.mark.parametrize("name", ["file", "link"])
+def test_save_follows_links_and_keeps_the_mode(world: World, tmp_path: Path, name: str, mode: int | None) -> None:
+    blobs, file = world.spawn(1)[0].node.blobs, tmp_path / "file"
+    (tmp_path / "usual").touch()
+    (tmp_path / "link").symlink_to("file")
+    if mode is not None:
+        file.write_bytes(b"old")
+        file.chmod(mode)
+        with pytest.raises(UnknownBlob):
+            world.run(blobs.save("blob-" + "a" * 32, tmp_path / name))
+        assert file.read_bytes() == b"old"
+    world.run(blobs.save(world.run(blobs.put(b"new")), tmp_path / name))
+    assert file.read_bytes() == b"new" and (tmp_path / "link").is_symlink()
+    assert file.stat().st_mode & 0o777 == (mode or (tmp_path / "usual").stat().st_mode & 0o777)
+    assert {each.name for each in tmp_path.iterdir()} == {"file", "link", "usual"}
+
+
+def test_save_waits_for_the_reader_of_a_fifo(world: World, tmp_path: Path) -> None:
+    (only,), fifo = world.spawn(1), tmp_path / "fifo"
+    os.mkfifo(fifo)
+    saving = world.start_in(only, only.node.blobs.save(world.run(only.node.blobs.put(b"new")), fifo))
+    world.run_for(1.0)
+    with os.fdopen(os.open(fifo, os.O_RDONLY | os.O_NONBLOCK), "rb") as reader:
+        world.run_until(saving.done, within=1.0)
+        assert (saving.result(), reader.read(), fifo.is_fifo()) == (3, b"new", True)
+
+
+def test_save_continues_an_open_descriptor(world: World, tmp_path: Path) -> None:
+    """As ``/dev/stdout`` does when it is redirected to a file."""
+    blobs = world.spawn(1)[0].node.blobs
+    with (tmp_path / "log").open("wb", buffering=0) as log:
+        (tmp_path / "stdout").symlink_to(f"/dev/fd/{log.fileno()}")
+        log.write(b"before ")
+        world.run(blobs.save(world.run(blobs.put(b"new")), tmp_path / "stdout"))
+        log.write(b" after")
+    assert (tmp_path / "log").read_bytes() == b"before new after"
 
 
 def test_a_temporary_file_of_another_process_with_the_same_id_is_left_alone(tmp_path: Path, monkeypatch) -> None:

@@ -7,10 +7,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mesh import BlobNotDeleted, KeepersUnreachable, UnknownBlob
-from mesh.keepers.wire import Extend, Read
+from mesh.keepers.log import FOREVER_MS
+from mesh.keepers.wire import Append, Extend, Read
 from sim import World
 from tests.inside import keeping, record_store
-from tests.mesh.keepers.disks import holders, noise
+from tests.mesh.keepers.disks import damage, holders, noise
 
 DATA, DAY_S = noise(1), 86_400.0
 
@@ -194,3 +195,74 @@ def test_a_blob_that_was_put_again_is_not_reported_as_deleted_while_its_keepers_
     for call in (third.blobs.get, third.blobs.delete):
         with pytest.raises(KeepersUnreachable):
             world.run(call(ref))
+
+
+@pytest.mark.parametrize(("copies", "data"), [(1, noise(2, 40)), (3, DATA)], ids=["small", "large"])
+@pytest.mark.parametrize("returns", ["before the put", "before the end", "after the end", "to an heir"])
+def test_a_copy_from_before_a_delete_does_not_prolong_a_later_put(
+    world: World, returns: str, copies: int, data: bytes
+) -> None:
+    *stay, away = world.spawn(3)
+    world.run_for(1.0)
+    blobs = stay[0].node.blobs
+    ref = world.run(blobs.put(data, 3))
+    away.crash()
+    world.run_for(10.0)
+    assert world.run(blobs.delete(ref))
+    if returns == "before the put":
+        away.restart()
+        world.run(away.node.wait_for_members(3))
+    world.run(blobs.put(data, copies, keep=20))
+    if returns == "before the end":
+        away.restart()
+    elif returns == "to an heir":
+        blobs = world.spawn(1)[0].node.blobs
+        world.run_for(1.0)
+        for each in stay:
+            each.stop()
+    world.run_for(10.0)
+    assert world.run(blobs.get(ref)) == data
+    world.run_for(15.0)
+    if not away.alive:
+        away.restart()
+    world.run_for(5.0)
+    with pytest.raises(UnknownBlob):
+        world.run(blobs.get(ref))
+    assert not holders([each for each in world.nodes if each.alive], data)
+
+
+def test_a_put_that_repairs_a_copy_from_before_a_delete_gives_it_the_new_time(world: World) -> None:
+    stays, away = world.spawn(2)
+    world.run_for(1.0)
+    ref = world.run(stays.node.blobs.put(DATA))
+    away.kill()
+    damage(away, ref, 2)
+    world.run(stays.node.blobs.delete(ref))
+    away.restart()
+    world.run(away.node.wait_for_members(2))
+    record_store(away.node, "blobs").damaged.add(str(ref))  # as after a read
+    world.run(stays.node.blobs.put(DATA, keep=20))
+    world.run_for(25.0)
+    assert not holders(world.nodes, DATA)
+
+
+@pytest.mark.parametrize("put", ["abandoned", "behind a cut"])
+def test_a_delete_outlasts_a_put_that_fails_or_does_not_see_it(world: World, monkeypatch, put: str) -> None:
+    monkeypatch.setattr("mesh.keepers.blob_keeper.ABANDONED_S", 5.0)
+    stays, away = world.spawn(2)
+    world.run_for(1.0)
+    ref = world.run(stays.node.blobs.put(DATA))
+    away.kill()
+    world.run(stays.node.blobs.delete(ref))
+    if put == "abandoned":
+        part = Append(str(ref), (FOREVER_MS, "gone"), 1, b"", [b"part"], {}, 0, 0)
+        world.run_in(stays, keeping(stays.node).shard("blobs").keeper.ask([part], stays.node.id))
+    else:
+        stays.kill()
+        (other,) = world.spawn(1)
+        world.run(other.node.blobs.put(DATA, 1, keep=20))
+        stays.restart()
+    world.run_for(30.0)
+    away.restart()
+    world.run_for(5.0)
+    assert not holders(world.nodes, DATA)

@@ -117,11 +117,19 @@ async def test_blobs_from_the_shell(tmp_path: Path, capsys: pytest.CaptureFixtur
     node = Node("a", secret="s", listen="127.0.0.1:0", discovery=False, data=tmp_path / "a")
     async with node, served(tmp_path / "a", node):
         _, ref = await blob("put", str(tmp_path / "file"), "--copies", "1")
-        assert await blob("get", ref, "-o", str(tmp_path / "copy")) == (0, "")
+        (tmp_path / "copy").touch(0o600)
+        (tmp_path / "link").symlink_to("copy")
+        assert await blob("get", ref, "-o", str(tmp_path / "link")) == (0, "")
+        assert (tmp_path / "link").is_symlink() and (tmp_path / "copy").stat().st_mode & 0o777 == 0o600
         assert await blob("delete", ref) == (0, "deleted")
+        reader, writer = os.pipe()  # as for `blob put <(command)`
+        os.write(writer, b"piped"), os.close(writer)
+        _, piped = await blob("put", f"/dev/fd/{reader}", "--copies", "1")
+        os.close(reader)
+        assert await node.blobs.get(piped) == b"piped"
         assert json.loads((await blob("delete", ref, "--json"))[1]) == {"ref": ref, "deleted": False}
         code, printed = await blob("get", ref, "-o", str(tmp_path / "copy"))
         assert code == 1 and "it was deleted" in printed
         assert (await blob("delete", "nonsense"))[0] != 0
     assert (tmp_path / "copy").read_bytes() == b"tea " * 100_000
-    assert {*await asyncio.to_thread(os.listdir, tmp_path)} == {"a", "file", "copy"}
+    assert {*await asyncio.to_thread(os.listdir, tmp_path)} == {"a", "file", "copy", "link"}
