@@ -134,6 +134,9 @@ class RemoteTasks(Reasons):
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Any:
         return self._connection().env.spawn(work, name)
 
+    def require_right(self, namespace: str) -> None:
+        """The member checks the rights of a client."""
+
     def new_id(self) -> str:
         return self._connection().env.entropy(10).hex()
 

@@ -307,7 +307,7 @@ class Assigner:
             is_committed=header is None or header.committed >= header.seq,
             still_silent=sum(self._owner(node_id(each)) != "alive" for each in {*head.silent} - {head.owner}),
             is_delayed=is_delayed,
-            can_run=head.request != "cancel" or task.kind in self._agents(),
+            can_run=head.request != "cancel" or task.kind in self._agents() or self._is_stopping(),
             is_early=task.is_early,
             is_exposed=self._context.namespace is None and self._context.is_private(head.namespace),
         )
@@ -348,6 +348,10 @@ class Assigner:
     async def _mark_orphaned(self, header: Header, head: Head) -> None:
         journal = self._store.journal(header)
         await journal.finish(StateChanged("recovering"), lambda: journal.status.count == head.count)
+
+    def _is_stopping(self) -> bool:
+        """The agents may all be stopping with this node, and will return."""
+        return self._records.members.is_stopping(self._records.members.me)
 
     def _must_wait(self, key: str, task: Open) -> bool:
         """Whether other nodes may be continuing the task, unknown to this one, or may have better clocks."""

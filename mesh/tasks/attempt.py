@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar, copy_context
 from typing import Any, TypeVar
 
@@ -13,14 +13,14 @@ from msgspec import Raw
 
 from mesh.agents import threads
 from mesh.agents.waiting import HOLDER
-from mesh.base.loggers import escaping_logger
-from mesh.tasks.call_order import CallOrder
-from mesh.tasks.entries import TIMER, AnyEntry, BackingOff, Busy, Cancelled, Cleared, StateChanged, large_of
+from mesh.tasks.call_order import SCOPE, CallOrder
+from mesh.tasks.entries import TIMER, AnyEntry, BackingOff, Busy, Cleared, Overdue, StateChanged, large_of
 from mesh.tasks.errors import TookTooLong
 from mesh.tasks.forgotten import ForgottenCalls
 from mesh.tasks.name_reuse import NameReuse
 from mesh.tasks.ownership import Ownership
-from mesh.tasks.replay import Activity, Errors, Interruption, Names, Operation
+from mesh.tasks.pace import SAME_MS
+from mesh.tasks.replay import STEP_CHARS_MAX, Activity, Errors, Interruption, Names, Operation
 from mesh.tasks.status import Outcome, Status
 from mesh.tasks.time_limits import TimeLimits
 from mesh.tasks.turnstile import Ticket, Turnstile
@@ -31,13 +31,10 @@ UNWIND_S = 1.0  # for a function that may run no further step
 SUSPEND_S = 0.002  # a slot is given back when nothing has computed for this long
 SLOW_WRITE_S = 1.0  # a write that takes longer counts as a wait
 CATCH_UP_S = 60.0  # a canceled task is replayed up to its last recorded operation, for at most this long,
-REPLAY_S = 1.0  # and from there until it has called nothing for this long
-RECANCEL_S = 5.0  # see ``_wait_for_cancel``
-RECANCEL_LOGGED_S = 60.0  # a longer such wait is logged, since the task seems to hang meanwhile
+REPLAY_S = 1.0  # and from there until it has called nothing for this long,
+STANDING_S = 0.1  # or for this long once a branch has come to new work
 
 T = TypeVar("T")
-
-log = escaping_logger("gossamer.tasks")
 
 STEP: ContextVar[Operation | None] = ContextVar("gossamer.step", default=None)
 """The step whose function is running."""
@@ -51,19 +48,20 @@ class Attempt:
     ``retries``: those of the task, and by default of its steps."""
 
     def __init__(self, own: Ownership, timeout: float | None, stalled: float | None, *, retries: int) -> None:
-        self.own, self.journal, self.retries = own, own.journal, retries
+        self.own, self.journal, self.add, self.retries = own, own.journal, own.add, retries
         self.names, self.errors, self.activity = Names(), Errors(), Activity()
         self.reuse, self.forgotten = NameReuse(self.names), ForgottenCalls()
         self.is_replaying = bool(self.status.outcomes) or self.status.checkpoint is not None  # until new work begins
         self.limits = TimeLimits(timeout, stalled, self._on_timeout if timeout or stalled else None)
         self.why: Interruption | None = None
-        self.too_long: TookTooLong | None = None
-        self.running_step = ""  # when it took too long
+        overdue = self.status.overdue
+        self.too_long = None if overdue is None else TookTooLong(overdue.error)
+        self.running_step = "" if overdue is None else overdue.step  # when it took too long
         self.error: Exception | None = None  # what the function raised
         self.unfit = ""  # why the code here cannot continue the task
         self.left_out: list[str] = []  # steps that were refused after a cancel
         self.unsure = {*self.status.begun} - self.status.outcomes.keys()  # each ``once`` without an outcome
-        self.backoffs = 0  # steps that pause before their next try
+        self.backoffs = 0  # steps that pause before their next try, or as a ``once`` until there is a majority
         self.is_closed = False
         self._loop = asyncio.get_running_loop()
         self._began = self._loop.time()
@@ -71,8 +69,10 @@ class Attempt:
         self._turnstile = Turnstile(each.position for each in self.status.outcomes.values())
         self._inner: Turnstile | None = None  # for operations inside steps
         self._tickets: dict[Operation, Ticket] = {}
-        self._order = CallOrder(self.status)
+        self._order = CallOrder(self.journal, self.add, object(), self._began)
         self.unreached = self.status.frontier  # "" once the function has called it again
+        self.is_out_of_time = False  # its clean-up was cut short
+        self._is_standing = False  # a branch of a replay for the clean-up has come to new work
         self._context = copy_context()
         self._main: asyncio.Task[Any] | None = None
         self._is_plain = False
@@ -82,7 +82,8 @@ class Attempt:
         self._updating: asyncio.TimerHandle | None = None
         self._is_busy = self._is_backing_off = self._is_paused = False  # as last written
         self._cancelled: asyncio.Future[int] | None = None  # the write of the last ``Cancelled``
-        self._canceled_at = self._began if self.status.request.do == "cancel" else None  # set: it only replays
+        self._ending: Interruption = "canceled" if overdue is None else "timeout"
+        self._canceled_at = self._began if overdue or self.status.request.do == "cancel" else None  # it only replays
 
     @property
     def status(self) -> Status:
@@ -100,6 +101,10 @@ class Attempt:
         self._replay_on()
         try:
             await self._over
+            if self._was_held_up(None):
+                self.why = "moved"
+            while self._is_cleaning():  # in other branches, as under ``gather``
+                await self.own.wait(lambda: not self._is_cleaning())
             self._close()
             if self._branches:
                 await self._end_branches()
@@ -117,6 +122,7 @@ class Attempt:
         if self._is_held(None):
             with self.operation("", is_cleanup=False) as operation:
                 await self.safe_point(operation)
+        SCOPE.set(self._order.scope)
         try:
             return await self.call("", function, (), named)
         except Exception as error:  # noqa: BLE001 - it is the attempt's outcome
@@ -139,10 +145,26 @@ class Attempt:
         if not self._over.done():
             self._over.set_result(None)
 
+    def _is_cleaning(self) -> bool:
+        has_time = self.why in ("canceled", "timeout") and not self.is_out_of_time
+        return has_time and any(each.is_cleanup and each.name for each in self._branches)
+
+    def _lacks_majority_to_clean_up(self) -> bool:
+        return any(each.is_cleanup and each.waits for each in self._branches) and self.journal.lacks_majority()
+
+    def _on_time_over(self, was_cut_off: bool = False) -> None:
+        """A clean-up that waits for a majority gets its time again afterwards: without one the task cannot end."""
+        is_cut_off = self.why in ("canceled", "timeout") and self._lacks_majority_to_clean_up()
+        if is_cut_off or was_cut_off:
+            self._timer = self._loop.call_later(CLEANUP_S, self._on_time_over, is_cut_off)
+        else:
+            self.is_out_of_time = True
+            self.own.notify()
+            self._end()
+
     def _close(self) -> None:
         self.is_closed = True
         self.limits.pause()
-        self._order.close()
         for timer in (self._timer, self._updating):
             if timer is not None:
                 timer.cancel()
@@ -163,7 +185,7 @@ class Attempt:
         """Whether a ``once`` is running that ``step`` has called."""
         return any(each.is_once and each.is_below(step) for each in self._branches)
 
-    async def end_calls(self, step: Operation) -> None:
+    async def end_calls(self, step: Operation, error: Exception) -> None:
         """Before ``step`` is tried again: let a ``once`` of its last try finish, cancel its other calls, and forget the
         cancellations that ended the try."""
 
@@ -173,11 +195,13 @@ class Attempt:
         while step.children and inner():
             await self.own.wait(lambda: not self.has_once_below(step))
             if not self.has_once_below(step):
+                for each in inner():
+                    each.is_abandoned = True
                 for task in dict.fromkeys(self._branches[each] for each in inner()):
                     task.cancel()
                 await self.own.wait(lambda: not inner(), UNWIND_S)
-        for each in self.errors.last_cancels(step):
-            await self.write(step, Cleared(each, "cancel"))
+        for name in self.errors.last_cancels(step, error):
+            await self.write(step, Cleared(name, "cancel"))
 
     # -- interruptions -----------------------------------------------------------------------------------------------
 
@@ -186,12 +210,14 @@ class Attempt:
         before = self.why
         if self.is_closed or self._main is None or (before is not None and why in ("canceled", "timeout")):
             return
-        self.why = before if before == "canceled" and why == "moved" else why
+        stays_canceled = before == "canceled" and why == "moved" and not self._lacks_majority_to_clean_up()
+        self.why = before if stays_canceled else why
         if self._timer is not None:
             self._timer.cancel()
         self.limits.pause()
         seconds = CLEANUP_S if why in ("canceled", "timeout") else UNWIND_S
-        self._order.give_up()
+        for order in (self._order, *(each.order for each in self._branches if each.order)):
+            order.release_all()
         if self._is_plain:  # a thread can be interrupted only in its calls of the context
             seconds = seconds if self._branches or why == "canceled" else 0.0
             for operation, task in self._branches.items():
@@ -199,7 +225,7 @@ class Attempt:
                     task.cancel()
         else:
             self._loop.call_soon(self._cancel_main)
-        self._timer = self._loop.call_later(seconds, self._end)
+        self._timer = self._loop.call_later(seconds, self._on_time_over)
 
     def _cancel_main(self) -> None:
         assert self._main is not None
@@ -211,6 +237,8 @@ class Attempt:
             self.too_long = error
             running = (each.name for each in reversed(self._branches) if not each.waits and each.name[:1] != TIMER)
             self.running_step = next(running, "")
+            if self._is_last and self.status.overdue is None and not self.journal.is_format_2:
+                self.add(Overdue(str(error), self.running_step[:STEP_CHARS_MAX]))  # its clean-up may have effects
             self.interrupt("timeout")
 
     async def stop_here(self, why: Interruption) -> None:
@@ -220,16 +248,25 @@ class Attempt:
 
     @property
     def is_catching_up(self) -> bool:
-        """Whether the task is canceled, and the function has not yet come back to where it stood."""
+        """Whether the task is canceled or overdue, and the function has not yet come back to where it stood."""
         return self._canceled_at is not None and self.why is None and bool(self.unreached)
 
     def _replay_on(self) -> None:
-        """A canceled task is replayed up to where it stood, for its ``finally`` blocks."""
+        """A canceled or overdue task is replayed up to where it stood, for its ``finally`` blocks."""
         if self._canceled_at is not None and self.why is None:
             if self._timer is not None:
                 self._timer.cancel()
             seconds = self._canceled_at + CATCH_UP_S - self._loop.time() if self.unreached else REPLAY_S
-            self._timer = self._loop.call_later(seconds, self.interrupt, "canceled")
+            self._timer = self._loop.call_later(STANDING_S if self._is_standing else seconds, self._end_replay)
+
+    def _end_replay(self) -> None:
+        assert self._canceled_at is not None
+        status = self.status
+        is_replaying = any(each.name in status.outcomes or each.is_held_back for each in self._branches)
+        if self._is_standing and is_replaying and self._loop.time() < self._canceled_at + CATCH_UP_S:
+            self._replay_on()
+        else:
+            self.interrupt(self._ending)
 
     def update(self) -> None:
         """Something has changed: a request came, the node wants to stop, or operations began or ceased to wait."""
@@ -287,6 +324,8 @@ class Attempt:
         """One call of the context. Raises ``CancelledError`` if the attempt takes no more."""
         operation, task = Operation(name, STEP.get(), is_cleanup), asyncio.current_task()
         assert task is not None
+        if name and self._was_held_up(operation.parent):
+            self.interrupt("moved")
         self.check(operation)
         self.errors.begin(operation)
         self._branches[operation] = task
@@ -294,23 +333,45 @@ class Attempt:
         if name == self.unreached:
             self.unreached = ""
         self._replay_on()
-        if is_ordered := bool(name) and operation.parent is None and not self.journal.is_format_2:
-            for entry in self._order.begin(name, self.status) if self.why is None else ():
-                self.add(entry)
+        scope = SCOPE.set(None)
+        if name:
+            operation.order = self._order_in(operation.parent)
+            operation.order.begin(operation, is_recorded=self.why is None and not self.journal.is_format_2)
         try:
             yield operation
         finally:
-            if is_ordered:
-                self._order.end(name)
+            if operation.order is not None:
+                operation.order.end(operation)
             self._leave_line(operation)
             del self._branches[operation]
             self.activity.change(operation, is_open=False)
             self.update()
-            if self.is_closed or operation.parent is not None:
+            if self.is_closed or operation.parent is not None or self.why is not None:
                 self.own.notify()
+            with suppress(ValueError):  # the garbage collector closes it, in another context
+                SCOPE.reset(scope)
+
+    def _was_held_up(self, step: Operation | None) -> bool:
+        """Whether the function of ``step`` goes on, after a time, while a pause or a stop holds one of its calls back.
+        That may have used up the time of an ``asyncio.wait``. A replay gives the function all of it again."""
+        order = self._order if step is None else step.inner_order
+        if order is None or not self._is_held(None) or any(each.is_once for each in self._branches):
+            return False
+        return order.times_ms()[0] >= SAME_MS and any(it.was_paused and it.order is order for it in self._branches)
+
+    def _order_in(self, step: Operation | None) -> CallOrder:
+        if step is None:
+            return self._order
+        if step.inner_order is None:
+            step.inner_order = CallOrder(self.journal, self.add, step, step.try_began, step.name)
+            if self.why is not None:
+                step.inner_order.release_all()
+        return step.inner_order
 
     def check(self, operation: Operation) -> None:
         """Raises ``CancelledError`` unless ``operation`` may begin."""
+        if operation.is_in_ended_try:
+            raise asyncio.CancelledError("the step that makes this call was cut short")
         if self.why is None and (not self.is_closed or operation.is_in_once):
             return
         is_ending = self.why == "canceled" or (self.why == "timeout" and self._is_last)  # else the next attempt goes on
@@ -386,8 +447,9 @@ class Attempt:
     async def safe_point(self, operation: Operation) -> None:
         """Return when new work may begin."""
         if self._canceled_at is not None and self.why is None:
-            self.unreached = ""
-            await self.stop_here("canceled")
+            self._is_standing = True
+            self._replay_on()
+            await self._loop.create_future()
         if self._cancelled is not None and not self._cancelled.done():  # this branch may follow from it
             await self.written(operation, self._cancelled)
         while self._is_held(operation) or not self.own.has_slot:
@@ -398,11 +460,6 @@ class Attempt:
         self._unpause()
         self.check(operation)
         self.errors.unused_cancels.clear()
-
-    def add(self, entry: AnyEntry) -> None:
-        """Write an entry soon."""
-        self.own.flush_reports()
-        self.journal.add(entry)
 
     async def write(
         self, operation: Operation, entry: AnyEntry | None, *, decision: bool = False, patient: bool = False
@@ -429,14 +486,20 @@ class Attempt:
         with self.waiting(operation):
             return await self.own.load(stored)
 
-    async def outcome(self, operation: Operation, perform: Callable[[], Awaitable[Outcome]]) -> Outcome:
-        """The recorded outcome of ``operation``, or else the one that ``perform`` records."""
-        if operation.name in self.status.cancelled:
-            await self._wait_for_cancel(operation)
+    async def outcome(
+        self, operation: Operation, perform: Callable[[], Awaitable[Outcome]], *, is_repeated: bool = False
+    ) -> Outcome:
+        """The recorded outcome of ``operation``, or else the one that ``perform`` records. ``is_repeated``: it is
+        performed in any case."""
+        assert operation.order is not None
+        if (cancelled := self.status.cancelled.get(operation.name)) is not None:
+            await self._hold_back(operation, operation.order.wait_for_cancel(cancelled))
+            await self.write(operation, Cleared(operation.name, "cancel"))
         self._leave_line(operation)  # an earlier outcome was refused
-        if is_new := operation.name not in self.status.outcomes:
+        if is_new := is_repeated or operation.name not in self.status.outcomes:
             await self.safe_point(operation)
-            self.unreached, self.is_replaying = "", False  # it has come to new work
+            self.is_replaying = False  # it has come to new work
+            self.unreached = self.unreached if operation.is_cleanup else ""
         outcome = await perform() if is_new else self.status.outcomes[operation.name]
         self._tickets[operation] = self._line_of(operation).join(outcome.position)
         if is_new and self.status.request.do == "pause" and self._is_held(operation):
@@ -446,18 +509,41 @@ class Attempt:
 
     async def deliver(self, operation: Operation, outcome: Outcome) -> None:
         """Return when the function may see ``outcome``."""
-        if operation.parent is None and self._order.holds(outcome.position):
-            operation.is_out_of_order = True
-            with self.waiting(operation):
-                await self._order.wait(outcome.position, self.add)
-            operation.is_out_of_order = False
+        order = operation.order
+        assert order is not None
+        if order.holds(outcome.position):
+            await self._hold_back(operation, order.wait(outcome.position))
+        if order.pace.is_early(operation.name, self._loop.time()):
+            await self._hold_back(operation, self._keep_pace(operation, order))
         await self.resume(operation)
         self._unpause()
         branch = None if self._is_plain else asyncio.current_task()
-        is_alone = operation.parent is None and self._order.has_one_call
-        await self._line_of(operation).enter(self._tickets[operation], branch, is_alone=is_alone)
-        if operation.parent is None:
-            self._order.saw(operation.name)
+        is_alone = operation.parent is None and order.has_one_call and not self.journal.is_format_2
+        await self._line_of(operation).enter(self._tickets[operation], branch, order.scope, is_alone=is_alone)
+        order.saw(operation)
+        self.errors.saw(operation)
+
+    async def _keep_pace(self, operation: Operation, order: CallOrder) -> None:
+        while True:
+            await self._line_of(operation).reach_front(self._tickets[operation])
+            if not (seconds := order.pace.wait_s(operation.name, self._loop.time())):
+                return
+            order.pacing += 1
+            try:
+                await asyncio.sleep(seconds)
+            finally:
+                order.pacing -= 1
+
+    def on_checkpoint(self) -> None:
+        """A new one is recorded."""
+        for order in dict.fromkeys((self._order, *(each.order for each in self._branches if each.order))):
+            order.pace.checkpoint()
+
+    async def _hold_back(self, operation: Operation, wait: Awaitable[None]) -> None:
+        operation.is_held_back = True  # it stays so if this is cancelled
+        with self.waiting(operation):
+            await wait
+        operation.is_held_back = False
 
     def _line_of(self, operation: Operation) -> Turnstile:
         if operation.parent is None:
@@ -470,45 +556,37 @@ class Attempt:
         if (ticket := self._tickets.pop(operation, None)) is not None:
             self._line_of(operation).leave(ticket)
 
-    async def _wait_for_cancel(self, operation: Operation) -> None:
-        """The function cancelled this operation before, so it waits to be cancelled again. If that takes longer than it
-        did then, the function has taken another path, and the operation runs after all."""
-        seconds = self.status.cancelled[operation.name].after_ms / 1000 + RECANCEL_S
-        if seconds > RECANCEL_LOGGED_S:
-            await self.wait(operation, lambda: False, RECANCEL_LOGGED_S)
-            seconds -= RECANCEL_LOGGED_S
-            log.warning(
-                "the task %s cancelled its call %.200r in an earlier attempt, and waits to cancel it again; "
-                "if it does not, the call runs in %.0f s",
-                self.status.id,
-                operation.name,
-                seconds,
-            )
-        await self.wait(operation, lambda: False, seconds)
-        await self.write(operation, Cleared(operation.name, "cancel"))
-
     async def recorded(self, operation: Operation, work: Coroutine[Any, Any, T]) -> T:
         """The result of ``work``. If the function cancels it, that is the outcome of ``operation``."""
         try:
             return await work
         except asyncio.CancelledError as error:
             task = asyncio.current_task()
-            is_by_engine = self.is_closed or (self.why is not None and not operation.is_cleanup)
+            is_by_engine = self.is_closed or self.why in ("moved", "fenced") or (self.why and not operation.is_cleanup)
             if is_by_engine or task is None or not task.cancelling():
                 raise
+            order, ticket = operation.order, self._tickets.get(operation)
+            assert order is not None
             self._leave_line(operation)
-            if self.why is None and (operation.is_out_of_order or (operation.was_paused and not operation.is_once)):
-                # The engine has used up the time of a ``wait_for``. A replay gives the function all of it again.
-                if operation.is_out_of_order:
-                    self.add(self._order.give_up())
+            if operation.is_abandoned and operation.is_held_back and ticket is not None:
+                raise  # it has an outcome, which the next try gets
+            is_early = operation.is_held_back and ticket is not None
+            if self.why is None and (is_early or (operation.was_paused and not operation.is_once)):
+                # The engine may have used up the time of a ``wait_for``. A replay gives the function all of it again.
+                if is_early and self.status.releases:  # else an error may have caused this, which does not recur
+                    order.give_up()
                 self.interrupt("moved")
                 raise
             self.errors.add(operation, error, "cancel")
+            order.pace.fired(self._loop.time())
             if operation.name not in self.status.cancelled:
                 self.own.flush_reports()
-                after_ms = round((self._loop.time() - self._began) * 1000)
-                self._cancelled = self.journal.write(Cancelled(operation.name, after_ms, self.own.wall_ms()))
+                self._cancelled = self.journal.write(order.cancel(operation, self.own.wall_ms()))
                 self.errors.unused_cancels.add(operation.name)
             self._replay_on()
-            await self.resume(operation)
+            try:
+                await self.resume(operation)
+            finally:
+                self._line_of(operation).react(task, order.scope)
+                order.pass_cancel(operation.name)
             raise

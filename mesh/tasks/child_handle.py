@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Literal, cast
 
 from mesh.tasks.attempt import STEP
@@ -17,13 +18,16 @@ from mesh.tasks.status import State, Status
 class ChildHandle(TaskHandle[Result]):
     """What ``ctx.submit`` returns. The result comes from the parent's journal, through ``join``, which takes its type.
 
-    ``name``: of the child in its parent. A replay repeats the commands that are given outside of steps. What
-    changes while the child runs is not recorded, so it can be read only in a step.
+    ``name``: of the child in its parent. ``record`` runs a command unless it is replayed. What changes while the child
+    runs is not recorded, so it can be read only in a step.
     """
 
-    def __init__(self, children: Children, name: str, returns: Any, join: Callable[[Any], Awaitable[Any]]) -> None:
+    def __init__(
+        self, children: Children, name: str, returns: Any, join: Callable[[Any], Awaitable[Any]],
+        record: Callable[[str, Callable[[], Awaitable[None]]], Awaitable[Any]],
+    ) -> None:  # fmt: skip
         super().__init__(children.engine, children.started(name).id, returns=returns)
-        self._children, self._name, self._join = children, name, join
+        self._children, self._name, self._join, self._record = children, name, join, record
         self._end_state: State | None = None  # as the function has seen it
 
     @property
@@ -80,6 +84,11 @@ class ChildHandle(TaskHandle[Result]):
             raise _cannot_restart("retry")
         if do == "cancel":
             await self._children.give_up(self._name)
+            await self._send(do, by)
+        else:  # unlike a cancel, it would undo a later command
+            await self._record(do, partial(self._send, do, by))
+
+    async def _send(self, do: Literal["pause", "resume", "cancel"], by: str) -> None:
         self._follow_replacement()
         with suppress(TaskOver, UnknownTask):  # on replay it may have ended
             await super()._request(do, by)

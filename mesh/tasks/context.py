@@ -19,7 +19,7 @@ from mesh.tasks import operations, submission, values
 from mesh.tasks.attempt import STEP, Attempt
 from mesh.tasks.child_handle import ChildHandle
 from mesh.tasks.children import Children
-from mesh.tasks.entries import INLINE_BYTES_MAX, PRIORITIES, Priority
+from mesh.tasks.entries import INLINE_BYTES_MAX, PRIORITIES, TIMER, Priority
 from mesh.tasks.errors import NotAwaited, TooFewCopies, UnfitValue
 from mesh.tasks.handle import TaskHandle
 from mesh.tasks.journal import BACKLOG_BYTES_MAX
@@ -203,19 +203,22 @@ class TaskContext(BaseTaskContext):
                 raise refusal  # a child that exists may be of older code
             children = self._children()
             await children.submit(attempt, operation, prepared, detached=bool(detached))
-            handle = ChildHandle[Any](children, operation.name, returns, partial(self._join, operation.name, prepared))
+            join, record = partial(self._join, operation.name, prepared), partial(self._command, operation.name)
+            handle = ChildHandle[Any](children, operation.name, returns, join, record)
             return Blocking(handle, threads.RunningLoop()) if is_in_thread else handle
 
         return self._operate(prepared.name if name is None else name, submit, arguments, is_child=True)
 
     def _join(self, child: str, prepared: Submission, returns: Any) -> Pending:
+        return self._on_child(child, lambda it: self._children().join(self._attempt, it, child, prepared, returns))
+
+    def _command(self, child: str, do: str, give: Callable[[], Awaitable[None]]) -> Pending:
+        return self._on_child(f"{child}/{TIMER}{do}", lambda it: operations.command(self._attempt, it, give))
+
+    def _on_child(self, name: str, work: Callable[[Operation], Pending]) -> Pending:
         attempt, thread = self._attempt, threads.waiting_thread()
         is_cleanup = attempt.why is not None and attempt.is_cleanup(thread.handled if thread else sys.exception())
-        return self._run(
-            lambda: attempt.names.join(child, STEP.get()),
-            lambda it: self._children().join(attempt, it, child, prepared, returns),
-            is_cleanup,
-        )
+        return self._run(lambda: attempt.names.join(name, STEP.get()), work, is_cleanup)
 
     def checkpoint(self, value: Any, replicas: int = 2, *, strict: bool = False) -> Coroutine[Any, Any, int]:
         """Save ``value`` as the point from which a long loop continues. ``restored`` has the last saved value.

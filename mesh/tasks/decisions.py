@@ -80,7 +80,8 @@ def decide(head: Head, known: Situation) -> Decision:
     if head.request == "cancel":
         if head.starts and known.can_run and not (is_deadly or known.is_delayed):
             return Assign(owner)  # so that its `finally` blocks run
-        return Finish(canceled(head.request_by, now_ms))
+        note = "its clean-up did not run: no node could run it" if head.starts else ""
+        return Finish(canceled(head.request_by, now_ms, note))
     if known.is_early:
         return Wait(head.start_ms)
     if head.until_ms is not None and now_ms >= head.until_ms and not head.starts:

@@ -118,6 +118,10 @@ class Engine(Reasons):
         self.assigner.close()
         self.worker.close()
 
+    def require_right(self, namespace: str) -> None:
+        """Raises ``AccessDenied`` if this node may not read that namespace."""
+        self._context.within(namespace)
+
     def new_id(self) -> str:
         """One that no other task or command has."""
         return f"{self._rng.getrandbits(80):020x}"
@@ -193,7 +197,7 @@ class Engine(Reasons):
             entry,
             is_unique=key is not None or (submission.id is not None and plan is None),
             place=None if plan is None else plan.place,
-            is_scheduled=submission.at_ms is not None or (is_first and key is None),
+            is_scheduled=(submission.at_ms is not None and not submission.is_made_up) or (is_first and key is None),
             registry=self._registry_for(submission),
             keepers=keepers,
         )

@@ -21,6 +21,7 @@ Priority: TypeAlias = Literal["high", "normal", "low"]
 INLINE_BYTES_MAX = 96 << 10  # a larger value is stored apart from its entry, and read only when it is needed
 NOTHING = Raw(b"\xc0")
 TIMER, NAMED = "\0", "name/"  # prefixes: of a wait among the operations, and of a timer that the function has named
+CANCEL = f"{TIMER}cancel/"  # and of a cancel among the calls
 
 
 class Large(msgspec.Struct, frozen=True, array_like=True):
@@ -261,26 +262,44 @@ class Joined(Entry, frozen=True, tag="joined"):
 
 
 class Cancelled(Entry, frozen=True, tag="cancelled"):
-    """The function itself cancelled an operation, ``after_ms`` into its attempt, as ``asyncio.wait_for`` does. It did
-    not see another outcome of it, so this one overrides that."""
+    """The function itself cancelled an operation, as ``asyncio.wait_for`` does. It did not see another outcome of
+    it, so this one overrides that. The other fields are as in ``Called``; ``after`` is None if no other call was
+    open."""
 
     operation: str
-    after_ms: int
+    age_ms: int
     at_ms: int = 0
+    after_ms: int = 0
+    after: str | None = None
+    step: str = ""
 
 
 class Called(Entry, frozen=True, tag="called"):
     """The function called ``operation`` beside another one, ``after_ms`` after it saw the outcome of ``after`` ("":
-    after its start). See ``call_order``."""
+    after its start), and ``age_ms`` after its start. ``step``: if it is that step's function. See ``call_order``."""
 
     operation: str
     after: str
     after_ms: int
+    age_ms: int = 0
+    step: str = ""
+
+
+class Paced(Entry, frozen=True, tag="pace"):
+    """When the function of ``step`` ("": the task's own) made calls and saw their outcomes, and when its timers led to
+    calls or cancels. The times are in milliseconds from its start; None: after the last of those timers.
+    ``is_first``: it replaces those of earlier runs."""
+
+    step: str
+    calls: dict[str, tuple[int, int | None]]
+    timers: list[int]
+    is_first: bool
 
 
 class Cleared(Entry, frozen=True, tag="cleared"):
     """Undoes something: the ``start`` of a ``once`` that did not run after all, a ``cancel`` that the function does not
-    repeat, an ``answer`` or a resolved result that does not fit its type, or the order of all ``calls``."""
+    repeat, an ``answer`` or a resolved result that does not fit its type, or the order of the ``calls`` in a step
+    ("": outside of steps)."""
 
     operation: str
     what: Literal["start", "cancel", "answer", "calls"]
@@ -302,6 +321,13 @@ class StateChanged(Entry, frozen=True, tag="state"):
     by: str = ""
 
 
+class Overdue(Entry, frozen=True, tag="overdue"):
+    """The last attempt took too long, in ``step``. Any later owner only cleans up, and ends it with ``error``."""
+
+    error: str
+    step: str
+
+
 class Busy(Entry, frozen=True, tag="busy"):
     """Whether steps run beside the open questions and timers."""
 
@@ -309,7 +335,7 @@ class Busy(Entry, frozen=True, tag="busy"):
 
 
 class BackingOff(Entry, frozen=True, tag="backoff"):
-    """Whether a step pauses before its next try, and no other one runs."""
+    """Whether a step pauses before its next try, or a ``once`` waits for a majority, and no other step runs."""
 
     is_backing_off: bool
 
@@ -417,6 +443,8 @@ AnyEntry: TypeAlias = (
     | Cleared
     | Checkpoint
     | StateChanged
+    | Paced
+    | Overdue
     | Busy
     | BackingOff
     | Queued
@@ -449,3 +477,8 @@ def stored_of(entry: AnyEntry) -> Raw:
 def with_stored(entry: AnyEntry, stored: Raw) -> AnyEntry:
     """The entry with another value."""
     return msgspec.structs.replace(entry, stored=stored)
+
+
+def is_unnamed(operation: str) -> bool:
+    """Whether it is a wait that is counted from the last checkpoint, so that its name is used again."""
+    return operation[:1] == TIMER and not operation.startswith(NAMED, 1)

@@ -56,6 +56,7 @@ class TaskAccess(Protocol):
     @property
     def now_ms(self) -> Callable[[int], Awaitable[int]]: ...
     def new_id(self) -> str: ...
+    def require_right(self, namespace: str) -> None: ...
     def state_of(self, status: Status) -> State: ...
     def reason_of(self, status: Status, missing: list[str]) -> str: ...
 
@@ -70,7 +71,7 @@ class TaskHandle(Generic[Result]):
     ``copies`` is the number of members that had the task on disk when ``submit`` returned. It is 0 for a handle from
     ``node.task``.
 
-    Internal: ``known``, ``read_on``, ``stored_result``.
+    Internal: ``known``, ``missing_keepers``, ``read_on``, ``stored_result``.
     """
 
     def __init__(
@@ -154,8 +155,12 @@ class TaskHandle(Generic[Result]):
         return self._reason(self.status)
 
     def _reason(self, status: Status) -> str:
+        return self._tasks.reason_of(status, self.missing_keepers())
+
+    def missing_keepers(self) -> list[str]:
+        """Those that it needs for a majority, as last heard, each with the reason why it does not vote."""
         source = self._history.source
-        return self._tasks.reason_of(status, [] if source is None else source.missing())
+        return [] if source is None else source.missing()
 
     async def refresh(self) -> Status:
         """Fetch the current status from the task's keepers. Raises ``UnknownTask`` or ``KeepersUnreachable``."""
@@ -214,6 +219,10 @@ class TaskHandle(Generic[Result]):
         except UnknownRecord:
             raise UnknownTask(self.id) from None
         except Closed:
+            if private := getattr(self._history.source, "namespace", None):  # only the source of a record has one
+                self._tasks.require_right(private)  # raises unless the node runs, and has the right again
+                why = f"the right to the namespace {private!r} was withdrawn meanwhile"
+                raise Closed("this handle of a task", f"{why}; node.task({self.id!r}) gives a new one") from None
             where = f"node.task({self.id!r}) finds it on any node"
             raise Closed("waiting for a task", f"the node stopped. It goes on; {where}") from None
 

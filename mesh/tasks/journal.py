@@ -95,7 +95,7 @@ def prepare(entry: AnyEntry) -> Write:
 class Journal(ABC):
     """Writes the entries of one task in order, several at once, for as long as it takes.
 
-    ``status`` has the entries that were read or sent. ``on_update`` is called when other nodes have added commands.
+    ``status`` has the entries that were read or sent. ``on_update`` is called for commands and new keepers.
     ``on_lost`` is called when this writer can write no more, with an error unless another node has taken over; the
     futures of its writes then stay pending.
     """
@@ -237,6 +237,7 @@ class Journal(ABC):
         for each in (self._timer, self._sending, self._watching):
             if each is not None and each is not asyncio.current_task():
                 each.cancel()
+        self._watching = None  # the traceback of its cancel refers to this
 
 
 def _nothing(*_: object) -> None:

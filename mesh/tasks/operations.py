@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import lru_cache, partial
 from math import inf
 from typing import Any
@@ -17,6 +18,7 @@ from mesh.messaging.content.part import is_parts
 from mesh.messaging.content.spans import Span
 from mesh.tasks import failures, values
 from mesh.tasks.attempt import STEP, Attempt
+from mesh.tasks.call_order import SCOPE
 from mesh.tasks.entries import (
     Answered,
     AnswerSeen,
@@ -136,17 +138,20 @@ class Step:
             await attempt.written(
                 operation, attempt.journal.write(TryFailed(self._name, text, traceback_of(error), *times))
             )
-            await attempt.end_calls(operation)
+            await attempt.end_calls(operation, error)
             attempt.names.release(operation)
             await self._pause(pause_s)
 
     async def _pause(self, seconds: float) -> None:
+        await self._back_off(lambda: False, seconds)
+        await self._attempt.safe_point(self._operation)
+
+    async def _back_off(self, holds: Callable[[], object], seconds: float | None = None) -> None:
         self._attempt.backoffs += 1
         try:
-            await self._attempt.wait(self._operation, lambda: False, seconds)
+            await self._attempt.wait(self._operation, holds, seconds)
         finally:
             self._attempt.backoffs -= 1
-        await self._attempt.safe_point(self._operation)
 
     def _log(self, error: Exception, sequel: str) -> None:
         id, text = self._attempt.status.id, failures.describe(error).text
@@ -158,7 +163,7 @@ class Step:
 
     async def _run_once(self) -> Outcome:
         attempt, operation = self._attempt, self._operation
-        await attempt.wait(operation, lambda: not attempt.journal.lacks_majority() and not operation.is_in_overdue)
+        await self._back_off(lambda: not attempt.journal.lacks_majority() and not operation.is_in_overdue)
         if self._name in attempt.status.begun:
             await attempt.write(operation, None, decision=True)  # a majority may hold its result
             if self._name not in attempt.status.outcomes:
@@ -197,6 +202,8 @@ class Step:
         self._error, token, cancels = None, STEP.set(operation), task.cancelling()
         loop = task.get_loop()
         self._began_ms, began = attempt.own.wall_ms(), loop.time()
+        operation.inner_order, operation.try_began, scope = None, began, SCOPE.set(operation)
+        operation.is_cut_short = False
         try:
             with step_span(self._name, is_once=operation.is_once) as self._span:
                 value = await (
@@ -207,8 +214,13 @@ class Step:
             self._raw = encoded(value, f"the result of the step {self._name!r}", self._wanted)
         except Exception as error:  # noqa: BLE001 - it is the step's outcome
             self._error = error
+        except asyncio.CancelledError:
+            operation.is_cut_short = attempt.why is None  # else the attempt decides what may clean up
+            raise
         finally:
-            STEP.reset(token)
+            with suppress(ValueError):  # the garbage collector closes it, in another context
+                STEP.reset(token)
+                SCOPE.reset(scope)
         self._duration_ms = round((loop.time() - began) * 1000)
         if task.cancelling() > cancels and (attempt.why is not None or attempt.is_closed) and not operation.is_once:
             raise asyncio.CancelledError("what a step makes of the end of its attempt is no outcome")
@@ -229,6 +241,7 @@ class Step:
             if not limit.expired():
                 raise
             cause = error.__cause__ if isinstance(error, TimeoutError) else error
+        self._operation.is_cut_short = True
         if self._operation.is_once:
             raise Uncertain(self._name, f"It ran longer than {seconds:g} s") from cause
         raise TookTooLong(f"the step {self._name!r} ran longer than {seconds:g} s") from cause
@@ -343,11 +356,12 @@ async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, retu
 
 
 async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: str) -> None:
-    """Sleep, for the rest of the time if it has begun before."""
+    """Sleep, for the rest of the time if it has begun before. In another try of its step it begins anew."""
     name, loop = operation.name[1:], asyncio.get_running_loop()
+    is_repeated = operation.name in attempt.names.repeated
 
     async def perform() -> Outcome:
-        timer, ends = attempt.status.timers.get(operation.name), loop.time() + seconds
+        timer, ends = None if is_repeated else attempt.status.timers.get(operation.name), loop.time() + seconds
         if timer is not None:
             await attempt.write(operation, timer)
             ends = await _loop_time(attempt, operation, timer.until_ms, timer.duration_ms)
@@ -356,11 +370,26 @@ async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: s
             timer = TimerStarted(name, await attempt.own.clock.now_ms() + duration_ms, duration_ms, place)
             await attempt.write(operation, timer)
         await attempt.wait(operation, lambda: False, ends - loop.time())
-        if timer is None and not attempt.journal.is_exclusive:
+        is_alone = operation.order is not None and operation.order.has_one_call  # else it would overtake other writes
+        if timer is None and is_alone and not attempt.journal.is_exclusive:
             attempt.add(TimerFired(name))
         else:
             await attempt.write(operation, TimerFired(name, attempt.own.wall_ms()))
         return attempt.status.outcomes.get(operation.name) or Outcome(attempt.status.count + 1, TimerFired(name))
+
+    try:
+        await attempt.deliver(operation, await attempt.outcome(operation, perform, is_repeated=is_repeated))
+    finally:
+        attempt.names.wake(operation.name)
+
+
+async def command(attempt: Attempt, operation: Operation, give: Callable[[], Awaitable[object]]) -> None:
+    """Give a child a command, unless an earlier run has. It is recorded like a short sleep."""
+
+    async def perform() -> Outcome:
+        await give()
+        await attempt.write(operation, TimerFired(operation.name[1:]))
+        return await outcome_of(attempt, operation)
 
     try:
         await attempt.deliver(operation, await attempt.outcome(operation, perform))
@@ -396,4 +425,6 @@ async def checkpoint(attempt: Attempt, operation: Operation, raw: bytes) -> int:
     entry = None if is_replay else Checkpoint(Raw(raw), attempt.reuse.take())
     copies = await attempt.write(operation, entry, patient=True)
     await attempt.resume(operation)
+    if not is_replay:
+        attempt.on_checkpoint()
     return copies

@@ -11,7 +11,7 @@ from msgspec import Raw
 
 from mesh.keepers.errors import KeepersUnreachable, UnknownBlob
 from mesh.records.clock import SharedClock
-from mesh.tasks.entries import Queued, StepCompleted, large_of
+from mesh.tasks.entries import AnyEntry, Queued, StepCompleted, large_of
 from mesh.tasks.errors import Fatal
 from mesh.tasks.journal import Journal
 from mesh.tasks.progress import ProgressReports
@@ -43,6 +43,11 @@ class Ownership:
         """Call it before any other entry is written."""
         if "reports" in self.__dict__:
             self.reports.flush()
+
+    def add(self, entry: AnyEntry) -> None:
+        """Write an entry soon."""
+        self.flush_reports()
+        self.journal.add(entry)
 
     # -- waiting -----------------------------------------------------------------------------------------------------
 

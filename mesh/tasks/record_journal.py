@@ -200,6 +200,12 @@ class RecordJournal(Journal):
     def lacks_majority(self) -> bool:
         return bool(self._members.missing(self.config))
 
+    def _see(self, header: Header) -> None:
+        """Other keepers may be a majority again, although no member has changed."""
+        before, self._seen = self._seen, header
+        if header.config != before.config and self._members.missing(before.config):
+            self.on_update()
+
     def _is_head_stale(self) -> bool:
         return bool(self._head) and decode_head(self._head).count != self.status.count
 
@@ -213,7 +219,7 @@ class RecordJournal(Journal):
                 await reader.wait(Watch.COMMIT)
             except KeepersUnreachable:
                 await self._members.changed(CUT_AGAIN_MAX_S)
-            self._seen = header = reader.header
+            self._see(header := reader.header)
             if (
                 header is not before
                 and rank(header) > rank(self._writer.header)
@@ -262,7 +268,7 @@ class RecordJournal(Journal):
         if rank(self._seen) > rank(writer.header):
             writer.header = self._seen
         await writer.poll(exact=True)
-        self._seen = header = writer.header
+        self._see(header := writer.header)
         if not header.is_sealed:
             is_regular = self._is_owner and header.head and not header.term[2]
             if is_regular and decode_head(header.head).epoch > self.status.epoch[0]:

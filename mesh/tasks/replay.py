@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Collection, Coroutine, Iterable
 from dataclasses import dataclass, field
-from typing import Any, Literal, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
 
 from mesh.base import error_texts
 from mesh.tasks import failures
@@ -16,11 +16,15 @@ from mesh.tasks.entries import NAMED, TIMER, AttemptFailed, Ended, StepFailed, T
 from mesh.tasks.errors import Fatal, NameInUse
 from mesh.tasks.status import Status
 
+if TYPE_CHECKING:
+    from mesh.tasks.call_order import CallOrder
+
 NAME_BYTES_MAX = 32 << 10  # a question is its own name
 NAMES_BYTES_MAX = 40 << 10  # of one list in an entry
 STEP_CHARS_MAX = 200  # of the name of the step that failed an attempt
 JITTER_MAX = 3.0  # durations that differ by less than this factor are similar
 RETRY_S, RETRY_MAX_S = 1.0, 300.0  # the pause before the next attempt, doubled each time
+LOOK_S, LOOK_MAX_S, IDLE_LOOKS = 1.0, 60.0, 5  # see ``Patience``
 JOIN = f"{TIMER}child/"  # the prefix of a wait for a child
 
 Interruption: TypeAlias = Literal["canceled", "timeout", "moved", "fenced"]
@@ -38,11 +42,18 @@ class Operation:
     is_overdue: bool = False  # its timeout is over, and waits for a ``once`` below it
     is_open: bool = False
     was_paused: bool = False  # the engine has held it back, for a pause or a move
-    is_out_of_order: bool = False  # its outcome waits for an earlier call
+    is_held_back: bool = False  # it waits for the function to repeat a call or a cancel
+    is_cut_short: bool = False  # its last try was cancelled or took too long, but a thread of it may still run
+    is_abandoned: bool = False  # the try that called it has failed
+    order: CallOrder | None = None  # of the calls among which it is
+    inner_order: CallOrder | None = None  # of the calls of its current try
+    try_began: float = 0.0
+    number: int = 0  # how many operations had begun with it
     waits: int = 0  # above 0 while it waits for something other than its own function
     children: int = 0
     last_call: int = 0  # how many operations had begun with the last one that it called itself
     names: list[str] = field(default_factory=list)  # of the operations below it, in its current try
+    sleeps: set[str] = field(default_factory=set)  # and the sleeps without a name
     to_await: list[Coroutine[Any, Any, Any]] = field(default_factory=list)  # the calls that its thread has made
 
     def is_below(self, step: Operation) -> bool:
@@ -53,6 +64,12 @@ class Operation:
     def is_in_once(self) -> bool:
         """Whether it is a running ``once``, or was called by one."""
         return self.is_once or (self.parent is not None and self.parent.is_in_once)
+
+    @property
+    def is_in_ended_try(self) -> bool:
+        """Whether a step has called it that was cut short, and no running ``once`` in between needs it."""
+        parent = self.parent
+        return parent is not None and (parent.is_cut_short or (not parent.is_once and parent.is_in_ended_try))
 
     @property
     def is_in_overdue(self) -> bool:
@@ -96,6 +113,25 @@ class Activity:
         self._count(operation, 1)
 
 
+class Patience:
+    """How long a replay waits, from the time ``began``, for the function to repeat a call or a cancel. That came
+    ``after_s`` behind an outcome, and ``age_s`` behind the function's start, so no timer that led to it is longer."""
+
+    def __init__(self, began: float, after_s: float, age_s: float) -> None:
+        self.began, self.ends, self._after_s = began, began + max(after_s, age_s) + IDLE_LOOKS * LOOK_S, after_s
+        self.is_logged = False
+        self._idle = 0  # looks in a row; not seconds, since the process may be frozen
+
+    def look(self, now: float, last_outcome: float, next_event: float) -> float | None:
+        """The seconds until the next look, or None to give up. ``next_event``: when the function continues."""
+        due = min(last_outcome + self._after_s, self.ends)
+        is_idle = now >= self.ends - IDLE_LOOKS * LOOK_S or (now >= due and next_event > self.ends)
+        self._idle = self._idle + 1 if is_idle else 0
+        if self._idle >= IDLE_LOOKS:
+            return None
+        return LOOK_S if is_idle else max(LOOK_S, min((now - self.began) / 10, LOOK_MAX_S, self.ends - now))
+
+
 class Names:
     """The names that one attempt has used. Operations are found by name, so each is used once."""
 
@@ -106,6 +142,7 @@ class Names:
         self._sleeps: dict[str, int] = {}  # since the last checkpoint
         self._sleeping: set[str] = set()
         self._slept: set[str] = set()  # since the last checkpoint
+        self.repeated: set[str] = set()  # of these: by a try that has failed, so that the next one sleeps again
         self.slept = 0  # sleeps without a name since the last checkpoint
 
     def __len__(self) -> int:
@@ -155,11 +192,14 @@ class Names:
         """``step`` is tried again, and will repeat its calls."""
         self._used.difference_update(step.names)
         self._failed.difference_update(step.names)
-        for each in step.names:
-            if each.startswith(JOIN):  # the next try has the same waits, so that a retry of the task can clear them all
-                self._slept.discard(each)
-                self._sleeps.pop(each.rpartition("/")[0] + "/", None)
+        for each in (*step.sleeps, *(each for each in step.names if each.startswith(JOIN))):
+            self._slept.discard(each)  # the next try has the same waits, with the same cancels and order
+            self._sleeps.pop(each.rpartition("/")[0] + "/", None)
+        if step.sleeps:
+            self.repeated |= step.sleeps
+            self._similar = None
         step.names.clear()
+        step.sleeps.clear()
 
     def sleep(
         self, duration_ms: int, parent: Operation | None, place: str, status: Status, *, by_position: bool
@@ -179,6 +219,9 @@ class Names:
             operation = self._similar_sleep(step, place, duration_ms, status) or operation
         self._sleeping.add(operation)
         self._slept.add(operation)
+        while parent is not None:
+            parent.sleeps.add(operation)
+            parent = parent.parent
         return operation
 
     def join(self, child: str, parent: Operation | None) -> str:
@@ -216,12 +259,13 @@ class Names:
         """Count sleeps from the beginning."""
         self._sleeps.clear()
         self._slept.clear()
+        self.repeated.clear()
         self.slept, self._similar = 0, None
 
 
 class Raised(NamedTuple):
     """An operation has raised ``error`` in the function, after ``began`` operations had begun. ``name``: for people.
-    ``caller``: the step in which it was raised."""
+    ``caller``: the step in which it was raised. ``number``: of the operation. ``seen``: an index of outcomes."""
 
     operation: str
     error: BaseException
@@ -229,6 +273,8 @@ class Raised(NamedTuple):
     began: int
     name: str
     caller: Operation | None
+    number: int
+    seen: int
 
 
 class Errors:
@@ -240,9 +286,10 @@ class Errors:
         self.unseen: dict[str, None] = {}  # steps and waits for children whose failure is recorded, and not raised yet
         self.unused_cancels: set[str] = set()  # recorded in this attempt, and no new work has begun since
         self._raised: list[Raised] = []
+        self._seen: list[tuple[int, Operation | None]] = []  # outcomes since the first error: number, caller
 
     def begin(self, operation: Operation) -> None:
-        self.began += 1
+        operation.number = self.began = self.began + 1
         if operation.parent is None:
             self._last_call = self.began
         else:
@@ -252,7 +299,29 @@ class Errors:
         self, operation: Operation, error: BaseException, kind: Literal["step", "question", "cancel"], name: str = ""
     ) -> None:
         self.unseen.pop(operation.name, None)
-        self._raised.append(Raised(operation.name, error, kind, self.began, name or operation.name, operation.parent))
+        place = operation.parent, operation.number, len(self._seen)
+        self._raised.append(Raised(operation.name, error, kind, self.began, name or operation.name, *place))
+
+    def saw(self, operation: Operation) -> None:
+        """The function gets the outcome of ``operation``."""
+        if self._raised and self._raised[-1].began >= operation.number:
+            self._seen.append((operation.number, operation.parent))
+
+    def _may_be_followed(self, raised: Raised, chain: Collection[int], failed: Operation | None = None) -> bool:
+        """Whether a later call that was open at this cancel has succeeded it. ``Task.cancel`` takes some turns of the
+        loop to arrive, so the function may have made that call afterwards; not so if it waited for the cancel, which
+        is then in the ``chain`` of its error."""
+        callers, caller = {raised.caller}, raised.caller
+        while caller is not failed and caller is not None:
+            callers.add(caller := caller.parent)
+        later = (each for number, each in self._seen[raised.seen :] if raised.number < number <= raised.began)
+        return id(raised.error) not in chain and any(each in callers for each in later)
+
+    def _is_unused(self, raised: Raised, chain: Collection[int], failed: Operation | None = None) -> bool:
+        """Whether nothing that is recorded follows from this error."""
+        return self._is_last(raised, failed) and not (
+            raised.kind == "cancel" and self._may_be_followed(raised, chain, failed)
+        )
 
     def _is_last(self, raised: Raised, failed: Operation | None = None) -> bool:
         """Whether no code that could see this error has begun anything since. Steps that run beside it cannot, nor can
@@ -273,11 +342,11 @@ class Errors:
             each.operation for each in self._raised if each.operation in names and id(each.error) in chain
         )
 
-    def last_cancels(self, step: Operation) -> list[str]:
+    def last_cancels(self, step: Operation, error: BaseException) -> list[str]:
         """The operations below ``step`` that were cancelled after its last call: nothing recorded follows from that."""
-        names = {*step.names}
+        chain, names = {*map(id, failures.chain(error))}, {*step.names, *step.sleeps}
         cancels = (each for each in self._raised if each.kind == "cancel" and each.operation in names)
-        return [*dict.fromkeys(each.operation for each in cancels if self._is_last(each, step))]
+        return [*dict.fromkeys(each.operation for each in cancels if self._is_unused(each, chain, step))]
 
     def judge(
         self, error: BaseException, status: Status, *, retries: int, now_ms: int, jitter: float, trace: str = ""
@@ -295,7 +364,7 @@ class Errors:
             each
             for at, each in enumerate(self._raised)
             if id(each.error) in chain
-            or (each.kind == "cancel" and (at > first or (is_timeout_or_group and self._is_last(each))))
+            or (each.kind == "cancel" and (at > first or (is_timeout_or_group and self._is_unused(each, chain))))
         ]
         final = {id(each.error) for each in causes if each.kind == "step"}
         text, origin = failures.describe(error).text, next((each for each in causes if each.kind != "cancel"), None)
@@ -308,7 +377,7 @@ class Errors:
             names = [*(each.operation for each in causes + beside), *self.unseen]
             return Ended("failed", now_ms, error=text, clears=bounded_names(names), step=step, traceback=trace)
         pause_s = min(RETRY_S * 2 ** min(status.tries, 30), RETRY_MAX_S) * (0.75 + jitter / 2)
-        latest = [each.operation for each in causes if self._is_last(each) and each.kind != "question"]
+        latest = [each.operation for each in causes if self._is_unused(each, chain) and each.kind != "question"]
         return AttemptFailed(text, now_ms, now_ms + int(pause_s * 1000), bounded_names(latest), step, trace)
 
 

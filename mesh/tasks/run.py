@@ -261,13 +261,7 @@ class Run:
     ) -> AttemptFailed | Ended | Released:
         now_ms, request = self._context.now_ms(), self.status.request
         if attempt.why == "canceled":
-            names = ", ".join(map(repr, attempt.left_out[:NAMES_SHOWN]))[:1000]
-            note = "" if main.done() else f"its clean-up did not end within {CLEANUP_S:g} s"
-            if attempt.unreached:
-                note = f"its clean-up may not have run: a replay did not reach where it stood in {CATCH_UP_S:g} s"
-            if attempt.error is not None:
-                note = f"its clean-up failed: {failures.describe(attempt.error).text}"
-            notes = [f"left out: {names}" if names else note]
+            notes = [_cleanup_note(attempt)]
             notes += [f"the `once` {each!r:.200} may have had its effect" for each in sorted(attempt.unsure)]
             return canceled(request.by, now_ms, "; ".join(filter(None, notes[:NAMES_SHOWN])))
         if attempt.unfit:
@@ -295,6 +289,8 @@ class Run:
         )
         if not verdict.step and attempt.too_long is not None:
             verdict = replace(verdict, step=attempt.running_step[:STEP_CHARS_MAX])
+        if isinstance(verdict, Ended) and attempt.why == "timeout" and (note := _cleanup_note(attempt)):
+            verdict = replace(verdict, error=f"{verdict.error}; {note}")
         log.warning(
             "%s %s (%s) failed%s%s: %.300r\n%s",
             "the task" if isinstance(verdict, Ended) else "an attempt of the task",
@@ -395,6 +391,17 @@ class Run:
             self.attempt.interrupt("fenced")
         elif self._task is not None:
             self._task.cancel()
+
+
+def _cleanup_note(attempt: Attempt) -> str:
+    """What went wrong with the clean-up of an attempt, or ""."""
+    if attempt.left_out:
+        return f"left out: {', '.join(map(repr, attempt.left_out[:NAMES_SHOWN]))[:1000]}"
+    if attempt.error is not None:
+        return f"its clean-up failed: {failures.describe(attempt.error).text}"
+    if attempt.unreached:
+        return f"its clean-up may not have run: a replay did not reach where it stood in {CATCH_UP_S:g} s"
+    return f"its clean-up did not end within {CLEANUP_S:g} s" if attempt.is_out_of_time else ""
 
 
 def _place(error: BaseException) -> str:

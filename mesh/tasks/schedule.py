@@ -48,20 +48,23 @@ class Schedule:
         self._version = None if function.arguments is None else function.version  # they may not fit another one
         self._last_key, self._run_key = f"{namespace}/{function.name}", f"{namespace}/{function.name}/run"
         self._digest_key, self._since_key = f"{self._last_key}/digest", f"{self._last_key}/since"
+        self._first_key = f"{self._last_key}/first"
         self._digest = 1 + crc32(f"{self._cron.text.lower().split()} {self._cron.zone}".encode())
         self._own: dict[str, int] = {}  # what this node could not store, while writing to its disk fails
 
     async def run(self) -> None:
         """Submit it whenever its time has come, until this is cancelled."""
-        began, awaited = asyncio.get_running_loop().time(), None
+        began, awaited, warned = asyncio.get_running_loop().time(), None, ""
         await asyncio.sleep(SETTLE_S)
         while True:
             try:
                 now = await self._clock.now_ms()
                 began_ms = now - round((asyncio.get_running_loop().time() - began) * 1000)
-                last = self._get(self._last_key)
-                if last is None or (last > now + AHEAD_MS and self._clock.is_confirmed):
-                    self._set(self._last_key, last := began_ms if last is None else now - round(LOOK_EVERY_S * 1000))
+                last = self._get(self._last_key) or self._get(self._first_key)
+                if last is None:  # its own key, since members that are down may have a last time
+                    self._set(self._first_key, last := began_ms)
+                elif last > now + AHEAD_MS and self._clock.is_confirmed:
+                    self._set(self._last_key, last := now - round(LOOK_EVERY_S * 1000))
                 if (due := self._cron.latest(max(last, self._update_since(began_ms)), now)) is not None:
                     if now - due > self._late_ms and due != awaited:  # it may have stood still, while others ran it
                         awaited = due
@@ -69,10 +72,11 @@ class Schedule:
                     else:
                         await self._deal_with(due, now)
                     continue
-                wait_s = (self._cron.next(now) - now) / 1000
+                wait_s, warned = (self._cron.next(now) - now) / 1000, ""
             except MeshError as failed:
-                log.warning("the scheduled task %s was not submitted, and will be: %s", self._last_key, failed)
-                wait_s = SETTLE_S
+                if str(failed) != warned:
+                    log.warning("the scheduled task %s was not submitted, and will be: %s", self._last_key, failed)
+                wait_s, warned = SETTLE_S, str(failed)
             await asyncio.sleep(min(wait_s + 0.001, LOOK_EVERY_S))
 
     def _update_since(self, began_ms: int) -> int:
@@ -89,25 +93,30 @@ class Schedule:
         before = self._get(self._run_key) or self._get(self._last_key)
         if before is None or before == due or not await self._is_active(before):
             self._set(self._run_key, due)
-            await self._submit(due, now if now - due > LATE_MS else due)
+            await self._submit(due, now)
         else:
             self._set(self._run_key, before)
-            log.info(
+            log.warning(
                 "the run of %s at %s is left out: that of %s has not ended", self._last_key, when(due), when(before)
             )
         self._set(self._last_key, max(due, self._get(self._last_key) or due))
 
-    async def _submit(self, due: int, at_ms: int) -> None:
+    async def _submit(self, due: int, now: int) -> None:
+        """A missed time waits for the members that have run longer than this one, since they may have its run."""
+        is_late = now - due > LATE_MS
         with suppress(KeyTaken):  # a person, or a node with other arguments, has submitted this run already
             await self._tasks.submit(
                 self._name, self._arguments, key=when(due), namespace=self._namespace, version=self._version,
-                at_ms=at_ms, by="schedule",
+                at_ms=now if is_late else due, is_made_up=is_late, by="schedule",
             )  # fmt: skip
 
     async def _is_active(self, at_ms: int) -> bool:
-        """A run that no present member knows of counts as ended: a schedule waits for no member that is down."""
+        """A schedule waits for no member that is down. So a run counts as ended if no present member knows of it, or
+        if it stands still without a majority of its keepers."""
+        task = self._tasks.task(id_of(self._namespace, self._name, when(at_ms)))
         with suppress(UnknownTask, KeepersUnreachable):
-            return not (await self._tasks.task(id_of(self._namespace, self._name, when(at_ms))).refresh()).is_over
+            status = await task.refresh()
+            return not (status.is_over or (status.is_backing_off and task.missing_keepers()))
         return False
 
     def _get(self, key: str) -> int | None:

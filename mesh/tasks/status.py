@@ -16,7 +16,7 @@ from msgspec import Raw
 from mesh.base.errors import MeshError
 from mesh.tasks.child_records import Child, ChildRecords, ChildTask
 from mesh.tasks.entries import (
-    NAMED,
+    CANCEL,
     NOTHING,
     TIMER,
     Answered,
@@ -40,6 +40,8 @@ from mesh.tasks.entries import (
     Joined,
     Migrated,
     OnceStarted,
+    Overdue,
+    Paced,
     Progress,
     Queued,
     Released,
@@ -54,6 +56,7 @@ from mesh.tasks.entries import (
     TimerFired,
     TimerStarted,
     TryFailed,
+    is_unnamed,
     shown,
 )
 from mesh.tasks.errors import AlreadyAnswered, NotAsked, NotUncertain, TaskOver
@@ -179,7 +182,7 @@ class Status:
     ``is_retried``, ``was_resolved``, ``backoff``, ``released``, ``end``, ``waiting_state``, ``left``, ``wishes``,
     ``sealed_keep_ms``, ``head``, ``show``, ``refusal``, ``has_failed``, ``apply``, ``child_records``, ``attached``,
     ``retries``, ``failed_tries``, ``timed``, ``omitted``, ``omitted_owner``, ``is_joining``, ``is_stale``,
-    ``digests``, ``is_backing_off``, ``is_queued``, ``retry_text``.
+    ``digests``, ``is_backing_off``, ``is_queued``, ``retry_text``, ``overdue``, ``paces``.
     """
 
     id: str
@@ -200,7 +203,10 @@ class Status:
     outcomes: dict[str, Outcome] = field(default_factory=dict)
     filled: dict[str, Raw] = field(default_factory=dict)  # see ``Filled``
     cancelled: dict[str, Cancelled] = field(default_factory=dict)
-    calls: dict[str, Called] = field(default_factory=dict)  # since the last checkpoint
+    calls: dict[str, dict[str, Called]] = field(
+        default_factory=dict
+    )  # by step and operation, since the last checkpoint
+    paces: dict[str, Paced] = field(default_factory=dict)  # by step: all its entries as one
     frontier: str = ""  # the operation of the last entry since then
     begun: set[str] = field(default_factory=set)  # each ``once`` that may have run
     resolved: set[str] = field(default_factory=set)  # those whose result a person has given
@@ -240,6 +246,7 @@ class Status:
     retry_text: str = ""  # of the event of the next start, while ``is_retried``
     was_resolved: bool = False  # the last retry came with a ``Resolved``
     backoff: AttemptFailed | None = None
+    overdue: Overdue | None = None
     released: Released | None = None
     end: Ended | None = None
     is_final: bool = False
@@ -496,6 +503,9 @@ class Status:
                 self._end(entry)
             case StepCompleted(name=name):
                 self._settle(name, entry, name)
+                if name:
+                    self.calls.pop(name, None)
+                    self.paces.pop(name, None)
             case StepFailed(name=name):
                 self._settle(name, entry, f"{name}: {entry.failure.text}")
             case TimedOut(name=name):
@@ -503,6 +513,8 @@ class Status:
             case TimerFired(name=name):
                 self._note_timer(TIMER + name)
                 self._settle(TIMER + name, entry, "" if TIMER + name in self.waits else None)
+                if self.waits.pop(TIMER + name, False) is None:  # another try of its step has repeated it
+                    self._work_event("")
             case OnceStarted(name=name):
                 self.begun.add(name)
                 self.frontier = name
@@ -519,10 +531,18 @@ class Status:
             case Cancelled(operation=operation):
                 self._note_timer(operation)
                 self.cancelled[operation], self.frontier = entry, operation
+                if entry.after is not None:
+                    call = Called(CANCEL + operation, entry.after, entry.after_ms, entry.age_ms, entry.step)
+                    self.calls.setdefault(entry.step, {})[call.operation] = call
                 if self.waits.pop(operation, False) is None:
                     self._work_event("")
             case Called():
-                self.calls[entry.operation] = entry
+                self.calls.setdefault(entry.step, {})[entry.operation] = entry
+            case Paced(step=step):
+                if entry.is_first or step not in self.paces:
+                    self.paces[step] = Paced(step, {}, [], True)
+                self.paces[step].calls.update(entry.calls)
+                self.paces[step].timers.extend(entry.timers)
             case Cleared():
                 self._clear(entry)
             case Checkpoint():
@@ -544,6 +564,8 @@ class Status:
                     self._event(f"by {by}" if by else "")
                 else:
                     self._question_event(self.question)
+            case Overdue():
+                self.overdue = entry
             case Busy():
                 self.is_busy = entry.is_busy
             case BackingOff():
@@ -553,7 +575,7 @@ class Status:
             case AttemptFailed():
                 self._leave_attempt()
                 self.attempts.append(Attempt(entry.error, entry.at_ms, entry.step, entry.traceback))
-                self.backoff, self.tries = entry, self.tries + 1
+                self.backoff, self.tries, self.overdue = entry, self.tries + 1, None
                 self._forget(entry.clears)
                 self._event(entry.error)
             case Released():
@@ -593,7 +615,7 @@ class Status:
                 self._settle(name, command, f"answered by {by}" if by else "", command)
             case Resolved(name=name):
                 self.outcomes.pop(name, None)
-                self.cancelled.pop(name, None)
+                self._forget_cancel(name)
                 self.filled.pop(name, None)
                 self.resolved.discard(name)
                 if command.run_again:
@@ -645,12 +667,12 @@ class Status:
         self.failed_tries.clear()
         self.retries += 1
         self.end, self.is_retried, self.retry_text, self.request = None, True, text, NO_REQUEST
-        self.tries, self.deaths, self.silent = 0, 0, ()
+        self.tries, self.deaths, self.silent, self.overdue = 0, 0, (), None
 
     def _forget(self, operations: tuple[str, ...], *, with_children: bool = False) -> None:
         """Let operations run again that failed or were cancelled. A ``once`` that has begun never does."""
         for each in operations:
-            self.cancelled.pop(each, None)
+            self._forget_cancel(each)
             if each in self.begun or each not in self.outcomes:
                 continue
             if isinstance(entry := self.outcomes[each].entry, StepFailed | TimedOut):
@@ -660,6 +682,10 @@ class Status:
             elif with_children and isinstance(entry, Joined):
                 del self.outcomes[each]
                 self.child_records[entry.child].joins.discard(each)
+
+    def _forget_cancel(self, operation: str) -> None:
+        if (entry := self.cancelled.pop(operation, None)) is not None:
+            self.calls.get(entry.step, {}).pop(CANCEL + operation, None)
 
     def _settle(
         self,
@@ -681,9 +707,10 @@ class Status:
     def _clear(self, entry: Cleared) -> None:
         operation = entry.operation
         if entry.what == "cancel":
-            self.cancelled.pop(operation, None)
+            self._forget_cancel(operation)
         elif entry.what == "calls":
-            self.calls.clear()
+            self.calls.pop(operation, None)
+            self.paces.pop(operation, None)
         elif entry.what == "start":
             self.begun.discard(operation)
         elif self.outcomes.pop(operation, None) is not None:
@@ -691,7 +718,7 @@ class Status:
             self._work_event(entry.reason)
 
     def _note_timer(self, operation: str) -> None:
-        if operation[:1] == TIMER and not operation.startswith(NAMED, 1):
+        if is_unnamed(operation):
             self.unnamed[operation] = None
 
     def _checkpoint(self, entry: Checkpoint) -> None:
@@ -703,6 +730,8 @@ class Status:
             if each not in self.waits or each[1:].isdecimal():  # format 2 numbers them
                 for known in (self.outcomes, self.cancelled, self.timers, self.waits, self.unnamed):
                     known.pop(each, None)
+                for pace in self.paces.values():
+                    pace.calls.pop(each, None)
         self._work_event("")
 
     # -- events ------------------------------------------------------------------------------------------------------

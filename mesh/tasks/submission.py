@@ -37,8 +37,8 @@ class Submission(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """A task that is not stored yet. ``stored`` and ``stored_about`` are encoded values.
 
     Its id follows from ``key``, or else is ``id``, or else is new. It starts after ``delay_ms``, or at the wall-clock
-    time ``start_ms``. ``at_ms``: when a schedule has submitted it. ``parent``: the id of a task.
-    ``is_exclusive``: None unless it has a key, and its function was given.
+    time ``start_ms``. ``at_ms``: when a schedule has submitted it; ``is_made_up``: for a time that this node has
+    missed. ``parent``: the id of a task. ``is_exclusive``: None unless it has a key, and its function was given.
     """
 
     name: str
@@ -60,6 +60,7 @@ class Submission(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     plan: Plan | None = None
     trace: str = ""
     is_exclusive: bool | None = None
+    is_made_up: bool = False
 
 
 def prepare(
@@ -77,6 +78,7 @@ def prepare(
     agent: str | None = None,
     returns: Any = None,
     at_ms: int | None = None,
+    is_made_up: bool = False,
     by: str = "",
     id: str | None = None,
     is_checked_later: bool = False,
@@ -129,6 +131,7 @@ def prepare(
         delay_ms=0 if delay is None else round(seconds("a delay", delay) * 1000),
         start_ms=None if at is None else _wall_ms(at),
         at_ms=at_ms,
+        is_made_up=is_made_up,
         by=by,
         id=id,
         trace=parent_text(),

@@ -23,6 +23,7 @@ from mesh.tasks.ownership import Ownership
 from mesh.tasks.run import Run
 from mesh.tasks.slots import Slots
 from mesh.tasks.wire import FREE, HELD, OFFER, Free, Offer, Offers, Taken, Waiting
+from mesh.transport.base import Timer
 from mesh.transport.identity import NodeId
 
 if TYPE_CHECKING:
@@ -49,7 +50,7 @@ class Worker:
         self._waiting: dict[NodeId, list[Waiting]] = {}  # tasks that found no slot, by their coordinator
         self._is_announcing, self._offered, self._ended = False, asyncio.Event(), asyncio.Event()
         self._is_stopping = False
-        self._looking: asyncio.TimerHandle | None = None
+        self._looking: Timer | None = None
         self._end = context.on_members(self._on_members)
         context.serve(OFFER, self._on_offer)
         context.serve(HELD, self._on_held)
@@ -196,7 +197,7 @@ class Worker:
 
     def _on_members(self) -> None:
         if self._looking is None:
-            self._looking = asyncio.get_running_loop().call_later(SETTLE_S, self._look)
+            self._looking = self._context.call_later(SETTLE_S, self._look)
 
     def _look(self) -> None:
         self._looking = None

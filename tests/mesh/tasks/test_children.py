@@ -313,3 +313,35 @@ def test_a_child_whose_creation_is_repeated_while_members_come_runs_once(seed: i
         world.run_for(60.0)
         result_of(world, nodes[-1], task)
         assert len(paid) == 1
+
+
+@pytest.mark.parametrize("in_step", [False, True])
+def test_a_replay_does_not_resume_a_child_that_its_parent_has_paused_since(world: World, in_step: bool) -> None:
+    effects, runs, agent = [], Counter[str](), Agent("worker")
+
+    @agent.task("child")
+    async def child(ctx: TaskContext) -> None:
+        await ctx.sleep(4)
+        await ctx.once("act", effects.append, "child")
+
+    @agent.task("parent")
+    async def parent(ctx: TaskContext) -> None:
+        async def steer() -> None:
+            handle = await ctx.submit(child)
+            for number, command in enumerate((handle.pause, handle.resume, handle.pause)):
+                await command()
+                await ctx.sleep(1, name=str(number))
+            await ctx.sleep(20, name="long")
+            runs.update(["parent"])
+            if runs["parent"] == 1:
+                raise ConnectionError
+            await ctx.once("allow", effects.append, "parent")
+            await handle.resume()
+            await handle
+
+        await (ctx.step("steer", steer) if in_step else steer())
+
+    (host,) = world.spawn()
+    host.node.add(agent)
+    world.run(submit(world, host, "parent").result(), 120.0)
+    assert effects == ["parent", "child"]

@@ -6,6 +6,7 @@ import asyncio
 import gc
 import os
 import sys
+import weakref
 from collections import Counter
 from contextlib import AbstractContextManager, AsyncExitStack, nullcontext
 from pathlib import Path
@@ -13,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from mesh import Agent, CallInfo, Node, NodeConfig, NodeId, StateConfig, TaskContext
+from mesh.agents.waiting import HOLDER
 from sim import World
 from tests import inside
 
@@ -74,6 +76,26 @@ async def test_finished_tasks_leave_no_memory_and_no_task_behind(tmp_path: Path,
         assert blocks - before < TASKS, "less than an object for each task"
 
 
+async def test_an_attempt_is_freed_without_the_garbage_collector() -> None:
+    """It has some 30 objects, and collections take a tenth of the time of short tasks."""
+    agent, attempts = Agent("echoes"), weakref.WeakSet()
+
+    @agent.task("note")
+    async def note(ctx: TaskContext) -> None:
+        attempts.add(HOLDER.get()())
+
+    async with Node(listen="127.0.0.1:0", discovery=False, secret="the secret of one test") as node:
+        node.add(agent)
+        gc.disable()
+        try:
+            for _ in range(20):
+                await (await node.submit("note"))
+            assert len(attempts) <= 2
+        finally:
+            gc.enable()
+
+
+@pytest.mark.slow
 def test_disks_have_no_more_than_finished_tasks_may_take_while_a_member_is_away(world: World, monkeypatch) -> None:
     kept_max, rounds, of_each = 60, 15, 20
     monkeypatch.setattr("mesh.records.retention.YOUNG_MS", 0)

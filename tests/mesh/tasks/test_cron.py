@@ -75,6 +75,7 @@ def daemon(cron: str, zone: ZoneInfo, begin: datetime, minutes: int) -> Iterator
             yield round(now.timestamp() * 1000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("zone", "day"),
     [

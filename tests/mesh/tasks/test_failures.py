@@ -146,6 +146,7 @@ errors = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(errors)
 def test_an_error_of_any_size_matches_the_same_clauses(error: Exception) -> None:
     found = again(error)
@@ -153,6 +154,7 @@ def test_an_error_of_any_size_matches_the_same_clauses(error: Exception) -> None
     assert {type(each).__name__ for each in leaves(found)} == {type(each).__name__ for each in leaves(error)}
 
 
+@pytest.mark.slow
 @given(st.text(), st.binary() | values.map(repr).map(str.encode))
 def test_any_record_gives_an_exception(text: str, details: bytes) -> None:
     assert isinstance(rebuild(Failure(text, details)), Exception)

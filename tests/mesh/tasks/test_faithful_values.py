@@ -1,12 +1,13 @@
 """A value arrives as it was sent and is the same in each run, or it is refused."""
 
 import dataclasses
-from datetime import date
+from datetime import date, datetime, time, timedelta, timezone
 from enum import Enum
 from functools import partial
 from itertools import count
 from typing import Any
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pydantic
@@ -213,6 +214,21 @@ def test_keys_that_would_become_one_are_refused(key: Any, wrap: Any) -> None:
     values.encode(wrap({key: 1, "other": 2}))
     with pytest.raises(values.ValueUnfit, match="would become one key"):
         values.encode(wrap({key: 1, stored: 2}))
+
+
+@pytest.mark.parametrize(
+    "wrap",
+    [lambda it: it, lambda it: [{"a": (it,)}], lambda it: {it}, lambda it: {it: 1}, Cat, lambda it: Box(content=it)],
+)
+def test_a_time_keeps_its_offset_or_is_refused(wrap: Any) -> None:
+    berlin, odd = ZoneInfo("Europe/Berlin"), timezone(timedelta(seconds=20))
+    for kept in (time(9), time(9, tzinfo=ZoneInfo("UTC")), datetime(2026, 7, 1, tzinfo=berlin)):
+        values.encode(wrap(kept))
+        back = values.decode(values.encode(kept), type(kept))
+        assert (back, back.utcoffset()) == (kept, kept.utcoffset())
+    for lost in (time(9, tzinfo=berlin), time(9, tzinfo=odd), datetime(1890, 1, 1, tzinfo=berlin)):
+        with pytest.raises(values.ValueUnfit, match=r"would lose its zone|not in whole minutes"):
+            values.encode(wrap(lost))
 
 
 @pytest.mark.parametrize("define", [dataclasses.make_dataclass, msgspec.defstruct])

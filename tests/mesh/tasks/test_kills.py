@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
+import pytest
+
 from mesh import Agent, TaskContext
 from sim import World
 
 KILLS = 12  # a hundred take minutes
 
 
+@pytest.mark.slow
 def test_it_goes_on_within_two_seconds_of_each_kill(world: World, kills: int = KILLS) -> None:
     nodes, ran = world.spawn(4), Counter[int]()
 

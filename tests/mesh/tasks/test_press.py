@@ -9,6 +9,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 ROOT = Path(__file__).resolve().parents[3]
 GOSSAMER = [sys.executable, "-m", "mesh.cli"]
 
@@ -19,6 +21,7 @@ def read_until(process: subprocess.Popen[str], wanted: str) -> str:
     return next(line for line in process.stdout if wanted in line)
 
 
+@pytest.mark.slow
 def test_a_report_is_finished_though_its_node_is_killed(tmp_path: Path) -> None:
     env = {**os.environ, "PYTHONPATH": str(ROOT), "XDG_STATE_HOME": str(tmp_path)}
 

@@ -106,6 +106,7 @@ def test_a_wrong_clock_of_the_owner_does_not_remove_a_failed_task(world: World) 
     world.run(a.node.task(task.id).retry())
 
 
+@pytest.mark.slow
 def test_a_retry_at_the_last_moment_counts_or_is_refused() -> None:
     for after_ms in range(1500, 3000, 75):
         with World() as world, suppress(TaskOver, UnknownTask):

@@ -56,6 +56,7 @@ branches = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=25, deadline=None)
 @given(branches, st.sampled_from([None, 0.2, 0.9]), st.booleans(), st.integers(0, 99))
 @example([(0.0, 2.3, 1)], 0.2, True, 0)  # the wait gives up
@@ -472,6 +473,7 @@ CALLS = {
 }
 
 
+@pytest.mark.slow
 @settings(max_examples=25, deadline=None)
 @given(st.sampled_from([*CALLS]), st.sampled_from([*CALLS]), st.integers(0, 8), st.booleans(), st.integers(0, 99))
 @example("question", "question", 3, False, 0)
@@ -514,28 +516,3 @@ def test_what_a_failed_group_cancelled_runs_at_once_in_the_next_try(
         world.run_for(120.0)
         assert world.run(node.task.result(), within=10.0) == "done"
     assert next(tries) == 2
-
-
-def test_a_long_wait_for_a_second_cancel_is_logged_and_ends(world: World, caplog) -> None:
-    """A step has followed from the cancel, so the next attempt cannot know that no timeout is still to come."""
-    tries = count()
-
-    async def job(ctx: TaskContext) -> str:
-        async def book() -> str:
-            try:
-                return await ctx.step("book", work, "booked", 1.0)
-            finally:
-                await ctx.step("release", work, None)
-
-        await ctx.sleep(100.0)
-        async with asyncio.TaskGroup() as tasks:
-            booking = tasks.create_task(book())
-            await asyncio.sleep(0.5)
-            if not next(tries):
-                raise ConnectionError
-        return booking.result()
-
-    node = OneNode(world, job)
-    world.run_for(170.0)
-    assert "cancelled its call 'book' in an earlier attempt" in caplog.text
-    assert world.run(node.task.result(), within=45.0) == "booked"

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from datetime import timedelta, timezone
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from mesh import Agent, TaskContext
+from mesh import Agent, Node, TaskContext
 from sim import World
-from tests.mesh.tasks.support import start
+from tests.mesh.tasks.support import SECRET, start
 
 DAY = 86_400.0
 
@@ -52,6 +53,36 @@ def test_a_schedule_runs_while_members_are_down(world: World, size: int, down: i
     assert clock.minutes == [1, 2, 3]
 
 
+@pytest.mark.parametrize("stays", range(3))
+def test_a_run_whose_once_waits_for_a_majority_holds_up_no_later_one(world: World, stays: int) -> None:
+    begun, mailed = list[tuple[int, str]](), list[str]()
+
+    def define(agent: Agent) -> None:
+        async def build(id: str) -> None:
+            begun.append((int(world.now // 60), id))
+            await asyncio.sleep(max(0.0, 150.0 - world.now))
+
+        async def mail(id: str) -> None:
+            mailed.append(id)
+
+        @agent.task("tick", cron="* * * * *")
+        async def tick(ctx: TaskContext) -> None:
+            await ctx.step("build", build, ctx.id)
+            await ctx.once("mail", mail, ctx.id)
+
+    nodes = start(world, 3, define)
+    run_to(world, 62.0)
+    crashes = [each.crash() for each in nodes if each is not nodes[stays]]
+    run_to(world, 250.0)
+    first = begun[0][1]
+    assert [minute for minute, id in begun if id != first] == [3, 4], "not while its step runs"
+    assert first not in mailed
+    for each in crashes:
+        each.remove()
+    run_to(world, 290.0)
+    assert sorted(mailed) == sorted({id for _, id in begun})
+
+
 def test_runs_do_not_overlap_when_one_takes_several_periods(world: World) -> None:
     start(world, 3, clock := Clock(world, 130.0))
     run_to(world, 150.0)
@@ -70,6 +101,20 @@ def test_only_the_last_missed_run_is_made_up_for(world: World) -> None:
         each.restart()
     run_to(world, 670.0)
     assert clock.minutes == [1, 10, 11]
+
+
+def test_a_new_node_that_starts_first_hides_no_missed_time(world: World) -> None:
+    nodes = start(world, 2, clock := Clock(world, cron="1,2 * * * *"))
+    run_to(world, 70.0)
+    for each in nodes:
+        each.stop()
+    run_to(world, 190.0)
+    clock(world.spawn(1, program=partial(Node, secret=SECRET))[0].node.add(Agent("worker")))
+    run_to(world, 205.0)
+    for each in nodes:
+        each.restart()
+    run_to(world, 239.0)
+    assert clock.minutes == [1, 3]
 
 
 @pytest.mark.parametrize("by", [DAY, -DAY, 90.0])
@@ -128,6 +173,21 @@ def test_a_node_that_starts_first_does_not_repeat_a_run_that_it_has_missed(world
     c.restart()
     world.run_for(30.0)
     assert clock.minutes == [2]
+
+
+@pytest.mark.parametrize(("others_stop_at", "minutes"), [(130.0, [2]), (100.0, [3])])
+def test_a_missed_time_waits_for_the_nodes_that_stopped_last(world: World, others_stop_at: float, minutes) -> None:
+    a, b, c = start(world, 3, clock := Clock(world, cron="2 0 * * *"))
+    run_to(world, 30.0)
+    a.stop()
+    run_to(world, others_stop_at)
+    b.stop(), c.stop()
+    run_to(world, 140.0)
+    a.restart()
+    run_to(world, 185.0)
+    b.restart(), c.restart()
+    world.run_for(30.0)
+    assert clock.minutes == minutes
 
 
 @pytest.mark.parametrize(("frozen_at", "skew"), [(100.0, 0.0), (170.0, -DAY)])

@@ -102,3 +102,27 @@ async def test_a_thread_that_outlives_its_attempt_begins_no_further_step(how: st
         if how == "drain":
             await drained
         assert await asyncio.to_thread(ended.wait, NEVER_S) and not ran
+
+
+async def test_a_plain_step_that_took_too_long_begins_nothing_more() -> None:
+    agent, effects, refunded, ended = Agent("worker"), [], threading.Event(), threading.Event()
+
+    @agent.task("order")
+    def order(ctx: TaskContext) -> None:
+        def pack() -> None:
+            try:
+                refunded.wait(NEVER_S)
+                ctx.once("ship", effects.append, "ship")
+            finally:
+                ended.set()
+
+        try:
+            ctx.options(timeout=0.01, retries=0).step("pack", pack)
+        except TimeoutError:
+            ctx.once("refund", effects.append, "refund")
+        refunded.set()
+        ended.wait(NEVER_S)
+
+    async with node_with(agent) as node:
+        await (await node.submit("order"))
+    assert effects == ["refund"]

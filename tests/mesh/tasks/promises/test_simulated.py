@@ -85,6 +85,7 @@ def test_example(name: str) -> None:
     check(EXAMPLES[name])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(12), 731])  # 731: a failed group beside a question
 def test_seed(seed: int) -> None:
     check(case_of(seed))

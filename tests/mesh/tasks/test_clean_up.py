@@ -1,0 +1,113 @@
+"""The `finally` blocks of a task run once after a cancel or a timeout, also under faults, or its error says so."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from gossamer import Agent, Node, TaskContext, TaskFailed
+from gossamer.sim import World
+from tests.mesh.tasks.support import SECRET
+from tests.mesh.tasks.test_same_path import work
+
+
+class Bookings:
+    """Three nodes, and a task that ``function`` runs on one of them."""
+
+    def __init__(self, world: World, function, **options) -> None:
+        def program(name: str, **settings) -> Node:
+            async def job(ctx: TaskContext) -> None:
+                self.owner = world.named(name)
+                await function(ctx)
+
+            node, agent = Node(name, secret=SECRET, **settings), Agent("worker")
+            agent.task("job", **options)(job)
+            node.add(agent)
+            return node
+
+        self.world, self.nodes = world, world.spawn(3, program=program)
+        world.run_for(2.0)
+        self.id = world.run(self.nodes[0].node.submit("job")).id
+
+    @property
+    def task(self):
+        return next(each for each in self.nodes if each.alive and each is not self.owner).node.task(self.id)
+
+    def error(self) -> str:
+        with pytest.raises(TaskFailed) as raised:
+            self.world.run(self.task.result(), within=300.0)
+        return str(raised.value)
+
+
+@settings(max_examples=6, deadline=None)
+@given(
+    how=st.sampled_from(["gather", "group"]),
+    branches=st.integers(1, 3),
+    end=st.sampled_from(["cancel", "timeout"]),
+    fault=st.sampled_from(["none", "crash before", "kill", "cut", "stop all"]),
+    seed=st.integers(0, 99),
+)
+@example("group", 2, "cancel", "crash before", 0)
+@example("gather", 2, "cancel", "none", 0)
+@example("gather", 2, "timeout", "cut", 0)
+@example("group", 1, "cancel", "stop all", 0)
+def test_each_branch_cleans_up_once(how: str, branches: int, end: str, fault: str, seed: int) -> None:
+    effects = []
+
+    async def job(ctx: TaskContext) -> None:
+        async def book(number: int) -> None:
+            try:
+                for before in range(number):
+                    await ctx.step(f"before {number}.{before}", work, None)
+                await ctx.step(f"wait {number}", work, None, 999.0)
+            finally:
+                await ctx.step(f"look {number}", work, None, 2.0 + number)
+                await ctx.once(f"refund {number}", effects.append, number)
+
+        if how == "gather":
+            await asyncio.gather(*map(book, range(branches)))
+        async with asyncio.TaskGroup() as tasks:
+            for number in range(branches):
+                tasks.create_task(book(number))
+
+    with World(seed) as world:
+        bookings = Bookings(world, job, retries=0, timeout=3.0 if end == "timeout" else None)
+        world.run_for(2.9)
+        if fault == "crash before":
+            bookings.owner.crash()
+        if end == "cancel":
+            world.run(bookings.task.cancel())
+        world.run_for(1.0)
+        if fault == "kill":
+            bookings.owner.kill()
+        elif fault == "cut":
+            with world.partition(*([each] for each in bookings.nodes)):
+                world.run_for(20.0)
+        elif fault == "stop all":
+            for each in bookings.nodes:
+                each.begin_stop()
+            world.run_until(lambda: not any(each.alive for each in bookings.nodes), within=100.0)
+            for each in bookings.nodes:
+                each.restart()
+        assert "clean-up" not in bookings.error()
+    assert sorted(effects) == [*range(branches)]
+
+
+def test_a_replay_that_is_too_short_is_reported_also_if_an_outer_block_cleans_up(world: World) -> None:
+    async def job(ctx: TaskContext) -> None:
+        try:
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(ctx.ask("ok?"), 70.0)
+            await ctx.once("hold", work, None)
+            await ctx.sleep(999.0)
+        finally:
+            await ctx.once("refund", work, None)
+
+    bookings = Bookings(world, job)
+    world.run_for(75.0)
+    bookings.owner.crash()
+    world.run(bookings.task.cancel())
+    assert "clean-up may not have run" in bookings.error()
