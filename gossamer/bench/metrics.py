@@ -13,13 +13,13 @@ import re
 import sys
 import textwrap
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from statistics import median
+from functools import partial
 from types import CodeType
 from typing import Any
 
-from gossamer import Agent, Message, Node
+from gossamer.bench.pair import Work, added, processor_time, running_pair
 from gossamer.bench.table import Line, show
 from mesh.agents.caller import Caller
 from mesh.agents.runner import Runner
@@ -30,7 +30,6 @@ from mesh.metrics.reading import read_figures
 from mesh.transport.link import EstablishedLink
 
 TURNS = 600  # with a third of them, the figure of a call varied by 3 points on a busy machine
-BODY = "x" * 100
 RECORDS = re.compile(r"traffic\.|messages_sent|metrics\.|has_failed")  # in a simple statement
 RECORDING: tuple[Any, ...] = (
     EstablishedLink.try_send,
@@ -40,8 +39,6 @@ RECORDING: tuple[Any, ...] = (
     Caller.call,
     Runner._answer,
 )
-
-Work = Callable[[], Awaitable[int]]  # does one turn, and returns the number of its operations
 
 
 class _Remover(ast.NodeTransformer):
@@ -77,19 +74,17 @@ def _running(codes: list[CodeType]) -> Iterator[None]:
             function.__code__ = code
 
 
-async def compare(what: str, work: Work, turns: int) -> Line:
-    """The order within a pair of turns alternates."""
-    codes = {True: [each.__code__ for each in RECORDING], False: [*map(code_without_metrics, RECORDING)]}
-    took: dict[bool, list[float]] = {True: [], False: []}
-    await work()
-    for turn in range(turns):
-        for has_metrics in (True, False) if turn % 2 else (False, True):
-            with _running(codes[has_metrics]):
-                began = time.process_time()
-                count = await work()
-                took[has_metrics].append((time.process_time() - began) / count)
-    added = [100 * (ours / bare - 1) for ours, bare in zip(took[True], took[False], strict=True)]
-    return Line(f"added to {what}", added, "%", at_most=5, note=f"{median(took[False]) * 1e6:.0f} µs without metrics")
+async def compare(what: str, work: Work, times: int, turns: int, operations: int = 1) -> Line:
+    """A turn runs ``work``, which does that many ``operations``, a number of ``times``."""
+
+    async def turn(codes: list[CodeType]) -> float:
+        with _running(codes):
+            return await processor_time(work, times) / operations
+
+    bare = partial(turn, [*map(code_without_metrics, RECORDING)])
+    ours = partial(turn, [each.__code__ for each in RECORDING])
+    await ours()
+    return await added(what, bare, ours, turns, at_most=5, baseline="without metrics")
 
 
 def _milliseconds(work: Callable[[], object]) -> float:
@@ -100,39 +95,13 @@ def _milliseconds(work: Callable[[], object]) -> float:
 
 async def measure(turns: int) -> list[Line]:
     """Both nodes are counted: the sender and the receiver."""
-    agent, arrived = Agent("echo"), asyncio.Semaphore(0)
-
-    @agent.capability("echo")
-    async def echo(text: str) -> str:
-        return text
-
-    async def on_message(_: Message[str]) -> None:
-        arrived.release()
-
-    async def messages(at_once: int) -> int:
-        for _ in range(100 // at_once):
-            for _ in range(at_once):
-                await here.send(there.id, BODY)
-            for _ in range(at_once):
-                await arrived.acquire()
-        return 100
-
-    async def calls() -> int:
-        for _ in range(25):
-            await here.call("echo", {"text": BODY})
-        return 25
-
-    local: dict[str, Any] = {"listen": "127.0.0.1:0", "discovery": False}
-    async with Node("here", **local) as here, Node("there", bootstrap=here.addresses, **local) as there:
-        there.add(agent)
-        there.on_message(on_message)
-        await here.wait_for_members(2, timeout=30)
-        metrics = MetricsExtension.of(there).context.metrics
+    async with running_pair() as pair:
+        metrics = MetricsExtension.of(pair.there).context.metrics
         return [
-            await compare("a single message", lambda: messages(1), turns),
-            await compare("a message in a burst of 100", lambda: messages(100), turns),
-            await compare("a call", calls, turns),
-            Line("one scrape", [_milliseconds(there.metrics) for _ in range(20)], "ms"),
+            await compare("a single message", partial(pair.send, 1), 100, turns),
+            await compare("a message in a burst of 100", partial(pair.send, 100), 1, turns, operations=100),
+            await compare("a call", pair.call, 25, turns),
+            Line("one scrape", [_milliseconds(pair.there.metrics) for _ in range(20)], "ms"),
             Line(
                 f"one point of the last hour, every {STEP_S} s",
                 [_milliseconds(lambda: read_figures(metrics)) for _ in range(20)],
