@@ -282,7 +282,14 @@ def test_help_is_quick_and_light() -> None:
         "json.tool",
     }
     assert not heavy & help_loads
-    assert len(help_loads) < 1.7 * len(loaded_by("import click"))
+    # By name, since the number of modules behind these differs between versions of Python and of click.
+    libraries = loaded_by(
+        "import __future__, binascii, click, gc, importlib.util, json, math, pathlib, shlex, signal, unicodedata;"
+        "click.Group().main(['--help'], standalone_mode=False)"
+    )
+    besides = {each for each in help_loads - libraries if not each.startswith("mesh.cli")}
+    packages = {"gossamer", "mesh", "mesh.base", "mesh.control"}
+    assert besides - packages == {"gossamer.moved", "mesh.base.escaping", "mesh.control.errors"}
 
 
 async def test_keys_and_priorities(node: FakeNode) -> None:
