@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import is_dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -54,6 +55,18 @@ class _Error(msgspec.Struct, array_like=True):
     attributes: dict[str, Any] = {}
     members: list[_Error] = []
     cause: _Error | None = None
+    context: _Error | None = None
+
+
+class _Object(msgspec.Struct, array_like=True):
+    """The outline of an object in an error. ``truth``: its ``bool()``; None if that raises."""
+
+    classes: list[_Name]
+    by_identity: bool  # its class does not define ``==``
+    truth: bool | None = None
+    attributes: dict[str, Any] = {}
+    text: Any = None
+    shown: Any = None
 
 
 class _Limits(NamedTuple):
@@ -156,10 +169,13 @@ class _Recorder:
             record.message = self.value(message, depth)
         if self._limits.items:
             record.attributes = {name: self.value(each, depth + 1) for name, each in attributes.items()}
-            if error.__cause__ is not None and id(error.__cause__) not in self._open and depth < DEPTH_MAX:
-                record.cause = self.error(error.__cause__, depth + 4)
+            record.cause = self._earlier(error.__cause__, depth)
+            record.context = None if error.__suppress_context__ else self._earlier(error.__context__, depth)
         self._open.discard(id(error))
         return record
+
+    def _earlier(self, error: BaseException | None, depth: int) -> _Error | None:
+        return None if error is None or id(error) in self._open or depth >= DEPTH_MAX else self.error(error, depth + 4)
 
     def _members(self, group: BaseExceptionGroup[Any], depth: int) -> list[BaseException]:
         """All members if they fit. Otherwise a flat list with one error of each class, so ``except*`` matches."""
@@ -192,6 +208,8 @@ class _Recorder:
             self._spend(len(value := _cut(value, limits.chars)))
             raw = value.encode(errors="surrogatepass")
             return value if raw == value.encode(errors="ignore") else ["str", raw]
+        if cls is RecordedObject:
+            return ["outline", value._outline]
         if depth > DEPTH_MAX or id(value) in self._open:
             return self._outline(value, depth, with_attributes=False)
         if isinstance(value, BaseException):
@@ -216,17 +234,23 @@ class _Recorder:
     def _outline(self, thing: object, depth: int, *, with_attributes: bool) -> list[Any]:
         """Of any other object: its public scalar attributes. Its text only if the message quotes it anyway, because
         that of an HTTP request, for example, may show a token."""
-        texts: list[Any] = []
-        attributes = {}
-        for show in (str, repr):
-            with suppress(Exception):
-                texts.append(self.value(text, depth) if (text := show(thing)) in self._message else None)
+        cls: Any = type(thing)
+        outline = _Object([_name(each) for each in cls.__mro__[:-1] or [cls]], cls.__eq__ is object.__eq__)
+        outline.text, outline.shown = self._quoted(str, thing), self._quoted(repr, thing)
+        with suppress(Exception):
+            outline.truth = bool(thing)
         with suppress(Exception):
             public = [each for each in _attributes(thing).items() if with_attributes and not each[0].startswith("_")]
             for name, each in public[: self._limits.items]:
                 is_scalar = each is None or isinstance(each, (*_BASES, Enum))
-                attributes[name] = self.value(each, depth if is_scalar else DEPTH_MAX + 1)
-        return ["object", type(thing).__name__, attributes, *texts]
+                outline.attributes[name] = self.value(each, depth if is_scalar else DEPTH_MAX + 1)
+        return ["outline", outline]
+
+    def _quoted(self, show: Callable[[object], str], thing: object) -> Any:
+        with suppress(Exception):
+            if (text := show(thing)) in self._message:
+                return self.value(text, 0)
+        return None
 
 
 def _line_errors(error: Any, message: str) -> list[dict[str, Any]]:
@@ -238,14 +262,22 @@ def _line_errors(error: Any, message: str) -> list[dict[str, Any]]:
 
 
 class RecordedObject:
-    """Stands for an object in a recorded exception, such as an HTTP response. It has the public scalar attributes."""
+    """Stands for an object in a recorded exception, such as an HTTP response.
 
-    def __init__(
-        self, name: str, attributes: dict[str, Any], text: str | None = None, shown: str | None = None
-    ) -> None:
-        vars(self).update(attributes)
-        self._name, self._shown = name, shown or f"<recorded {name}>"
-        self._text = text or self._shown
+    Its public scalar attributes, its truth and ``isinstance`` are as in the first run. What the record cannot answer
+    raises, since a guess could send the replay down another branch.
+    """
+
+    def __init__(self, outline: _Object, build: Callable[[Any], Any]) -> None:
+        vars(self).update({name: build(each) for name, each in outline.attributes.items()})
+        self._outline, self._name = outline, outline.classes[0][1].rpartition(".")[2]
+        self._shown: str = build(outline.shown) or f"<recorded {self._name}>"
+        self._text: str = build(outline.text) or self._shown
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        loaded = (_loaded_class(*each) for each in self._outline.classes)
+        return next((each for each in loaded if each is not None), RecordedObject)
 
     def __str__(self) -> str:
         return self._text
@@ -253,10 +285,26 @@ class RecordedObject:
     def __repr__(self) -> str:
         return self._shown
 
+    def __bool__(self) -> bool:
+        if self._outline.truth is None:
+            raise TypeError(self._missing("the truth"))
+        return self._outline.truth
+
+    def __eq__(self, other: object) -> bool:
+        if self._outline.by_identity or other is None or other is self:
+            return other is self
+        cls: Any = self.__class__
+        if is_dataclass(cls) and _name(self.__class__) == self._outline.classes[0]:  # it compares the attributes
+            return cls.__eq__(self, other) is True  # type: ignore[call-arg]
+        raise TypeError(self._missing("the whole value"))
+
+    __hash__ = object.__hash__
+
     def __getattr__(self, name: str) -> Any:
-        raise AttributeError(
-            f"{name!r} of this {vars(self).get('_name')} was not recorded with the exception: read it inside the step"
-        )
+        raise AttributeError(self._missing(repr(name)))
+
+    def _missing(self, what: str) -> str:
+        return f"{what} of this {vars(self).get('_name')} was not recorded with the exception: read it inside the step"
 
 
 def rebuild(failure: Failure) -> Exception:
@@ -306,6 +354,8 @@ class _Builder:
         error = self._closest(record.classes or [_name(Exception)], args, attributes, message)
         if record.cause is not None:
             BaseException.__setattr__(error, "__cause__", self.error(record.cause))
+        if record.context is not None:
+            BaseException.__setattr__(error, "__context__", self.error(record.context))
         return error
 
     def _closest(
@@ -339,9 +389,10 @@ class _Builder:
                 return (Path if is_concrete else PurePath)(self.value(text))
             case ["subclass", [module, qualified], inner]:
                 return _subclass_value(module, qualified, self.value(inner))
-            case ["object", name, attributes, *texts]:
-                found = {key: self.value(each) for key, each in attributes.items()}
-                return RecordedObject(name, found, *map(self.value, texts))
+            case ["outline", outline]:
+                return RecordedObject(msgspec.convert(outline, _Object), self.value)
+            case ["object", name, attributes, *texts]:  # an outline without its class and truth
+                return RecordedObject(_Object([("", name)], True, True, attributes, *texts), self.value)
             case ["dict", *pairs]:
                 return dict(each for each in map(self.value, pairs) if isinstance(each, tuple))
             case [tag, *items] if tag in _COLLECTIONS:
@@ -405,12 +456,20 @@ def _validation_error(cls: Any, title: str, lines: list[dict[str, Any]], message
     return next((each for each in errors if str(each) == message), errors[0])
 
 
+def _loaded_class(module: str, qualified: str) -> type | None:
+    with suppress(Exception):
+        found: Any = sys.modules[module]
+        for name in qualified.split("."):
+            found = vars(found)[name]
+        if isinstance(found, type):
+            return found
+    return None
+
+
 def _subclass_value(module: str, qualified: str, value: Any) -> Any:
     """``value`` as a member of its enum, or as its subclass of a scalar type, if that class is loaded."""
     with suppress(Exception):
-        cls: Any = sys.modules[module]
-        for name in qualified.split("."):
-            cls = vars(cls)[name]
+        cls: Any = _loaded_class(module, qualified)
         if issubclass(cls, Enum):
             return cls(value)
         if type(value) in _BASES and issubclass(cls, type(value)):

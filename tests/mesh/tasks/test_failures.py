@@ -251,3 +251,41 @@ def test_leaves_and_chain() -> None:
     second.__cause__, cause.__context__, context.__context__ = cause, context, group
     assert leaves(group) == [first, second] and leaves(first) == [first]
     assert chain(group) == [group, first, inner, second, cause, context]
+
+
+@dataclass
+class Reason:
+    code: Any
+
+
+class Reply:
+    """False for an error, like the response of requests."""
+
+    def __init__(self, code: Any) -> None:
+        self.code = code
+
+    def __bool__(self) -> bool:
+        return self.code == 0
+
+
+CODES = st.sampled_from([0, 1, None, [], [1], {}])
+OBJECTS = st.builds(Reason, CODES) | st.builds(Reply, CODES)
+
+
+@given(held=OBJECTS, other=OBJECTS | CODES, is_passed_on=st.booleans())
+def test_a_condition_on_an_object_in_an_error_has_the_same_result_or_raises(held, other, is_passed_on: bool) -> None:
+    error = again(ValueError("no", held))
+    recorded = (again(error) if is_passed_on else error).args[1]
+    assert (bool(recorded), bool(recorded.code)) == (bool(held), bool(held.code))
+    assert isinstance(recorded, type(other)) == isinstance(held, type(other))
+    try:
+        assert (recorded == other, other != recorded.code) == (held == other, other != held.code)
+    except TypeError as refused:
+        assert isinstance(held.code, list | dict) and "read it inside the step" in str(refused)
+
+
+@pytest.mark.parametrize("is_hidden", [False, True])
+def test_the_context_of_an_error_is_recorded_unless_it_is_hidden(is_hidden: bool) -> None:
+    error = ValueError("no")
+    error.__context__, error.__suppress_context__ = KeyError("token"), is_hidden
+    assert repr(again(error).__context__) == ("None" if is_hidden else "KeyError('token')")
