@@ -32,7 +32,7 @@ from mesh.agents.values.converter import converter_of
 from mesh.agents.values.defaults import Keys, Made, is_equal, made_parts, with_parts
 from mesh.agents.values.differences import Difference, differences
 from mesh.agents.values.fields import TYPES_CACHED, fields_of
-from mesh.agents.values.hints import annotations_of, resolved, type_name
+from mesh.agents.values.hints import annotations_of, resolved, type_name, with_self
 from mesh.agents.values.plain import SCALARS, is_same, plain
 from mesh.agents.values.schema import FIELDS, KEYS, LAX, LIMITS
 
@@ -297,7 +297,8 @@ def _return_annotation(function: Any) -> Any:
     if isinstance(get_origin(function) or function, type):
         return function
     if inspect.ismethod(function):
-        return _return_annotation(function.__func__)
+        owner = function.__self__
+        return with_self(_return_annotation(function.__func__), owner if isinstance(owner, type) else type(owner))
     if not inspect.isfunction(function):
         inner = inspect.unwrap(function)
         if inner is not function:

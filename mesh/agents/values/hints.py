@@ -7,8 +7,10 @@ import re
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
-from types import SimpleNamespace
-from typing import Any, TypeVar, get_args, get_origin, get_type_hints
+from functools import reduce
+from operator import is_, or_
+from types import SimpleNamespace, UnionType
+from typing import Any, Self, TypeVar, get_args, get_origin, get_type_hints
 
 
 def annotations_of(owner: Any) -> dict[str, Any]:
@@ -61,6 +63,17 @@ def substituted(annotation: Any, scope: dict[Any, Any]) -> Any:
         with suppress(TypeError):
             return annotation[tuple(scope.get(each, each) for each in parameters)]
     return annotation
+
+
+def with_self(annotation: Any, cls: type) -> Any:
+    """``annotation`` with ``cls`` in place of ``Self``."""
+    if annotation is Self:
+        return cls
+    origin, arguments = get_origin(annotation), get_args(annotation)
+    bound = tuple(with_self(each, cls) for each in arguments)
+    if all(map(is_, bound, arguments)):
+        return annotation
+    return reduce(or_, bound) if origin is UnionType else origin[bound]
 
 
 def type_name(annotation: Any) -> str:

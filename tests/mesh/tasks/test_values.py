@@ -17,7 +17,19 @@ from decimal import Decimal
 from enum import Enum, Flag
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, Protocol, TypedDict, TypeVar
+from typing import (
+    Annotated,
+    Any,
+    Generic,
+    Literal,
+    NamedTuple,
+    NewType,
+    NotRequired,
+    Protocol,
+    Self,
+    TypedDict,
+    TypeVar,
+)
 from uuid import UUID
 
 import msgspec
@@ -431,6 +443,9 @@ def undefined() -> missing.Thing: ...  # noqa: F821
 class Till:
     async def __call__(self) -> Payment: ...
     def total(self) -> int: ...
+    def others(self) -> dict[str, list[Self] | None]: ...
+    @classmethod
+    async def find(cls) -> Self | None: ...
 
 
 @pytest.mark.parametrize(
@@ -446,6 +461,8 @@ class Till:
         (quoted, list[Payment]),
         (Till(), Payment),
         (Till().total, int),
+        (Till().others, dict[str, list[Till] | None]),
+        (Till.find, Till | None),
         (Payment, Payment),
         (lambda: 1, Any),
         (len, Any),
