@@ -231,6 +231,11 @@ class Engine(Reasons):
         await handle.read_on()
         return handle
 
+    def agents_for(self, namespace: str, name: str) -> set[str]:
+        """The names of the agents that offer a task."""
+        agents = (each for each in self._directory.records() if each.namespace == namespace)
+        return {each.name for each in agents if any(offer.name == name for offer in each.tasks)}
+
     def _registry_for(self, submission: Submission) -> KeyRegistry | None:
         """Where its key is registered: in a mesh with consensus, unless the task is known not to be exclusive."""
         if submission.key is None or not ((door := ConsensusExtension.of(self._node)).url or door.is_founded):

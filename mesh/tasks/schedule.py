@@ -50,6 +50,7 @@ class Schedule:
         self._digest_key, self._since_key = f"{self._last_key}/digest", f"{self._last_key}/since"
         self._first_key = f"{self._last_key}/first"
         self._digest = 1 + crc32(f"{self._cron.text.lower().split()} {self._cron.zone}".encode())
+        self._has_warned = False
         self._own: dict[str, int] = {}  # what this node could not store, while writing to its disk fails
 
     async def run(self) -> None:
@@ -103,12 +104,24 @@ class Schedule:
 
     async def _submit(self, due: int, now: int) -> None:
         """A missed time waits for the members that have run longer than this one, since they may have its run."""
+        self._warn_of_namesakes()
         is_late = now - due > LATE_MS
         with suppress(KeyTaken):  # a person, or a node with other arguments, has submitted this run already
             await self._tasks.submit(
                 self._name, self._arguments, key=when(due), namespace=self._namespace, version=self._version,
                 at_ms=now if is_late else due, is_made_up=is_late, by="schedule",
             )  # fmt: skip
+
+    def _warn_of_namesakes(self) -> None:
+        """Agents of different names may mean different work by one name, such as "cleanup"."""
+        if not self._has_warned and len(agents := self._tasks.agents_for(self._namespace, self._name)) > 1:
+            self._has_warned = True
+            log.warning(
+                "the scheduled task %s is offered by agents of several names, such as %r and %r, and each run goes to "
+                "any one of them. If their functions differ, give the tasks different names or namespaces",
+                self._last_key,
+                *sorted(agents)[:2],
+            )
 
     async def _is_active(self, at_ms: int) -> bool:
         """A schedule waits for no member that is down. So a run counts as ended if no present member knows of it, or

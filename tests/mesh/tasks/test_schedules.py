@@ -268,3 +268,18 @@ def test_a_changed_schedule_makes_up_for_its_own_time_and_the_run_is_listed_as_n
         node.restart()
     run_to(world, 640.0)
     assert clock.minutes == [1, 10] and len(world.run(node.node.tasks(since=60))) == 1
+
+
+@pytest.mark.parametrize(
+    ("name", "namespace", "warnings"), [("billing", "default", 1), ("mail", "default", 0), ("billing", "other", 0)]
+)
+def test_another_agent_with_a_task_of_that_name_is_reported(world: World, caplog, name, namespace, warnings) -> None:
+    async def add(node: Node, agent: Agent, options: dict) -> None:
+        Clock(world).define(agent, options)
+        node.add(agent)
+
+    one, other = world.spawn(2)
+    world.run_in(one, add(one.node, Agent("mail"), {"cron": "* * * * *"}))
+    world.run_in(other, add(other.node, Agent(name, namespace=namespace), {}))
+    run_to(world, 130.0)
+    assert caplog.text.count("offered by agents of several names") == warnings
