@@ -85,12 +85,30 @@ def _load(path: Path) -> ModuleType:
     root = import_root(path)
     _add_to_path(root, path.parent, Path.cwd())
     if root == path.parent or "." in path.stem:
-        return _execute(f"agent_{path.stem}", path)
+        return _import_file(path) or _execute(f"agent_{path.stem}", path)
     top, *below = path.relative_to(root).with_suffix("").parts
     if not _is_imported_from(top, root / top):  # an installed package has its name, such as `agents`
         _execute(alias := f"agent_{top}", root / top / "__init__.py")
         top = alias
     return importlib.import_module(".".join((top, *below)).removesuffix(".__init__"))
+
+
+def _import_file(path: Path) -> ModuleType | None:
+    """Import a file by its own name, under which the workers of ``multiprocessing`` find its functions. None: another
+    module has that name, or the file is in an import cycle that works only with a second copy, as for a script."""
+    name = path.stem
+    spec = None if "." in name or name in sys.modules else importlib.util.find_spec(name)
+    if spec is None or spec.origin is None or Path(spec.origin).resolve() != path:
+        return None
+    try:
+        return importlib.import_module(name)
+    except ImportError as error:
+        if error.name != name:
+            raise
+    except AttributeError as error:
+        if getattr(error.obj, "__name__", None) != name:
+            raise
+    return None
 
 
 def _add_to_path(*folders: Path) -> None:

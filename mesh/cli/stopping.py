@@ -88,3 +88,22 @@ def handle_signals(stop: Callable[[], object], force: Callable[[int], object] = 
         if number != signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:  # nohup
             loop.add_signal_handler(number, lambda: None)  # wakes an idle loop: Python runs `handle` only then
             signal.signal(number, handle)
+    _let_forks_terminate()
+
+
+def _let_forks_terminate() -> None:
+    """Give a forked process the default action of SIGTERM, by which ``multiprocessing`` ends its workers.
+
+    The signal is blocked during the fork, since one that came before the reset would be lost. Ctrl-C keeps its handler:
+    it reaches the whole process group, and the workers of a step need its grace period.
+    """
+    block = partial(signal.pthread_sigmask, signal.SIG_BLOCK, [signal.SIGTERM])
+    unblock = partial(signal.pthread_sigmask, signal.SIG_UNBLOCK, [signal.SIGTERM])
+    ours = signal.getsignal(signal.SIGTERM)
+
+    def reset() -> None:
+        if signal.getsignal(signal.SIGTERM) is ours:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        unblock()
+
+    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=reset)

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import os
 import shutil
+import socket
 import tempfile
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from pathlib import Path
@@ -22,6 +23,7 @@ from mesh.control.node_requests import Leave, Process
 from mesh.core.control_request import ControlRequest, ControlStream, NotSo
 from mesh.core.extension import Extension
 from mesh.core.node import CoreNode
+from mesh.transport.process_forks import hold
 
 CLIENTS_MAX = 512  # concurrent connections: enough for a shell loop with &; further ones are answered with Busy
 DISCARD_INPUT_S = 1.0  # how long the input of a refused client is still read
@@ -78,11 +80,17 @@ class ControlServer:
         refer(self._data, self._elsewhere / SOCKET)
 
     async def _listen(self, path: Path) -> None:
+        listening = hold(socket.socket(socket.AF_UNIX))
         before = os.umask(0o177)  # so that no other user can connect, not even for a moment
         try:
-            self._server = await asyncio.start_unix_server(self._accept, path=path, backlog=CLIENTS_MAX)
+            listening.bind(os.fspath(path))
+            listening.listen(CLIENTS_MAX)
+        except OSError:
+            listening.close()
+            raise
         finally:
             os.umask(before)
+        self._server = await asyncio.start_unix_server(self._accept, sock=listening, backlog=CLIENTS_MAX)
 
     async def stop(self) -> None:
         """Answer no more, and remove the socket. Commands that asked the node to leave continue to wait."""

@@ -14,6 +14,7 @@ from mesh.control import errors
 from mesh.control.connection import REQUEST_BYTES_MAX
 from mesh.gateway.http.admission import Refused
 from mesh.transport.address import ALL_INTERFACES, join_address, split_address
+from mesh.transport.process_forks import hold
 from mesh.web import json_values, typed_values
 from mesh.web.access import Access, Audience
 from mesh.web.api import Api
@@ -57,7 +58,7 @@ async def serving(address: str, access: Access, api: Api) -> AsyncIterator[str]:
     )
     await runner.setup()
     try:
-        listening = _listen(host, port)
+        listening = hold(_listen(host, port))
         await web.SockSite(runner, listening, ssl_context=access.tls.context() if access.tls else None).start()
         shown = "localhost" if host in (ALL_INTERFACES, "0.0.0.0", "::") else host
         yield f"{'https' if access.tls else 'http'}://{join_address(shown, listening.getsockname()[1])}/"

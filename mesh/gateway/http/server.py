@@ -16,6 +16,7 @@ from mesh.gateway.base.stopping import OPEN_S
 from mesh.gateway.http.request_checks import App
 from mesh.gateway.http.tls import CLIENT, Tls, name_in
 from mesh.transport.address import split_address
+from mesh.transport.process_forks import hold
 
 LAST_S = 1  # after ``OPEN_S``, for the responses that say that the server has stopped
 
@@ -52,7 +53,7 @@ def listen(address: str) -> socket.socket:
     """A socket that listens at ``HOST:PORT``; port 0: any. Raises ``ValueError`` and ``OSError``."""
     host, port = split_address(address)
     family, kind, number, _, where = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
-    new = socket.socket(family, kind, number)
+    new = hold(socket.socket(family, kind, number))
     try:
         new.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         new.bind(where)

@@ -77,3 +77,10 @@ def test_what_is_wrong_with_it_is_said(tmp_path, monkeypatch, name: str, said: s
     (tmp_path / "empty.py").write_text("")
     with pytest.raises(ControlError, match=said):
         agents_in(tmp_path / name)
+
+
+@pytest.mark.parametrize("cycle", ["from bakery import NAME", "import bakery; bakery.NAME"])
+def test_a_file_may_be_in_an_import_cycle_like_a_script(project, cycle: str) -> None:
+    (project / "bakery_oven.py").write_text(cycle)
+    (project / "bakery.py").write_text("import bakery_oven, mesh\nNAME = 'baker'\nagent = mesh.Agent(NAME)")
+    assert [each.name for each in agents_in(Path("bakery.py"))] == ["baker"]
