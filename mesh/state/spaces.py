@@ -19,6 +19,7 @@ from mesh.state.cuts import Cuts
 from mesh.state.disk.journal import nothing
 from mesh.state.disk.memory import MemoryStorage
 from mesh.state.disk.other_records import Batch, Commit
+from mesh.state.disk_status import DiskStatus
 from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.holders.directory import Directory, may_be_partial
 from mesh.state.holders.holders import STAY_NS, Holders
@@ -116,6 +117,7 @@ class Spaces:
         services.before_seal = self._batch.commit
         self.commit: Commit = self._batch.add  # another room's records, in one commit with all that spaces wrote so far
         self.journal.on_recovered, self.journal.on_room = self._on_recovered, self._on_room
+        self._disk_status = DiskStatus(services)
         self.handles: Handled = {
             SnapshotPart: self._transfers.take, Durable: self._on_report, DurableAsk: self._on_report_wanted,
             ConfirmAsk: self._on_confirm, **self.holders.handles, **self.comparisons.handles,
@@ -213,6 +215,7 @@ class Spaces:
         self._confirmations.close()
         self._reports.close()
         self._upkeep.close()
+        self._disk_status.close()
         self.journal.close()
 
     def keep(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:

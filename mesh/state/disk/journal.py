@@ -85,7 +85,7 @@ class Journal:
     __slots__ = (  # and a dict, where injected faults take the place of methods
         "__dict__", "_batch", "_calm_until", "_committed", "_company", "_config", "_env", "_has_haste", "_pause_ns",
         "_queue", "_retry", "_run", "_storage", "_together", "_unasked", "_unasked_max", "backlog", "company_ns",
-        "fault", "is_closed", "on_recovered", "on_room",
+        "fault", "is_closed", "on_fault", "on_recovered", "on_room",
     )  # fmt: skip
 
     def __init__(self, env: Env, storage: Storage, config: StateConfig) -> None:
@@ -105,6 +105,7 @@ class Journal:
         self._unasked = 0  # of it, what can wait
         self._unasked_max = min(UNASKED_BYTES_MAX, config.backlog_bytes_max // 2)
         self.fault: StorageFault | None = None
+        self.on_fault: Callable[[], None] = nothing  # a commit has failed
         self.on_recovered: Callable[[], None] = nothing
         self.on_room: Callable[[], None] = nothing
 
@@ -273,6 +274,7 @@ class Journal:
         self.backlog = sum(entry.size for entry in self._queue)
         self._unasked = sum(entry.size for entry in self._queue if entry.can_wait)
         self._schedule_retry()
+        self.on_fault()
         _call([partial(entry.lost, fault) for entry in batch if entry.lost is not None])
         if is_bug:
             raise outcome  # now that nobody waits for it: let it surface

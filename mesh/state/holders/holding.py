@@ -99,16 +99,20 @@ class Holding:
     def counted(self) -> list[NodeId]:
         """Those that count for ``confirm`` and folding. A majority of the mesh does not wait for offline holders once
         it has enough keepers. A minority does, or it would confirm writes with keepers that only it knows. If it
-        knows too few holders, or no other, it waits for all offline members: any of them may be a keeper."""
+        knows too few holders, or no other, it waits for all offline members: any of them may be a keeper.
+        A holder with a full disk is treated like an offline one."""
         listed, is_present = self.listed(), self._network.table.is_present
         if self._audience.fixed(self.stream) is not None:
             return listed
         if len(listed) < max(1, self.replicas - 1) and not self._quorum.has_majority():
             return [node for node in self._quorum.counted() if node in listed or not is_present(node)]
-        online = [*filter(is_present, listed)]
-        if len(online) == len(listed):
+        able = [node for node in listed if is_present(node) and not self._is_full(node)]
+        if len(able) == len(listed):
             return listed
-        return online if len(self.keepers) >= self.replicas and self._quorum.has_majority() else listed
+        return able if len(self.keepers) >= self.replicas and self._quorum.has_majority() else listed
+
+    def _is_full(self, node: NodeId) -> bool:
+        return (member := self._network.table.get(node)) is not None and member.record.status == "full"
 
     @property
     def has_disk(self) -> bool:
@@ -189,13 +193,14 @@ class Holding:
         if not self.is_ready and self._network.is_informed() and not self.awaited():
             self.is_ready = self._is_complete = True
             self.place()
-        if not self.is_stopping and (self.is_keeper or self.is_used or now < self.stays_until):
+        is_full = self._is_full(self._me)  # it can neither delete its copy nor change its entry, so it does not try
+        if not self.is_stopping and (self.is_keeper or self.is_used or is_full or now < self.stays_until):
             self._leaving = None
         elif self._leaving is None:
             self.replica.writer.seal()
             self._leaving = _Leaving(exchange.number, {it: log.head.seq for it, log in self.replica.logs.items()})
             exchange.compare(self.keepers or self.stopping(has_disk=True))
-        is_waiting = not self.register() or self.is_leaving or not self.is_ready or not self.is_placed
+        is_waiting = not (self.register() or is_full) or self.is_leaving or not self.is_ready or not self.is_placed
         if not is_waiting:
             self._polled_at = now
         elif now - self._polled_at >= 2 * BUSY_NS:

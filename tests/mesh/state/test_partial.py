@@ -489,6 +489,34 @@ def test_holders_without_a_disk_do_not_confirm_for_the_keepers(world: World, lev
     world.run_in(writer, space.confirm(level, timeout=60.0))
 
 
+@pytest.mark.parametrize(("count", "is_open"), [(1, False), (2, True), (3, False)])
+def test_a_keeper_with_a_full_disk_is_replaced(world: World, count: int, is_open: bool) -> None:
+    (full, *_), (writer, *others) = kept(world, count + 3, count)
+    space = opened(world, writer)
+    if is_open:
+        opened(world, full)
+    with full.failing_disk():
+        space.counter("n").increment()
+        world.run_in(writer, space.confirm("all", timeout=10.0))
+        world.run_for(12.0)
+        for each in (*others, writer):
+            space = opened(world, each)
+            assert space.counter("n").value == 2
+            world.run_in(each, space.close(timeout=2.0))
+    world.run_for(40.0)
+    assert not any(each.record.status for each in writer.inside.stack.swim.table)
+    assert count <= len(holders(world)) <= count + is_open
+
+
+def test_a_short_disk_fault_moves_no_space(world: World) -> None:
+    keepers, _ = kept(world, 3, 2)
+    with keepers[0].failing_disk():
+        opened(world, keepers[1]).counter("n").increment()
+        world.run_for(2.0)
+    world.run_for(20.0)
+    assert holders(world) == keepers
+
+
 def test_a_mesh_without_disks_confirms_in_memory(world: World) -> None:
     (keeper, _), _ = kept(world, 2, 2, data=None)
     space = opened(world, keeper)

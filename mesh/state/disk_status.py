@@ -1,0 +1,43 @@
+"""Announces the status "full" while writing to disk fails, so that the members choose other keepers."""
+
+from __future__ import annotations
+
+from mesh.protocol.effects import Announce
+from mesh.state.base.services import Services
+from mesh.transport.base import SECOND, Timer
+
+PERIOD_NS = 5 * SECOND  # guess: a shorter fault is not worth moving spaces, and each change goes to all members
+
+
+class DiskStatus:
+    """The status begins when a fault lasts or recurs in the period after it, and ends after a period without one.
+
+    A disk that is almost full takes the journal's probe and refuses the next commit, so one success is not enough.
+    """
+
+    def __init__(self, services: Services) -> None:
+        self._services = services
+        self._timer: Timer | None = None
+        self._has_recurred = self._is_announced = False
+        services.journal.on_fault = self._on_fault
+
+    def _on_fault(self) -> None:
+        if self._timer is not None:
+            self._has_recurred = True
+        elif not self._services.journal.is_closed:
+            self._timer = self._services.env.call_at(self._services.env.mono() + PERIOD_NS, self._check)
+
+    def _check(self) -> None:
+        services = self._services
+        is_full = self._has_recurred or services.journal.fault is not None
+        self._timer, self._has_recurred = None, False
+        me = services.network.table.get(services.identity.id)
+        if (is_full or self._is_announced) and me is not None and me.record.status != "stopping":
+            self._is_announced = is_full
+            services.feed(Announce("full" if is_full else ""))
+        if is_full:
+            self._on_fault()
+
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
