@@ -75,6 +75,11 @@ class Services:
         self.sweeper = Sweeper(self.env, self.storage, self.journal)
         self.early = Allowance(self.config.pending_frames_bytes_max)
 
+    @property
+    def is_revoked(self) -> bool:
+        """Whether this node has the statement that revokes it."""
+        return self.trust is not None and self.trust.is_revoked(self.identity.id)
+
     def later(self, call: Callable[[], None]) -> None:
         """Call at the next turn of the loop."""
         self.env.call_at(self.env.mono(), call)

@@ -94,11 +94,13 @@ class Directory:
 
     def _write(self, key: str, value: Any) -> None:
         with suppress(MeshError, CrdtError):
-            doc = self._open().doc
+            replica = self._open()
+            if replica.services.is_revoked:
+                return  # each attempt would be reported as denied
             if value is None:
-                doc.delete(key)
+                replica.doc.delete(key)
             else:
-                doc.register(key).set(value)
+                replica.doc.register(key).set(value)
             self._read([key])
 
     def _read(self, keys: Iterable[str]) -> None:

@@ -90,6 +90,11 @@ class Holding:
     def is_leaving(self) -> bool:
         return self._leaving is not None
 
+    @property
+    def is_excluded(self) -> bool:
+        """Whether this node has lost the right to hold the space, so that no holder answers it."""
+        return self.replica.services.is_revoked or not self._audience.allows(self._me, self.stream)
+
     def listed(self) -> list[NodeId]:
         """The other holders that may still write, and the invited keepers."""
         nodes = dict.fromkeys((*self.entries, *self.keepers))
@@ -201,6 +206,7 @@ class Holding:
             self._leaving = _Leaving(exchange.number, {it: log.head.seq for it, log in self.replica.logs.items()})
             exchange.compare(self.keepers or self.stopping(has_disk=True))
         is_waiting = not (self.register() or is_full) or self.is_leaving or not self.is_ready or not self.is_placed
+        is_waiting &= not self.is_excluded
         if not is_waiting:
             self._polled_at = now
         elif now - self._polled_at >= 2 * BUSY_NS:

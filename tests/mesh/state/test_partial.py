@@ -517,6 +517,17 @@ def test_a_short_disk_fault_moves_no_space(world: World) -> None:
     assert holders(world) == keepers
 
 
+def test_a_revoked_holder_stops_writing_to_the_directory(caplog: pytest.LogCaptureFixture) -> None:
+    with World(1, invited=True) as world:
+        (a, b, _), _ = kept(world, 3, 3)
+        world.revoke(b.name, at=a)
+        world.run_for(10.0)
+        with patch.object(Exchange, "step", autospec=True, side_effect=Exchange.step) as step:
+            world.run_for(30.0)
+        assert step.call_count < 60
+        assert "mesh.audiences" not in caplog.text
+
+
 def test_a_mesh_without_disks_confirms_in_memory(world: World) -> None:
     (keeper, _), _ = kept(world, 2, 2, data=None)
     space = opened(world, keeper)
