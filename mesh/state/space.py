@@ -193,8 +193,9 @@ class Space(Objects):
         """Wait until this node has fetched the space. Before that it can be used, but may lack values.
 
         A space with ``replicas`` then has all that its online keepers had when it was opened. That can be an old copy:
-        writes that only offline holders have are missing, even confirmed ones. Further calls return at once until the
-        space is closed. Any other space has all that this node's neighbours have announced.
+        writes that only offline holders have are missing, even confirmed ones. It is empty if this node was cut off
+        before it heard of the space. Further calls return at once until the space is closed. Any other space has all
+        that this node's neighbours have announced.
 
         Raises ``SpaceNotReady`` after ``timeout`` seconds; None means no limit.
         """

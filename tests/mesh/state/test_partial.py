@@ -528,6 +528,18 @@ def test_a_revoked_holder_stops_writing_to_the_directory(caplog: pytest.LogCaptu
         assert "mesh.audiences" not in caplog.text
 
 
+def test_both_sides_of_a_cut_create_the_same_space(world: World) -> None:
+    start(world, 4)
+    with world.partition(world.nodes[:3], world.nodes[3:]):
+        world.run_for(10.0)
+        counters = []
+        for each in (world.nodes[0], world.nodes[3]):
+            counters.append(counter := opened(world, each, 2).counter("n"))
+            assert counter.value == 0
+            counter.increment()
+    world.run_until(lambda _: all(each.value == 2 for each in counters), within=60.0)
+
+
 def test_a_mesh_without_disks_confirms_in_memory(world: World) -> None:
     (keeper, _), _ = kept(world, 2, 2, data=None)
     space = opened(world, keeper)
