@@ -137,7 +137,7 @@ class NotHandedOver(MeshError, TimeoutError):
 
 class NotConfirmed(MeshError, TimeoutError):
     """Too few members confirmed in time that the writes are on their disk. The writes stay on this node, and are
-    still being sent to the others.
+    still being sent to the others, unless the message says that this node was revoked.
 
     ``having``: the members that confirmed. ``missing``: those that did not, and count. ``needed``: how many have to
     confirm, this node included.
@@ -145,13 +145,18 @@ class NotConfirmed(MeshError, TimeoutError):
 
     def __init__(
         self, space: str, level: str, needed: int, having: Sequence[NodeId], missing: Sequence[NodeId],
-        name_of: NameOf | None = None,
+        name_of: NameOf | None = None, *, is_revoked: bool = False,
     ) -> None:  # fmt: skip
         others = f"no answer from {names_of(missing, name_of)}" if missing else "there is no other member yet"
+        remedy = (
+            "Members refuse this node as revoked, so its writes do not reach them. "
+            "Ask for a new invitation, and use a new data directory"
+            if is_revoked
+            else "The writes stay on this node and are still being sent. Call confirm() again, or use a lower level"
+        )
         super().__init__(
             f"space {space!r} was not confirmed at level {level!r}: {len(having)} of {needed} required members have "
-            f"it on disk ({names_of(having, name_of)}); {others}. "
-            "The writes stay on this node and are still being sent. Call confirm() again, or use a lower level"
+            f"it on disk ({names_of(having, name_of)}); {others}. {remedy}"
         )
         self.space, self.level, self.needed = space, level, needed
         self.having, self.missing = tuple(having), tuple(missing)

@@ -57,6 +57,7 @@ class Services:
     reach: Callable[[NodeId, LinkMessage], bool]
     on_fault: Callable[[NodeId, str], None]
     trust: Trust | None = None  # in a mesh by invitation
+    is_shut_out: Callable[[], bool] = lambda: False  # members refuse this node as revoked, which is no proof
     rights: WriteRights | None = field(init=False)
     journal: Journal = field(init=False)
     network: Network = field(init=False)

@@ -144,7 +144,8 @@ class Confirmations:
             counted, having = self._counted(stream), [self._services.identity.id, *self._having(confirm)]
             required = max(self._needed(confirm), len(having)) + 1
         missing = [node for node in counted if node not in having]
-        return NotConfirmed(stream, confirm.level, required, having, missing, name_of)
+        is_revoked = self._services.is_revoked or self._services.is_shut_out()
+        return NotConfirmed(stream, confirm.level, required, having, missing, name_of, is_revoked=is_revoked)
 
     def _ask_first(self, number: int, confirm: _Confirm) -> None:
         if self._is_limited(confirm.slot.stream):
