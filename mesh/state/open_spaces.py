@@ -1,0 +1,264 @@
+"""The spaces that the program has open: opens, closes and drops them by name, and waits for the mesh."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+
+from mesh.base.callbacks import log as logger
+from mesh.base.errors import Closed, MeshError, NotConfirmed, NotHandedOver, SpaceNotReady, TooManySpaces
+from mesh.base.messages import REPLICAS_MAX
+from mesh.protocol.effects import TRANSIENT
+from mesh.protocol.generations import read_stream
+from mesh.state.base.services import Services
+from mesh.state.holders.directory import SPACE as DIRECTORY
+from mesh.state.holders.directory import may_be_partial
+from mesh.state.holders.holders import STAY_NS, Holders
+from mesh.state.holders.placement import SINCE_VERSION
+from mesh.state.members.confirm import Confirmations
+from mesh.state.members.decisions import SPACE as DECISIONS
+from mesh.state.members.decisions import Decisions
+from mesh.state.members.quorum import LEVELS, Quorum
+from mesh.state.replica.replica import Replica
+from mesh.state.space import Space
+from mesh.transport.base import SECOND, StorageFault
+from mesh.transport.frame import STREAM_BYTES_MAX
+
+BORROW_S = 8.0  # a command waits this long for a partial space: less than its caller waits for the answer
+FOREVER_S = 10 * 365 * 24 * 3600  # what no timeout means: a bound, like any
+
+
+class OpenSpaces:
+    """Has one ``Space`` for each open name, and is its ``Replication``.
+
+    ``open_replica`` finds or creates the replica of a stream, and returns None if there are too many.
+    """
+
+    def __init__(
+        self,
+        services: Services,
+        replicas: Mapping[str, Replica],
+        open_replica: Callable[[str], Replica | None],
+        holders: Holders,
+        decisions: Decisions,
+        quorum: Quorum,
+        confirmations: Confirmations,
+    ) -> None:
+        self._services, self._replicas, self._open_replica = services, replicas, open_replica
+        self._holders, self._audience, self._holdings = holders, holders.audience, holders.holdings
+        self._decisions, self._quorum, self._confirmations = decisions, quorum, confirmations
+        self._spaces: dict[str, Space] = {}
+        self._closing: set[str] = set()  # names whose ``close`` waits to learn whether they are partial
+        self._asked: dict[str, int] = {}  # the ``replicas`` with which the program has opened a name
+        self._awaited: list[Space] = []  # their ``ready`` waits for the first news of the mesh
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._spaces
+
+    # -- opening -------------------------------------------------------------------------------------------------------
+
+    def space(self, name: str, replicas: int | None = None) -> Space:
+        """The space ``name``: the same object each time. Raises ``TooManySpaces``, ``ValueError`` for no name, and
+        ``StorageFault`` when it is new here and the disk cannot be read."""
+        space = self._spaces.get(name)
+        self._closing.discard(name)
+        if space is None or replicas is not None:
+            size = len(name.encode()) if isinstance(name, str) else 0
+            if not 0 < size <= STREAM_BYTES_MAX or name.startswith(TRANSIENT) or read_stream(name)[1]:
+                raise ValueError(
+                    f"a space's name has 1 to {STREAM_BYTES_MAX} bytes and no NUL in front or before a number, "
+                    f"got {name!r}"
+                )
+            stream = self._decisions.generations.stream_of(name)
+            if replicas is not None:
+                self._check_replicas(name, stream, replicas)
+                if not self._audience.may_keep(self._services.identity.id, name):
+                    replicas = None  # only a writer makes a space partial
+            replica = self._open_replica(stream)
+            if replica is None:
+                raise TooManySpaces(name, self._services.config.spaces_max)
+            if replicas is not None or stream in self._holdings:
+                holding = self._holders.limit(replica, replicas or 1)
+                holding.use()
+                holding.is_open = True
+            if replicas is not None:
+                self._asked[name] = max(replicas, self._asked.get(name, 1))
+            space = self._spaces.setdefault(name, Space(replica, self))
+        return space
+
+    def _check_replicas(self, name: str, stream: str, replicas: int) -> None:
+        if not isinstance(replicas, int) or isinstance(replicas, bool):
+            raise TypeError(f"replicas must be an int, such as 3, or None, got {replicas!r}")
+        if not 1 <= replicas <= REPLICAS_MAX:
+            raise ValueError(f"replicas must be 1 to {REPLICAS_MAX}, or None for all members, got {replicas}")
+        if not may_be_partial(stream):
+            raise ValueError(f"every member needs the space {name!r}: omit replicas, or choose another name")
+        if stream in self._replicas and stream not in self._holdings and self._replicas[stream].doc.clock:
+            for each in self._services.network.table:
+                if each.record.version < SINCE_VERSION and self._quorum.counts(each.record.node):
+                    raise ValueError(
+                        f"space {name!r} is on all members, and {each.record.name!r} would no longer get its changes: "
+                        "it runs an older release. Upgrade it first, or choose another name"
+                    )
+
+    def held(self, name: str) -> Space | None:
+        """The copy that this node has, without opening it."""
+        replica = self._replicas.get(self._decisions.generations.stream_of(name))
+        return None if replica is None else Space(replica, self)
+
+    @contextlib.asynccontextmanager
+    async def borrowed(self, name: str) -> AsyncIterator[Space]:
+        """A space for one command. A partial one is fetched first, and does not stay open."""
+        stream = self._decisions.generations.stream_of(name)
+        replica = self._open_replica(stream) if stream in self._audience.partial else None
+        if replica is None or self._audience.fixed(stream) is not None:
+            yield self.space(name)
+            return
+        holding = self._holders.limit(replica, 1)
+        holding.use()
+        holding.borrowers += 1
+        try:
+            await self._holders.ready(replica, self._deadline(BORROW_S))
+            yield Space(replica, self)
+        finally:
+            holding.borrowers -= 1
+            holding.stays_until = self._services.env.mono() + STAY_NS
+            holding.wake()
+
+    # -- waiting and closing -------------------------------------------------------------------------------------------
+
+    def _deadline(self, timeout_s: float | None) -> int:
+        return self._services.env.mono() + int((FOREVER_S if timeout_s is None else timeout_s) * SECOND)
+
+    async def ready(self, space: Space, timeout_s: float | None) -> None:
+        deadline, network = self._deadline(timeout_s), self._services.network
+
+        def knows_drops() -> bool:
+            self._decisions.look()
+            space._replica.writer.check_open()
+            return network.is_informed() and not network.lacks(DECISIONS)
+
+        if not network.is_informed() and not space._replica.doc.clock:
+            self._awaited.append(space)
+            try:
+                await self._holders.until(lambda: bool(space._replica.doc.clock) or knows_drops(), deadline)
+            finally:
+                self._awaited.remove(space)
+        await self._holders.ready(space._replica, deadline)
+
+    async def release(self, space: Space, replica: Replica, timeout_s: float | None) -> None:
+        if replica.writer.is_closed:
+            return
+        replica.writer.check_home()
+        deadline = self._deadline(timeout_s)
+        if self._holders.may_turn_partial(replica.name) and not await self._may_close(replica, deadline):
+            if space._replica is not replica:
+                await self.release(space, space._replica, (deadline - self._services.env.mono()) / SECOND)
+            return
+        holding = self._holdings.get(replica.name) if self._audience.fixed(replica.name) is None else None
+        if holding is not None and holding.replica is replica and self._spaces.get(replica.title, space) is space:
+            self._spaces.pop(replica.title, None)
+            self._asked.pop(replica.title, None)
+            replica.watches.end()
+            await self._holders.release(holding, deadline)
+        else:
+            await replica.writer.flush()
+
+    async def _may_close(self, replica: Replica, deadline_ns: int) -> bool:
+        """Wait until this node knows whether the space is partial. False: it was opened again, or closed, meanwhile."""
+        name, writer, network = replica.title, replica.writer, self._services.network
+        self._closing.add(name)
+        await writer.flush()
+        has_written = writer.has_written
+
+        def is_done() -> bool:
+            return writer.is_closed or name not in self._closing or not self._holders.may_turn_partial(replica.name)
+
+        is_known = await self._holders.until(is_done, deadline_ns)
+        if has_written:
+            writer.check_open()
+            if not is_known and (network.table.others or network.is_dialing()):
+                raise NotHandedOver(name, [], has_disk=replica not in self._holders.only_here())
+        return name in self._closing and not writer.is_closed
+
+    async def confirm(self, replica: Replica, level: str, timeout_s: float | None) -> None:
+        await replica.writer.flush()
+        own = self._services.identity.id
+        logs = [log for log in replica.logs.values() if log.slot.origin.node == own and log.saved.seq]
+        if level not in LEVELS:
+            raise ValueError(f"the level of confirm() must be one of {', '.join(map(repr, LEVELS))}, not {level!r}")
+        deadline, network = self._deadline(timeout_s), self._services.network
+        is_early = bool(logs) and level != "one" and network.is_looking()
+        for log in logs:  # mostly one; more after a restored backup or a disk that refused
+            await self._confirmations.confirm(log, level, deadline)
+        if is_early:  # those were the members known so far
+            await self._holders.until(lambda: replica.writer.is_closed or not network.is_looking(), deadline)
+            replica.writer.check_open()
+            if network.is_looking() and network.is_dialing():
+                raise NotConfirmed(replica.title, level, 2, [own], [], network.table.name_of)
+            for log in logs:
+                await self._confirmations.confirm(log, level, deadline)
+
+    # -- dropping ------------------------------------------------------------------------------------------------------
+
+    async def drop(self, name: str) -> bool:
+        """Remove the space ``name`` here, and everywhere as its members hear of it. False: none is held here. Raises
+        what a write raises, ``SpaceNotReady``, and ``ValueError`` for one that cannot be dropped; it stays then."""
+        if name == DECISIONS:
+            raise ValueError(f"space {name!r} cannot be dropped: the mesh records there which spaces were dropped")
+        if name == DIRECTORY:
+            raise ValueError(f"space {name!r} cannot be dropped: the mesh records there which members hold a space")
+        await self._learn_of(name)
+        stream = self._decisions.generations.stream_of(name)
+        if stream not in self._replicas and stream not in self._audience.partial:
+            return False
+        rights, me = self._services.rights, self._services.identity.id
+        if rights is not None and not rights.writes(me, name):
+            raise rights.denial(me, name)
+        await self._decisions.drop(name)
+        return True
+
+    async def _learn_of(self, name: str) -> None:
+        """Wait until this node knows whether the mesh has the space ``name``, and how often that was dropped."""
+        network = self._services.network
+
+        def is_known() -> bool:
+            if self._services.journal.is_closed:
+                raise Closed("node.drop_space()")
+            if not network.table.others:
+                return not network.is_looking()
+            self._decisions.look()
+            stream = self._decisions.generations.stream_of(name)
+            is_coming = stream not in self._replicas and network.lacks(stream)
+            return network.is_informed() and not network.lacks(DECISIONS) and not is_coming
+
+        if not await self._holders.until(is_known, self._deadline(BORROW_S)):
+            raise SpaceNotReady(name, [])
+
+    @contextlib.contextmanager
+    def dropping(self, name: str) -> Iterator[bool]:
+        """The block ends the replicas of the dropped space ``name``. It gets False if the program is not to notice:
+        a space that it has opened too early and not used continues with the next generation."""
+        space, replicas = self._spaces.pop(name, None), self._asked.pop(name, None)
+        unused = None
+        if space is not None and self._is_outdated(space):
+            replica = space._replica
+            if replica.writer.has_written:
+                logger.warning(
+                    "space %r was dropped before this node met the mesh, so its writes to it are lost. "
+                    "Wait for `space.ready()` before you write",
+                    name,
+                )
+            elif not (replica.doc.clock or replica.watches or replica.writer.open_transaction):
+                unused = space
+        yield unused is None
+        if unused is not None:
+            with contextlib.suppress(MeshError, StorageFault, ValueError):  # it raises ``SpaceDropped`` then
+                unused._continue_with(self.space(name, replicas)._replica)
+                self._spaces[name] = unused
+
+    def _is_outdated(self, space: Space) -> bool:
+        """Whether it was opened before this node met the mesh, which had dropped it."""
+        replica, network = space._replica, self._services.network
+        is_early = space in self._awaited or (bool(network.table.others) and not network.is_informed())
+        return is_early and may_be_partial(replica.name) and self._decisions.generations.is_over(replica.name)
