@@ -57,6 +57,7 @@ class Services:
     reach: Callable[[NodeId, LinkMessage], bool]
     on_fault: Callable[[NodeId, str], None]
     trust: Trust | None = None  # in a mesh by invitation
+    is_shut_out: Callable[[], bool] = lambda: False  # members refuse this node as revoked, which is no proof
     rights: WriteRights | None = field(init=False)
     journal: Journal = field(init=False)
     network: Network = field(init=False)
@@ -74,6 +75,11 @@ class Services:
         self.journal = Journal(self.env, self.storage, self.config)
         self.sweeper = Sweeper(self.env, self.storage, self.journal)
         self.early = Allowance(self.config.pending_frames_bytes_max)
+
+    @property
+    def is_revoked(self) -> bool:
+        """Whether this node has the statement that revokes it."""
+        return self.trust is not None and self.trust.is_revoked(self.identity.id)
 
     def later(self, call: Callable[[], None]) -> None:
         """Call at the next turn of the loop."""

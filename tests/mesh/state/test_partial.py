@@ -489,6 +489,57 @@ def test_holders_without_a_disk_do_not_confirm_for_the_keepers(world: World, lev
     world.run_in(writer, space.confirm(level, timeout=60.0))
 
 
+@pytest.mark.parametrize(("count", "is_open"), [(1, False), (2, True), (3, False)])
+def test_a_keeper_with_a_full_disk_is_replaced(world: World, count: int, is_open: bool) -> None:
+    (full, *_), (writer, *others) = kept(world, count + 3, count)
+    space = opened(world, writer)
+    if is_open:
+        opened(world, full)
+    with full.failing_disk():
+        space.counter("n").increment()
+        world.run_in(writer, space.confirm("all", timeout=10.0))
+        world.run_for(12.0)
+        for each in (*others, writer):
+            space = opened(world, each)
+            assert space.counter("n").value == 2
+            world.run_in(each, space.close(timeout=2.0))
+    world.run_for(40.0)
+    assert not any(each.record.status for each in writer.inside.stack.swim.table)
+    assert count <= len(holders(world)) <= count + is_open
+
+
+def test_a_short_disk_fault_moves_no_space(world: World) -> None:
+    keepers, _ = kept(world, 3, 2)
+    with keepers[0].failing_disk():
+        opened(world, keepers[1]).counter("n").increment()
+        world.run_for(2.0)
+    world.run_for(20.0)
+    assert holders(world) == keepers
+
+
+def test_a_revoked_holder_stops_writing_to_the_directory(caplog: pytest.LogCaptureFixture) -> None:
+    with World(1, invited=True) as world:
+        (a, b, _), _ = kept(world, 3, 3)
+        world.revoke(b.name, at=a)
+        world.run_for(10.0)
+        with patch.object(Exchange, "step", autospec=True, side_effect=Exchange.step) as step:
+            world.run_for(30.0)
+        assert step.call_count < 60
+        assert "mesh.audiences" not in caplog.text
+
+
+def test_both_sides_of_a_cut_create_the_same_space(world: World) -> None:
+    start(world, 4)
+    with world.partition(world.nodes[:3], world.nodes[3:]):
+        world.run_for(10.0)
+        counters = []
+        for each in (world.nodes[0], world.nodes[3]):
+            counters.append(counter := opened(world, each, 2).counter("n"))
+            assert counter.value == 0
+            counter.increment()
+    world.run_until(lambda _: all(each.value == 2 for each in counters), within=60.0)
+
+
 def test_a_mesh_without_disks_confirms_in_memory(world: World) -> None:
     (keeper, _), _ = kept(world, 2, 2, data=None)
     space = opened(world, keeper)
