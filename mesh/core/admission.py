@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from mesh.base.errors import NotAdmitted, names_of
 from mesh.base.messages import STATEMENTS_MAX, Statements
 from mesh.base.wire import encode
-from mesh.core.enrolment import CHARTER, SETTLED, STATEMENTS
+from mesh.core.enrolment import CHARTER, SETTLED, STATEMENTS, UNCONFIRMED, is_unconfirmed
 from mesh.protocol.effects import Expel
 from mesh.protocol.facts import CertificateExpiring, InvitationReused, MemberRevoked
 from mesh.protocol.record import MemberRecord
@@ -62,6 +62,9 @@ class Admission:
         self._expired: set[NodeId] = set()  # peers, at the last tick
         self._source: NodeId | None = None  # of the statements that are being added
         self._is_answered = asyncio.Event()
+        self._is_confirmed = asyncio.Event()  # unset from a change of invitation until a member has accepted it
+        if not is_unconfirmed(runtime.storage, trust.standings[self._me].ticket):
+            self._is_confirmed.set()
         self._failure: Exception | None = None
         self._timer: Timer | None = None
         self._warn_at = 0
@@ -78,8 +81,10 @@ class Admission:
         self._tick()
 
     async def join(self, wait_s: float, *, may_restart: bool) -> None:
-        """Until its first link ever, a node waits for the answer of a member. Only then does it store its invitation,
-        so one that is refused can try another. Raises ``NotAdmitted`` and ``OtherMeshId``."""
+        """Until its first link with an invitation, a node waits for the answer of a member. Only then does it store
+        the invitation, so one that is refused can try another. Raises ``NotAdmitted`` and ``OtherMeshId``."""
+        if not self._is_confirmed.is_set():
+            await self._wait_for_confirmation(wait_s)
         if self.gate.is_joining:
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):
@@ -94,13 +99,26 @@ class Admission:
                 self._settle()
         self.gate.is_joining, self._is_kept = False, True
         self._store()
-        self._runtime.spaces.keep([(META, CHARTER, self.trust.root.raw)])
+        unconfirmed = b"" if self._is_confirmed.is_set() else self.trust.standings[self._me].ticket
+        self._runtime.spaces.keep([(META, CHARTER, self.trust.root.raw), (META, UNCONFIRMED, unconfirmed)])
+
+    async def _wait_for_confirmation(self, wait_s: float) -> None:
+        """A refusal counts only if no member accepts, since the one that refuses may be behind."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                await self._is_confirmed.wait()
+        if not self._is_confirmed.is_set() and isinstance(self._failure, NotAdmitted):
+            why = f"a member refused this node with its new invitation: {self._failure.reason}"
+            remedy = "start the node with its former invitation, or ask for a new one: gossamer invite"
+            raise NotAdmitted(self._failure.reason, why, remedy)
 
     def close(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
 
     def _on_refused(self, error: HandshakeError) -> None:
+        if error.peer is not None and self.trust.is_revoked(error.peer):
+            return  # it is this node that has refused
         self._failure = NotAdmitted(error.reason, f"a member refused this node: {error.reason}", error.remedy)
         self._is_answered.set()
         # A refusal is no proof, so it counts only from a member that may write, and only until the next link.
@@ -145,6 +163,10 @@ class Admission:
     def on_statements(self, peer: NodeId, message: Statements) -> None:
         if peer not in self.trust.standings or self.trust.is_revoked(peer):
             return
+        if not self._is_confirmed.is_set():  # a link alone is no proof: the side that dials checks last
+            self._is_confirmed.set()
+            if self._is_kept:
+                self._runtime.spaces.keep([(META, UNCONFIRMED, b"")])
         self._add(peer, message.statements)
         if peer in self.trust.issuers:
             self._issuer_time = self._env.now() // MILLISECOND - message.now_ms, message.now_ms - self._mono_ms()
@@ -295,13 +317,14 @@ class Admission:
         if self._me not in trust.issuers:
             return
         life_ms, renewed = trust.charter.lifetime_ms, []
-        for key in trust.standings:
-            if trust.is_revoked(key) or (end_ms := trust.end_ms(key)) is None:
+        for key, standing in trust.standings.items():
+            if standing.is_revoked or (end_ms := trust.end_ms(key)) is None:
                 continue
+            is_due = not trust.is_certified(key) or (self.gate.left_ms(key) or 0) < life_ms * 3 // 4
             if trust.certificate(key) is None:
-                renewed.append(Certificate(key, now_ms + life_ms))
-            elif (self.gate.left_ms(key) or 0) < life_ms * 3 // 4 or (is_starting and end_ms > now_ms + life_ms):
-                renewed.append(Certificate(key, max(now_ms + life_ms, end_ms + 1)))
+                renewed.append(Certificate(key, now_ms + life_ms, standing.ticket))
+            elif is_due or (is_starting and end_ms > now_ms + life_ms):
+                renewed.append(Certificate(key, max(now_ms + life_ms, end_ms + 1), standing.ticket))
         trust.add([sign(self._runtime.identity, trust.id, each) for each in renewed])
 
     def explain(self) -> dict[str, Any]:

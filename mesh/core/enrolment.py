@@ -11,14 +11,15 @@ from dataclasses import replace
 from mesh.base.errors import DataOfAnotherMesh, NotAdmitted
 from mesh.state.replica.secret_change import KEY, META, Record
 from mesh.transport.base import MILLISECOND, Env, Storage
-from mesh.transport.identity import Identity, Mesh
+from mesh.transport.identity import KEY_BYTES, Identity, Mesh
 from mesh.trust.invite import Invite
-from mesh.trust.statements import ROLES
-from mesh.trust.trust import Trust
+from mesh.trust.statements import ROLES, Invitation
+from mesh.trust.trust import Standing, Trust
 
 STATEMENTS = "statements"  # a table, by id
 CHARTER = b"charter"  # in META
 SETTLED = b"settled"  # in META: the id of the mesh at the last link to an invited member
+UNCONFIRMED = b"unconfirmed"  # in META: the ticket of a member's new invitation, until another member has accepted it
 
 
 def is_enrolled(storage: Storage) -> bool:
@@ -45,18 +46,39 @@ def enrol(
         had_secret = former != mesh.id and (stored is None or former != Trust(stored, env.suite).id)
         mesh = replace(mesh, id=settled or learned_id or (former if had_secret else b"") or trust.id)
     trust.had_secret = mesh.id != trust.id
-    trust.add(raw for _, raw in storage.scan(STATEMENTS, b""))
+    ticket = storage.get(META, UNCONFIRMED)
+    taken_back = ticket if invite is not None and invite.invitation.ticket != ticket else None
+    trust.add(raw for _, raw in storage.scan(STATEMENTS, b"") if raw[:KEY_BYTES] != taken_back)
     if invite is not None:
-        held, role = trust.standing(identity.id), invite.invitation.role
-        is_new = identity.id not in trust.users(invite.invitation.ticket)
-        if held is not None and not held.is_revoked and is_new and ROLES.index(role) < ROLES.index(held.role):
-            why = f"the key in {data} has the role {held.role}, which an invitation as a {role} cannot lower"
-            remedy = "revoke the node, invite it again, and use a new data directory"
-            raise NotAdmitted("lower-role", why, remedy)
-        if held is not None and not held.is_revoked and is_new and trust.cuts(invite.invitation):
-            why = f"this invitation was revoked, and using it would revoke the key in {data} too"
-            raise NotAdmitted("revoked", why, "start the node without it, or ask for a new one: gossamer invite")
-        trust.add(invite.accept(identity, env.now() // MILLISECOND))
+        held, now_ms = trust.standing(identity.id), env.now() // MILLISECOND
+        if held is not None and not held.is_revoked and identity.id not in trust.users(invite.invitation.ticket):
+            _check_change(trust, held, invite.invitation, now_ms, data)
+        trust.add(invite.accept(identity, now_ms))
     if identity.id not in trust.standings:
         raise NotAdmitted("not-invited", f"the key in {data} has no valid invitation", "ask for one: gossamer invite")
     return mesh, trust
+
+
+def _check_change(trust: Trust, held: Standing, new: Invitation, now_ms: int, data: str) -> None:
+    """Raises ``NotAdmitted`` if a member knows a reason not to use a further invitation."""
+    if ROLES.index(new.role) < ROLES.index(held.role):
+        why = f"the key in {data} has the role {held.role}, which an invitation as a {new.role} cannot lower"
+        raise NotAdmitted("lower-role", why, "revoke the node, invite it again, and use a new data directory")
+    remedy = "start the node without it, or ask for a new one: gossamer invite"
+    if trust.cuts(new):
+        why = f"this invitation was revoked, and using it would revoke the key in {data} too"
+        raise NotAdmitted("revoked", why, remedy)
+    if trust.users(new.ticket):
+        why = f"another key has used this invitation for {new.name!r}, and the key in {data} is {held.name!r}"
+        raise NotAdmitted("invitation-used", why, remedy)
+    if new.expires_ms < now_ms:
+        raise NotAdmitted("expired", "the invitation has expired by the clock of this machine", remedy)
+    if new.rank < trust.invitation(held.ticket).rank:  # no handshake would show it, so no member would check it
+        why = f"this invitation for {new.name!r} is older than the one that makes the key in {data} {held.name!r}"
+        raise NotAdmitted("expired", why, remedy)
+
+
+def is_unconfirmed(storage: Storage, ticket: bytes) -> bool:
+    """Whether this node has had links, but none since it uses the invitation with ``ticket``."""
+    is_stored = any(raw[:KEY_BYTES] == ticket for _, raw in storage.scan(STATEMENTS, b""))
+    return bool(storage.get(META, SETTLED)) and (not is_stored or storage.get(META, UNCONFIRMED) == ticket)

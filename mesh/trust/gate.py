@@ -143,7 +143,8 @@ class Gate:
     def _check_ends(self, peer: NodeId, claimed: Trust) -> None:
         certificate = claimed.certificate(peer)
         issuer = certificate.signer if certificate and not self._objection(certificate.signer, claimed) else None
-        if self._is_late(peer, claimed) and (issuer is None or self._is_late(issuer, claimed)):
+        is_vouched_for = issuer is not None and claimed.is_certified(peer) and not self._is_late(issuer, claimed)
+        if self._is_late(peer, claimed) and not is_vouched_for:
             raise Expired(peer, "the invitation was not used in time")
         if not self.is_expired(peer) or peer in claimed.issuers:
             return

@@ -75,6 +75,11 @@ class Invitation(_Statement, frozen=True, tag=4):
     issued_ms: _MS
     expires_ms: _MS
 
+    @property
+    def rank(self) -> tuple[int, int, bytes]:
+        """Of several that one key has used, the highest counts."""
+        return ROLES.index(self.role), self.issued_ms, self.ticket
+
 
 class Revocation(_Statement, frozen=True, tag=5):
     """Ends the invitations with ``tickets``, and those for ``name`` that were issued before ``before_ms``, except
@@ -102,10 +107,12 @@ class Acceptance(_Statement, frozen=True, tag=6):
 
 
 class Certificate(_Statement, frozen=True, tag=7):
-    """``key`` may have links until ``end_ms``, under the name and role of its invitation."""
+    """``key`` may have links until ``end_ms``, under the name and role of its invitation. The issuer knows that it
+    has used the one with ``ticket``."""
 
     key: KEY
     end_ms: _MS
+    ticket: KEY | None = None
 
 
 class Grant(_Statement, frozen=True, tag=8):

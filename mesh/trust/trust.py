@@ -229,6 +229,11 @@ class Trust:
         valid = (each for issuer, each in self._certificates.get(key, {}).items() if issuer in self.issuers)
         return max(valid, key=_by_end, default=None)
 
+    def is_certified(self, key: NodeId) -> bool:
+        """Whether the ``certificate`` of ``key`` is for its present invitation."""
+        found = self.certificate(key)
+        return found is not None and cast(Certificate, found.statement).ticket == self.standings[key].ticket
+
     def end_ms(self, key: NodeId) -> int | None:
         """When the links of ``key`` end, unless it is renewed. None for an issuer, and in a mesh without one."""
         if not self.issuers or key in self.issuers or key not in self.standings:
@@ -365,7 +370,7 @@ class Trust:
     def _update(self, key: NodeId) -> None:
         """Of several invitations the highest role counts, since a lower one would undo writes without a cut."""
         invitations = [self.invitation(each) for each in self._tickets[key]]
-        best = max(invitations, key=lambda each: (ROLES.index(each.role), each.issued_ms, each.ticket))
+        best = max(invitations, key=lambda each: each.rank)
         cuts = tuple(sorted({cut for each in invitations for cut in self.cuts(each)}))
         self.standings[key] = found = Standing(key, best.name, best.role, best.ticket, cuts)
         if found.role == "admin" and not found.is_revoked and not found.is_client:

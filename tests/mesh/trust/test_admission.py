@@ -363,3 +363,65 @@ def test_five_nodes_change_to_invitations_without_a_lost_write(world: World) -> 
         write_and_restart(node, nodes[1:], secret=None)
     (last,) = world.spawn()
     world.run_until(lambda: last.node.counter("n").value == count)
+
+
+@pytest.mark.parametrize("is_known", [False, True])
+@pytest.mark.parametrize("flaw", ["expired", "invitation-used", "revoked", "older"])
+def test_a_member_is_refused_with_a_wrong_invitation_and_stays_what_it_was(
+    world: World, flaw: str, is_known: bool
+) -> None:
+    older, (issuer,) = world.invite("boss", "reader"), world.spawn(role="admin")
+    world.run_for(1.0)
+    (member,) = world.spawn(role="reader", **through(issuer))
+    world.run_for(1.0)
+    if not is_known:
+        member.stop()
+    line = older if flaw == "older" else world.invite("boss", "admin", expires=2 if flaw == "expired" else 100)
+    world.run_for(0.1)
+    if flaw == "revoked":
+        world.revoke("boss", at=issuer)
+    elif flaw == "invitation-used":
+        world.spawn(invite=line)
+    world.run_for(3.0)
+    if is_known:
+        member.stop()
+    else:
+        member.skew(-3)
+    with pytest.raises(NotAdmitted) as refused:
+        member.restart(invite=line)
+    assert refused.value.reason == ("expired" if flaw == "older" else flaw)
+    member.restart(invite=None)
+    meet(world, issuer, member)
+    assert issuer.inside.trust.names(member.node.id) == ["n2"]
+
+
+@pytest.mark.parametrize("is_used", [False, True])
+def test_a_new_invitation_can_be_taken_back_until_a_member_has_accepted_it(world: World, is_used: bool) -> None:
+    own, (issuer,) = world.invite("n2"), world.spawn(role="admin")
+    (member,) = world.spawn(invite=own, **through(issuer))
+    world.run_for(1.0)
+    member.stop()
+    line = world.invite("hall")
+    others = [issuer, *(world.spawn(invite=line) if is_used else ())]
+    with world.partition(others, [member]):
+        member.restart(invite=line)
+        member.stop()
+        member.restart(invite=None)
+        assert member.node.name == "hall"
+    world.run_for(20.0)
+    member.stop()
+    member.restart(invite=own)
+    meet(world, member, *others)
+    assert member.node.name == ("n2" if is_used else "hall")
+
+
+def test_a_certificate_shows_that_a_new_invitation_was_used_in_time(world: World) -> None:
+    (issuer,), (member, absent) = world.spawn(role="admin"), world.spawn(2)
+    meet(world, issuer, member, absent)
+    for each in (absent, member):
+        each.stop()
+    member.restart(invite=world.invite("hall", expires=2))
+    world.run_for(3.0)
+    issuer.stop()
+    absent.restart()
+    meet(world, member, absent, within=10.0)
