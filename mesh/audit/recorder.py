@@ -94,8 +94,8 @@ class Recorder:
                 invitation, uses = trust.invitation(signed.signer), len(trust.users(signed.signer))
                 fields = {"name": invitation.name, "role": invitation.role, "member": NodeId(key)}
                 return "member.admitted", {**fields, "uses": uses if uses > 1 else None}
-            case statements.Revocation(name, spared=spared):
-                return "invitations.revoked" if spared else "member.revoked", {"name": name}
+            case statements.Revocation(name, is_for_unused=is_for_unused):
+                return "invitations.revoked" if is_for_unused else "member.revoked", {"name": name}
             case statements.Grant():
                 return "right.granted", _grant(signed.id, signed)
             case statements.Withdrawal(id):

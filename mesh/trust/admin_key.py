@@ -67,7 +67,8 @@ class AdminKey:
         """The revocation of the invitations for ``name`` so far, except those that ``trust`` knows to be used."""
         tickets = sorted(each for each in trust.invitations if trust.invitation(each).name == name)
         used = tuple(filter(trust.users, tickets))
-        return self.sign(Revocation(name, now_ms, tuple(each for each in tickets if each not in used), b"", used))
+        unused = tuple(each for each in tickets if each not in used)
+        return self.sign(Revocation(name, now_ms, unused, b"", used, is_for_unused=True))
 
     def replace_admins(self, trust: Trust, entropy: Entropy) -> tuple[AdminKey, list[bytes]]:
         """With the spare key: a new administrator's key, and the statements that put it in the place of all others.

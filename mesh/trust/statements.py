@@ -83,13 +83,14 @@ class Invitation(_Statement, frozen=True, tag=4):
 
 class Revocation(_Statement, frozen=True, tag=5):
     """Ends the invitations with ``tickets``, and those for ``name`` that were issued before ``before_ms``, except
-    those with the tickets in ``spared``."""
+    those with the tickets in ``spared``. ``is_for_unused``: it does not shut out a caller that has only the name."""
 
     name: _NAME
     before_ms: _MS
     tickets: tuple[KEY, ...]
     cut: bytes
     spared: tuple[KEY, ...] = ()
+    is_for_unused: bool = False
 
     def ends(self, invitation: Invitation) -> bool:
         """Whether it ends ``invitation``, which is for the same name."""

@@ -134,7 +134,7 @@ class Trust:
     def named(self, name: str) -> Standing:
         """The standing of a caller that has only a name: that of the member so called, or else that of a reader."""
         valid = (each for each in self.standings.values() if each.name == name and not each.is_revoked)
-        cuts = tuple(each.cut for each in self._revocations.get(name, ()))
+        cuts = tuple(each.cut for each in self._revocations.get(name, ()) if not each.is_for_unused)
         unknown = Standing(self.root.signer, name, "reader", b"", cuts)
         return max(valid, key=lambda each: (ROLES.index(each.role), each.key), default=unknown)
 

@@ -125,3 +125,9 @@ def test_the_page_on_security_names_tests_that_exist() -> None:
     named = set(re.findall(r"`(test_\w+)`", (ROOT / "docs/security.md").read_text()))
     source = "".join(each.read_text() for each in (ROOT / "tests").rglob("test_*.py"))
     assert named and not named - set(re.findall(r"def (test_\w+)", source))
+
+
+def test_the_end_of_unused_invitations_leaves_a_caller_of_that_name_in() -> None:
+    trust = Trust(ADMIN.charter)
+    assert trust.add([ADMIN.revoke_unused("ann", trust, 1)]) and not trust.named("ann").is_revoked
+    assert trust.add([ADMIN.revoke("ann", trust, 2, lambda _: b"")]) and trust.named("ann").is_revoked
