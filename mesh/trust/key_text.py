@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Annotated
 
 import msgspec
@@ -27,18 +28,18 @@ def to_text(prefix: str, seed: bytes, chain: Sequence[bytes]) -> str:
 
 
 def from_text(prefix: str, text: str) -> tuple[bytes, tuple[bytes, ...]]:
-    """The seed and the statements. Capitals, quotes, line breaks, comment lines and text before the prefix do not
+    """The seed and the statements. Capitals, quotes, line breaks, comment lines and text before and after do not
     count. Raises ``ValueError``, which never quotes the text."""
     _, found, rest = re.sub(r"#.*", "", text[:TEXT_CHARS_MAX]).lower().partition(prefix)
     if not found:
         raise ValueError(f"it does not begin with {prefix!r}")
     if prefix in rest:
         raise ValueError("it holds several, and must hold one")
-    letters = re.sub(r"[\W_]", "", rest)
-    try:
-        seed, chain = _decode(base64.b32decode(letters.upper() + "=" * (-len(letters) % 8))[:-_CHECK_BYTES])
-        if to_text("", seed, chain) == letters:
-            return seed, chain
-    except (msgspec.MsgspecError, ValueError):
-        pass
+    letters = ""
+    for word in re.findall(r"[^\W_]+", rest):  # the checksum shows with which word it ends
+        letters += word
+        with suppress(msgspec.MsgspecError, ValueError):
+            seed, chain = _decode(base64.b32decode(letters.upper() + "=" * (-len(letters) % 8))[:-_CHECK_BYTES])
+            if to_text("", seed, chain) == letters:
+                return seed, chain
     raise ValueError("it is incomplete or was altered")

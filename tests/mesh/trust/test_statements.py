@@ -103,6 +103,7 @@ def test_an_invitation_is_read_however_it_was_saved(tmp_path: Path, encoding: st
     for text in (line.upper(), f'# hall\nGOSSAMER_INVITE="{line}"\n', "\r\n> ".join(textwrap.wrap(line, 72))):
         (tmp_path / "hall.invite").write_bytes(text.encode(encoding))
         assert read_invite(str(tmp_path), "hall").text == read_invite(text).text == line
+        assert Invite.parse(f"Hello,\n{text}\nBye, Zoë").text == line
 
 
 def test_a_damaged_line_is_refused_and_not_quoted() -> None:
