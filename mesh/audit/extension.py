@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from mesh.core.extension import Context, Extension
@@ -15,7 +15,7 @@ LAST_SHARE_S = 2.0  # how long a node that stops tries to reach its witnesses
 
 
 class AuditExtension(Extension):
-    """While the log is off, ``log`` is None, and nothing is imported, observed or served."""
+    """While the log is off, ``log`` is None, and nothing is observed or served."""
 
     control = ("mesh.audit.control",)
     log: AuditLog | None = None
@@ -30,6 +30,11 @@ class AuditExtension(Extension):
 
             log = AuditLog(context)
             self.log, self._recorder, self.sharing = log, Recorder(context, log), Sharing(context, log)
+        elif context.table("audit").get(b"state") is not None:  # an earlier run has kept a log: mark the gap
+            from mesh.audit.log import AuditLog
+
+            with closing(AuditLog(context)) as log:
+                log.add("audit.disabled", {})
 
     def record(self, event: str, /, **fields: object) -> None:
         """Add an entry for something that is too frequent to be an event of the node."""

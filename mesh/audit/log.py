@@ -15,6 +15,7 @@ from mesh.core.extension import Context
 from mesh.transport.base import StorageFault, Timer
 
 TABLE, STATE, ENTRY, END = "audit", b"state", b"e", b"f"
+MARK, MARKS_END = b"m", b"n"  # the keys between them name what is recorded only once
 BATCH_S = 0.2  # entries wait this long for others, to share two signatures and a commit; a crash loses them
 SUMMARY_S = 60.0  # between two entries that count what was left out
 PENDING_MAX = 10_000  # entries that wait for the disk; further ones are only counted
@@ -40,6 +41,7 @@ class AuditLog:
         self._context, self._table = context, context.table(TABLE)
         self.on_saved: Callable[[], object] = lambda: None
         self.pending: list[tuple[int, str, Fields]] = []
+        self._marks: list[bytes] = []  # of the pending entries
         self._omitted = Counter[str]()
         self._batch: Timer | None = None
         self._summary: Timer | None = None
@@ -60,12 +62,18 @@ class AuditLog:
             self.add("audit.recovered", {"last": last})
         return Head.sign(self._context.identity, 1, last, hash), size
 
-    def add(self, event: str, fields: dict[str, object]) -> None:
-        """Append an entry soon. Empty fields are left out, and long texts are cut."""
+    def add(self, event: str, fields: dict[str, object], mark: bytes = b"") -> None:
+        """Append an entry soon. Empty fields are left out, and long texts are cut. ``mark`` is stored with it."""
         if len(self.pending) >= PENDING_MAX:
             self.omit(event)
         else:
             self._queue(event, {key: _plain(value) for key, value in fields.items() if value not in (None, "")})
+            if mark:
+                self._marks.append(mark)
+
+    def marks(self) -> set[bytes]:
+        """Those of all entries that have reached the disk, also of removed ones."""
+        return {key.removeprefix(MARK) for key, _ in self._table.scan(MARK, MARKS_END)}
 
     def _queue(self, event: str, fields: Fields) -> None:
         self.pending.append((max(0, self._context.now_ms()), event, fields))
@@ -101,6 +109,8 @@ class AuditLog:
         entries = sign_batch(identity, self._written, events)
         puts = [(key_of(each.seq), encode(each)) for each in entries]
         self._size += sum(len(line) for _, line in puts)
+        puts += [(MARK + each, b"") for each in self._marks]
+        self._marks.clear()
         first = self._trim()
         cuts = [(ENTRY, key_of(first))] if first > self._written.first else []
         head = self._written = Head.sign(identity, first, entries[-1].seq, entries[-1].hash)

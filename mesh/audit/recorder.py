@@ -31,7 +31,8 @@ class Recorder:
         log.add("node.started", {"name": context.node.name, "mesh": context.mesh.name})
         self._ends = [context.observe(self._on_event)]
         if (admission := context.admission) is not None:
-            new = (each for id, each in admission.trust.held.items() if id not in admission.known_before)
+            recorded = log.marks()
+            new = (each for each in admission.trust.held.values() if _mark(each) not in recorded)
             self._on_statements(sorted(new, key=lambda each: each.order))
             self._ends.append(admission.trust.on_change.add(self._on_statements))
 
@@ -82,7 +83,7 @@ class Recorder:
     def _on_statements(self, added: list[Signed]) -> None:
         for each in added:
             if (entry := self._describe(each)) is not None:
-                self._log.add(entry[0], {**entry[1], "signer": each.signer})
+                self._log.add(entry[0], {**entry[1], "signer": each.signer}, _mark(each))
 
     def _describe(self, signed: Signed) -> tuple[str, dict[str, object]] | None:
         trust = self._context.trust
@@ -109,6 +110,11 @@ class Recorder:
             case statements.Closure():
                 return "secret.closed", {}
         return None
+
+
+def _mark(signed: Signed) -> bytes:
+    """A member can replace its acceptance at will, so all versions of one share a mark."""
+    return signed.signer + it.key if isinstance(it := signed.statement, statements.Acceptance) else signed.id
 
 
 def _grant(id: bytes, signed: Signed | None) -> dict[str, object]:

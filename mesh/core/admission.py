@@ -57,7 +57,6 @@ class Admission:
         self.local_seed = self._env.entropy(KEY_BYTES)
         self.gate.local_client = Identity(self.local_seed, self._env.suite).id
         self._stored = {id for id, _ in runtime.storage.scan(STATEMENTS, b"")}
-        self.known_before = frozenset(self._stored)  # the ids of the statements of earlier runs
         self._revoked = {key for key, each in trust.standings.items() if each.is_revoked}
         self._expired: set[NodeId] = set()  # peers, at the last tick
         self._source: NodeId | None = None  # of the statements that are being added

@@ -16,6 +16,7 @@ from mesh.audit.sharing import WITNESSES, Sharing
 from mesh.core.control_request import NotSo
 from mesh.transport.identity import ED25519, Identity
 from sim import SimNode, World
+from sim.scenarios.private import grant, sign
 from sim.scenarios.split import everybody_sees_everybody
 from tests import inside
 from tests.mesh.audit.support import logged, read, verify, witnessed
@@ -173,3 +174,18 @@ def test_a_change_goes_to_few_members_and_an_idle_mesh_sends_nothing(monkeypatch
         assert [each.last for _, each in witnessed(world, nodes[0])].count(last) == WITNESSES
         monkeypatch.delattr(Sharing, "share")  # a node that calls it fails the world
         world.run_for(60)
+
+
+@pytest.mark.parametrize("is_off", [False, True])
+def test_a_grant_is_recorded_once_despite_a_crash_or_a_run_without_the_log(is_off: bool) -> None:
+    with World(1, invited=True) as world:
+        (node,) = world.spawn()
+        node.stop()
+        node.restart(config=NodeConfig(audit=AuditConfig(enabled=not is_off)))
+        sign(world, node, grant("ann"))
+        world.run_in(node, node.inside.admission.flush())
+        for _ in range(2):
+            node.crash()
+            node.restart(config=NodeConfig())
+            counts = [len(logged(world, node, each)) for each in ("member.admitted", "right.granted", "audit.disabled")]
+            assert counts == [1, 1, is_off] and not verify(world, node)
