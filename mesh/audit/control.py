@@ -17,7 +17,10 @@ OFF = "this node keeps no audit log: start it with --audit, or with NodeConfig(a
 
 
 class ReadLog(ControlStream, frozen=True, tag="audit.read"):
-    """Lists of JSON lines. The first line is the head, and the others are the entries."""
+    """Lists of JSON lines. The first line is the head, and the others are the entries.
+
+    It ends with ``NotSo`` if further entries wait for the disk.
+    """
 
     for_clients = True
 
@@ -25,12 +28,14 @@ class ReadLog(ControlStream, frozen=True, tag="audit.read"):
         if (log := AuditExtension.of(node).log) is None:
             raise NotSo(OFF)
         with log.reading():
-            await log.flush()
+            backlog = None if await log.flush() else log.describe_backlog()
             head = log.head
             yield [msgspec.json.encode(head)]
             for first in range(head.first, head.last + 1, PAGE):
                 yield log.lines(first, min(head.last, first + PAGE - 1))
                 await asyncio.sleep(0)
+        if backlog:
+            raise NotSo(backlog)
 
 
 class CollectHeads(ControlRequest, frozen=True, tag="audit.heads"):

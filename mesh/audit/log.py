@@ -134,8 +134,8 @@ class AuditLog:
         self._write_soon()
         self.on_saved()
 
-    async def flush(self) -> None:
-        """Wait up to ``FLUSH_S`` until all that has happened is on disk."""
+    async def flush(self) -> bool:
+        """Wait up to ``FLUSH_S`` until all that has happened is on disk. Returns whether it is."""
         with suppress(TimeoutError):
             async with asyncio.timeout(FLUSH_S):
                 await self._idle.wait()
@@ -143,6 +143,14 @@ class AuditLog:
                     self._summarize()
                     self._write()
                 await self._idle.wait()
+                return True
+        return False
+
+    def describe_backlog(self) -> str:
+        """What waits for the disk, and why."""
+        count = self._written.last - self.head.last + len(self.pending) + self._omitted.total()
+        why = self._table.fault or f"it has not answered within {FLUSH_S:g} s"
+        return f"the log lacks {count} of its latest events, which wait for the disk: {why}. Repair it before a stop"
 
     @contextmanager
     def reading(self) -> Iterator[None]:

@@ -109,7 +109,7 @@ class Sharing:
             except (*FAILURES, TypeError):
                 silent.append(peer.name)
 
-        peers = self._context.peers.values()
+        peers = [each for each in self._context.peers.values() if str(each.id) != node]
         silent += [each.name for each in peers if each.state == "down"]
         await asyncio.gather(*(ask(each) for each in peers if each.is_present))
         valid = (each for each in heads if each[1].node == node and each[1].is_authentic(self._context.identity.suite))

@@ -19,7 +19,7 @@ from mesh.base.escaping import escape
 from mesh.cli.group import Command
 from mesh.cli.options import PathName, client_of, node_options
 from mesh.cli.output import Output, complain
-from mesh.control.errors import ControlError, Misused, NoNode
+from mesh.control.errors import ControlError, Misused, NoNode, Refused
 
 if TYPE_CHECKING:
     from mesh.audit.chain import Head
@@ -49,11 +49,21 @@ def _from_node(data: Path | None, mesh: str | None) -> Iterator[bytes]:
         with client_of(data, mesh) as client:
             yield from chain.from_iterable(client.stream("audit.read"))
     except NoNode as absent:
-        from mesh.control.data_directories import data_directory
-
         if data is None:
             raise
-        yield from _from_directory(data if data.is_dir() else data_directory(mesh or "default", str(data)), absent)
+        yield from _from_directory(data if data.is_dir() else _directory_of(str(data), mesh, absent), absent)
+
+
+def _directory_of(name: str, mesh: str | None, absent: NoNode) -> Path:
+    from mesh.control.data_directories import folder_name, used_directories
+
+    found = [each for each in used_directories(mesh) if each.name == folder_name(name)]
+    if not found:
+        raise absent
+    if len(found) > 1:
+        meshes = ", ".join(each.parent.name for each in found)
+        raise Misused(f"several meshes have a node {name!r}: {meshes}", "choose one with --mesh")
+    return found[0]
 
 
 def _from_directory(data: Path, absent: NoNode) -> Iterator[bytes]:
@@ -95,6 +105,14 @@ def _open(file: Path | None, data: Path | None, mesh: str | None) -> tuple[Head,
         raise ControlError(f"{file or 'the log'} does not begin with the head of an audit log", remedy) from None
 
 
+def _until_refused(lines: Iterator[str | bytes], reasons: list[str]) -> Iterator[str | bytes]:
+    """The lines that the node can give. Why it has no more is added to ``reasons``."""
+    try:
+        yield from lines
+    except Refused as refused:
+        reasons.append(refused.text)
+
+
 @audit.command()
 @file_argument
 @click.option("--event", metavar="TEXT", default="", help="Only events with this in their name, such as denied.")
@@ -102,15 +120,15 @@ def _open(file: Path | None, data: Path | None, mesh: str | None) -> tuple[Head,
 @click.option("--limit", type=click.IntRange(1, 10**9), default=200, show_default=True, help="The latest N entries.")
 @node_options
 def show(file: Path | None, event: str, since: str | None, limit: int, as_json: bool, **node: Any) -> None:
-    """List the latest entries of the node's log, or of the export FILE."""
+    """List the latest entries of the node's log, or of the export FILE. This does not verify them."""
     from mesh.audit.chain import Entry, read_entry
     from mesh.cli.spelling import choices
     from mesh.cli.times import read_since
 
     since_ms = 0 if since is None else read_since(since)
     latest, matching, unreadable = deque[Entry](maxlen=limit), 0, 0
-    events = set[str]()
-    for entry in map(read_entry, _open(file, **node)[1]):
+    events, gaps = set[str](), list[str]()
+    for entry in map(read_entry, _until_refused(_open(file, **node)[1], gaps)):
         if entry is None:
             unreadable += 1
             continue
@@ -128,12 +146,14 @@ def show(file: Path | None, event: str, since: str | None, limit: int, as_json: 
         rows.append({"seq": each.seq, "time": f"{time.astimezone():%F %T}", "event": each.event, "details": details})
         full.append({"seq": each.seq, "at_ms": each.at_ms, "event": each.event, "fields": each.fields})
     Output(json=as_json).table(rows, ("seq", "time", "event", "details"), full=full)
-    if event and not matching and not any(event in each for each in events):
+    if event and not matching and not gaps and not any(event in each for each in events):
         complain(f"no event of this log has {event!r} in its name", choices(event, sorted(events), "events"))
     if matching > limit:
         complain(f"these are the latest {limit} of {matching} entries", "raise --limit to see more")
     if unreadable:
         complain(f"{unreadable} of the entries cannot be read", "run `gossamer audit verify`")
+    if gaps:
+        raise ControlError(gaps[0])
 
 
 def _word(value: str | int) -> str:
@@ -145,7 +165,7 @@ def _word(value: str | int) -> str:
 @file_argument
 @node_options
 def verify(file: Path | None, as_json: bool, **node: Any) -> int:
-    """Check the node's log, or the export FILE. Exit code 1: it was altered or shortened.
+    """Check the node's log, or the export FILE. Exit code 1: it was altered, or is incomplete.
 
     The log is also compared with the heads that other members hold of it, if a node is running.
     """
@@ -157,7 +177,8 @@ def verify(file: Path | None, as_json: bool, **node: Any) -> int:
     heads, silent = before or _witnessed(head.node, node["data"] if file else None, node["mesh"]) or ([], [])
     latest = max((each.last for _, each in heads), default=0)
     heads = [each for each in heads if head.first <= each[1].last and (file is None or each[1].last <= head.last)]
-    found = [*islice(problems(ED25519, head, map(read_entry, lines), heads), PROBLEMS_MAX)]
+    gaps = list[str]()
+    found = [*islice(problems(ED25519, head, map(read_entry, _until_refused(lines, gaps)), heads), PROBLEMS_MAX), *gaps]
     witnesses = {name: each.last for name, each in heads}
     report = [*found]
     if not found:
@@ -179,7 +200,6 @@ def _witnessed(of: str | None, data: Path | None, mesh: str | None) -> tuple[lis
     import msgspec
 
     from mesh.audit.chain import Head
-    from mesh.control.errors import Refused
 
     try:
         with client_of(data, mesh, is_any=of is not None) as client:

@@ -189,3 +189,22 @@ def test_a_grant_is_recorded_once_despite_a_crash_or_a_run_without_the_log(is_of
             node.restart(config=NodeConfig())
             counts = [len(logged(world, node, each)) for each in ("member.admitted", "right.granted", "audit.disabled")]
             assert counts == [1, 1, is_off] and not verify(world, node)
+
+
+def test_a_reader_learns_of_entries_that_wait_for_the_disk() -> None:
+    with World(1, invited=True) as world:
+        (node,) = world.spawn()
+        world.run_for(1.0)
+        with node.failing_disk():
+            fill(world, node, 3)
+            with pytest.raises(NotSo, match="lacks 3 of its latest events"):
+                read(world, node)
+        world.run_for(30.0)
+        assert len(logged(world, node, "task.submitted")) == 3
+
+
+def test_a_node_is_no_witness_of_its_own_log() -> None:
+    with World(1, invited=True) as world:
+        (node,) = world.spawn()
+        world.revoke("n1", at=node)
+        assert world.run_in(node, AuditExtension.of(node.node).sharing.collect(str(node.node.id))) == ([], [])

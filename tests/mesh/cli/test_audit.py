@@ -43,3 +43,10 @@ def test_a_denial_a_grant_and_their_proof(nodes: Nodes) -> None:
     file.write_text(text.replace("right.withdrawn", "right.granted"), encoding="utf-8-sig")
     failed = nodes.run("audit", "verify", str(file))
     assert (failed.returncode, failed.stdout) == (1, f"entry {len(events) - 1} was altered\n")
+
+
+@pytest.mark.slow
+def test_a_stopped_node_is_found_by_its_name_in_any_mesh(nodes: Nodes) -> None:
+    nodes.start("office", "--mesh", "shop", "--audit", program=None)
+    nodes.run("leave", "--data", "office")
+    assert nodes.json("audit", "verify", "--data", "office")["ok"]
