@@ -20,6 +20,8 @@ from mesh.remote.errors import MeshUnreachable
 from mesh.remote.failover import TIMEOUT_S, Memory, locate_by_address
 from mesh.trust.invite import Invite
 
+CAUSE_S = 2.0  # how long a command that has lost its member tries to learn why
+REVOKED = "the member has ended the connection, since this client's invitation was revoked"
 _END = object()
 
 
@@ -67,9 +69,13 @@ class RemoteControl(Client):
         while True:
             with attempt:
                 if attempt.was_sent and do not in READS:
-                    raise ConnectionLost("the member failed before it answered", "the command may have taken effect")
+                    why = REVOKED if await self._is_revoked() else "the member failed before it answered"
+                    raise ConnectionLost(why, "the command may have taken effect")
                 async with self._connection.open({"do": do, **fields}) as channel:
                     return await channel.answer()
+
+    async def _is_revoked(self) -> bool:
+        return await self._connection.is_revoked(CAUSE_S)
 
     def stream(self, do: str, /, **fields: Any) -> Iterator[Any]:
         self._run(self._connection_is_up)
@@ -90,6 +96,8 @@ class RemoteControl(Client):
         while True:
             with attempt:
                 if attempt.was_sent and do != "task-watch":
+                    if await self._is_revoked():
+                        raise Refused("AccessDenied", f"{REVOKED}; ask for a new one")
                     raise ConnectionLost("the member has failed or stopped", "run the command again")
                 async with self._connection.open({"do": do, **fields}) as channel:
                     async for item in channel:

@@ -18,7 +18,7 @@ from mesh.base.errors import Closed, MeshError
 from mesh.control.session import Lost, Session
 from mesh.core.membership import Member
 from mesh.core.node import system_env
-from mesh.remote.dialing import Failure, dial_any
+from mesh.remote.dialing import REMEDIES, Failure, dial_any
 from mesh.remote.errors import MeshUnreachable
 from mesh.remote.invited_mesh import InvitedMesh
 from mesh.transport.address import read_join
@@ -96,6 +96,7 @@ class Failover:
         self._better: list[str] = []  # the address of a member that reaches more others than the last one
         self._used: dict[str, int] = {}  # in which round an address took this client, and sent it away at once
         self._trouble, self._is_hopeless, self._rounds = "no member has answered", False, 0
+        self._failures: dict[str, Failure] = {}  # of the latest round, by address
         self._changed, self._is_wanted = asyncio.Event(), asyncio.Event()
         keep(self)  # in a fork its sockets are closed already, and finalizers would only complain
         _LIVING.add(self)
@@ -139,6 +140,16 @@ class Failover:
                 return self._session
         raise MeshUnreachable(self._trouble)
 
+    async def is_revoked(self, wait_s: float) -> bool:
+        """After the end of a session: whether the next round of dials, within ``wait_s``, shows that as its cause."""
+        asked_in = self._rounds
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                while self._rounds == asked_in and not (self._session and self._session.is_open):
+                    self._is_wanted.set()
+                    await self._changed.wait()
+        return any(each.text == REMEDIES["revoked"] for each in self._failures.values())
+
     # -- members -----------------------------------------------------------------------------------------------------
 
     async def _live(self) -> None:
@@ -175,6 +186,7 @@ class Failover:
                 self._trouble, self._is_hopeless = failed.why, False
                 return None
         name, addresses, failures = self._memory.mesh.name, self._addresses(), dict[str, Failure]()
+        self._failures = failures
         registries = [each for each in self._given if not isinstance(each, str)]
         asked = [*addresses[:FAILURES_SHOWN], *(str(each.url) for each in registries)]
         self._trouble = self._trouble if self._rounds else f"no answer from {', '.join(asked)}"

@@ -50,3 +50,13 @@ def test_a_stopped_node_is_found_by_its_name_in_any_mesh(nodes: Nodes) -> None:
     nodes.start("office", "--mesh", "shop", "--audit", program=None)
     nodes.run("leave", "--data", "office")
     assert nodes.json("audit", "verify", "--data", "office")["ok"]
+
+
+@pytest.mark.slow
+def test_a_client_that_is_revoked_during_a_command_learns_the_cause(nodes: Nodes) -> None:
+    key = str(nodes.folder / "admin.key")
+    nodes.json("admin", "create", "--key", key)
+    office, desk = (nodes.json("invite", each, "--key", key) for each in ("office", "desk"))
+    nodes.start("office", "--invite", office, program=None)
+    ended = nodes.run("revoke", "desk", "--key", key, "--join", nodes.ready["office"]["addresses"][0], "--invite", desk)
+    assert "invitation was revoked" in ended.stderr
