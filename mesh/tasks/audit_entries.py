@@ -17,7 +17,7 @@ def audit_command(audit: AuditExtension, status: Status, command: Command) -> No
     if isinstance(command, Requested):
         event, fields = "task.requested", {"request": str(command.do)}
     elif isinstance(command, Answered):
-        event, fields = "task.answered", {"question": command.name}
+        event, fields = "task.answered", {}  # the name of a question is its text by default, which may quote data
     else:
         event, fields = "task.resolved", {"step": command.name}
     audit.record(event, task=status.id, name=status.task.name, **fields, by=command.by, **caller_fields(audit))

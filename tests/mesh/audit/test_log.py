@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from base64 import b32decode
 from random import Random
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossamer import AuditConfig, Closed, NodeConfig, PeerRefused
+from gossamer import Agent, AuditConfig, Closed, NodeConfig, PeerRefused, TaskContext
 from mesh.audit.chain import BEGINNING, Head, encode, extend, problems, read_entry, sign_batch
 from mesh.audit.extension import AuditExtension
 from mesh.audit.log import STATE, TABLE, key_of
@@ -208,3 +209,28 @@ def test_a_node_is_no_witness_of_its_own_log() -> None:
         (node,) = world.spawn()
         world.revoke("n1", at=node)
         assert world.run_in(node, AuditExtension.of(node.node).sharing.collect(str(node.node.id))) == ([], [])
+
+
+def test_the_signatures_are_as_the_manual_describes_them() -> None:
+    key, last = b32decode(HEAD.node.upper() + "===="), read_entry(LINES[-1])
+    for signed, text in ((HEAD, f'\x0a\0audit-head[1,9,"{HEAD.hash}"]'), (last, f"\x0b\0audit-batch{last.hash}")):
+        assert ED25519.verify(key, f"gossamer-1{text}".encode(), bytes.fromhex(signed.signature))
+
+
+def test_the_text_of_a_question_is_not_recorded() -> None:
+    agent = Agent("payroll")
+
+    @agent.task("pay")
+    async def pay(ctx: TaskContext) -> bool:
+        return await ctx.ask("Pay Ada?", returns=bool)
+
+    async def submit():
+        node.node.add(agent)
+        return await node.node.submit("pay")
+
+    with World(1, invited=True) as world:
+        (node,) = world.spawn()
+        task = world.run_in(node, submit())
+        world.run_for(5.0)
+        world.run_in(node, task.answer(True))
+        assert logged(world, node, "task.answered") and "Ada" not in str(read(world, node))
