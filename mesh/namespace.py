@@ -63,7 +63,9 @@ class Namespace:
     @property
     def blobs(self) -> Blobs:
         """Like ``Node.blobs``. A private namespace has blobs of its own; any other shares those of the mesh."""
-        return KeepersExtension.of(self._node).within(self.name).shards.blobs
+        from mesh.keepers.blobs import for_namespace
+
+        return for_namespace(KeepersExtension.of(self._node).within(self.name).shards.blobs, self.name)
 
     def quota(self, name: str, *, per: float | timedelta | None = None) -> Quota:
         """Return the quota ``name``: a limit that all nodes share. With ``per`` seconds, it is a rate limit.

@@ -6,14 +6,17 @@ import asyncio
 import os
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterable
 from contextlib import aclosing, closing
+from copy import copy
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
+from itertools import count
 from pathlib import Path
 from typing import TypeAlias
 
 from mesh.base.durations import to_seconds
 from mesh.core.node import CoreNode
+from mesh.core.stale_handles import require_current
 from mesh.keepers.base import COPIES, UNOWNED
 from mesh.keepers.chunks import Fingerprint, is_name
 from mesh.keepers.download import Download
@@ -61,11 +64,14 @@ class Blobs:
     def __init__(self, node: CoreNode, shard: Shard) -> None:
         self._node, self._shard, self._context = node, shard, shard.context
         self._offload: Work = shard.context.offload
-        self._staged = 0
+        self._staged = count(1)
+        self._taken_for: str | None = None  # a namespace
 
     async def _wait_for_mesh(self) -> None:
+        require_current(self._context, self._taken_for)
         await self._context.wait_for_mesh()
         await self._shard.placement.probed()
+        require_current(self._context, self._taken_for)  # the mesh may have brought the news
 
     # -- putting -----------------------------------------------------------------------------------------------------
 
@@ -99,8 +105,7 @@ class Blobs:
 
     async def _put_staged(self, data: AsyncIterable[bytes], copies: int, keep_ms: int) -> BlobRef:
         """The name is known only at the end, so the data is written to this node's disk first."""
-        self._staged += 1
-        staged = Staged(self._context, f"{self._staged}/")
+        staged = Staged(self._context, f"{next(self._staged)}/")
         name = Fingerprint()
         try:
             async for part in evenly(data):
@@ -183,7 +188,6 @@ class Blobs:
     async def read(self, ref: BlobRef | str) -> AsyncGenerator[bytes, None]:
         """Yield the parts of a blob in order. A part that is damaged on one keeper is read from another."""
         id, name = name_of(ref), Fingerprint()
-        self._context.require_open()
         await self._wait_for_mesh()
         async with aclosing(Download(self._shard, await locate(self._shard, id)).parts()) as parts:
             async for data in parts:
@@ -199,6 +203,13 @@ class Blobs:
         for each in found:
             if each.is_closed:
                 yield BlobRef(each.id, each.head["size"], 0)
+
+
+def for_namespace(blobs: Blobs, namespace: str) -> Blobs:
+    """A handle for ``blobs`` that ends when they are no longer those of ``namespace``."""
+    handle = copy(blobs)
+    handle._taken_for = namespace
+    return handle
 
 
 async def _open_output(path: Path) -> OutputFile:

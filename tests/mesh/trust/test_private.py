@@ -553,3 +553,34 @@ def test_the_search_sees_what_is_only_received(team: Team, is_relayed: bool) -> 
         team.world.run_for(8.0)
     team.on(team.ann, lambda it: it.send("ben", mark("message") * 1000), then_s=5.0)
     assert (team.tap.kinds("ben"), team.tap.kinds("out")) == ({"message"}, set())
+
+
+def test_a_blob_handle_from_before_privacy_stores_nothing_in_public(world: World) -> None:
+    team = Team(world, is_private=False)
+    inner, outer = (team.on(each, lambda it: it.namespace(HR).blobs) for each in (team.ben, team.out))
+    old = team.on(team.ben, lambda _: inner.put(b"old"))
+
+    async def slowly() -> AsyncIterator[bytes]:
+        team.ben.inside.trust.add([world.admin.sign(Privacy(HR))])
+        yield await asyncio.sleep(1.0, mark("blob", 1).encode())
+
+    for node, blobs, error in ((team.ben, inner, Closed), (team.out, outer, AccessDenied)):
+        for act, argument in ((blobs.put, slowly() if blobs is inner else b""), (blobs.get, old), (blobs.delete, old)):
+            with pytest.raises(error):
+                world.run_in(node, act(argument))
+    assert team.on(team.out, lambda it: it.blobs.get(old)) == b"old" and not team.tap.kinds("out")
+
+
+def test_other_handles_from_before_privacy_continue_in_private(world: World) -> None:
+    team = Team(world, is_private=False)
+    team.on(team.ann, lambda it: it.add(clerk()))
+    hr, outside = (team.on(each, lambda it: it.namespace(HR)) for each in (team.ben, team.out))
+    value, outer, heard = hr.space().register("a"), outside.space().register("a"), team.listen(team.ann, "hr.news")
+    team.sign(Privacy(HR))
+    team.on(team.ben, lambda _: value.set(mark("value", 1)))
+    team.on(team.ben, lambda _: hr.publish("news", mark("message", 1)))
+    team.on(team.ben, lambda _: hr.call(CAPABILITY, ORDER))
+    with pytest.raises(AccessDenied):
+        team.on(team.out, lambda _: outer.set(2))
+    assert (heard, team.ann.node.space("hr/main").value) == ([mark("message", 1)], {"a": mark("value", 1)})
+    assert not team.tap.kinds("out", since=1)
