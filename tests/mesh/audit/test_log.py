@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from base64 import b32decode
 from random import Random
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossamer import AuditConfig, Closed, NodeConfig, PeerRefused
+from gossamer import Agent, AuditConfig, Closed, NodeConfig, PeerRefused, TaskContext
 from mesh.audit.chain import BEGINNING, Head, encode, extend, problems, read_entry, sign_batch
 from mesh.audit.extension import AuditExtension
 from mesh.audit.log import STATE, TABLE, key_of
@@ -16,6 +17,7 @@ from mesh.audit.sharing import WITNESSES, Sharing
 from mesh.core.control_request import NotSo
 from mesh.transport.identity import ED25519, Identity
 from sim import SimNode, World
+from sim.scenarios.private import grant, sign
 from sim.scenarios.split import everybody_sees_everybody
 from tests import inside
 from tests.mesh.audit.support import logged, read, verify, witnessed
@@ -173,3 +175,62 @@ def test_a_change_goes_to_few_members_and_an_idle_mesh_sends_nothing(monkeypatch
         assert [each.last for _, each in witnessed(world, nodes[0])].count(last) == WITNESSES
         monkeypatch.delattr(Sharing, "share")  # a node that calls it fails the world
         world.run_for(60)
+
+
+@pytest.mark.parametrize("is_off", [False, True])
+def test_a_grant_is_recorded_once_despite_a_crash_or_a_run_without_the_log(is_off: bool) -> None:
+    with World(1, invited=True) as world:
+        (node,) = world.spawn()
+        node.stop()
+        node.restart(config=NodeConfig(audit=AuditConfig(enabled=not is_off)))
+        sign(world, node, grant("ann"))
+        world.run_in(node, node.inside.admission.flush())
+        for _ in range(2):
+            node.crash()
+            node.restart(config=NodeConfig())
+            counts = [len(logged(world, node, each)) for each in ("member.admitted", "right.granted", "audit.disabled")]
+            assert counts == [1, 1, is_off] and not verify(world, node)
+
+
+def test_a_reader_learns_of_entries_that_wait_for_the_disk() -> None:
+    with World(1, invited=True) as world:
+        (node,) = world.spawn()
+        world.run_for(1.0)
+        with node.failing_disk():
+            fill(world, node, 3)
+            with pytest.raises(NotSo, match="lacks 3 of its latest events"):
+                read(world, node)
+        world.run_for(30.0)
+        assert len(logged(world, node, "task.submitted")) == 3
+
+
+def test_a_node_is_no_witness_of_its_own_log() -> None:
+    with World(1, invited=True) as world:
+        (node,) = world.spawn()
+        world.revoke("n1", at=node)
+        assert world.run_in(node, AuditExtension.of(node.node).sharing.collect(str(node.node.id))) == ([], [])
+
+
+def test_the_signatures_are_as_the_manual_describes_them() -> None:
+    key, last = b32decode(HEAD.node.upper() + "===="), read_entry(LINES[-1])
+    for signed, text in ((HEAD, f'\x0a\0audit-head[1,9,"{HEAD.hash}"]'), (last, f"\x0b\0audit-batch{last.hash}")):
+        assert ED25519.verify(key, f"gossamer-1{text}".encode(), bytes.fromhex(signed.signature))
+
+
+def test_the_text_of_a_question_is_not_recorded() -> None:
+    agent = Agent("payroll")
+
+    @agent.task("pay")
+    async def pay(ctx: TaskContext) -> bool:
+        return await ctx.ask("Pay Ada?", returns=bool)
+
+    async def submit():
+        node.node.add(agent)
+        return await node.node.submit("pay")
+
+    with World(1, invited=True) as world:
+        (node,) = world.spawn()
+        task = world.run_in(node, submit())
+        world.run_for(5.0)
+        world.run_in(node, task.answer(True))
+        assert logged(world, node, "task.answered") and "Ada" not in str(read(world, node))

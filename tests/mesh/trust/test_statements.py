@@ -103,6 +103,7 @@ def test_an_invitation_is_read_however_it_was_saved(tmp_path: Path, encoding: st
     for text in (line.upper(), f'# hall\nGOSSAMER_INVITE="{line}"\n', "\r\n> ".join(textwrap.wrap(line, 72))):
         (tmp_path / "hall.invite").write_bytes(text.encode(encoding))
         assert read_invite(str(tmp_path), "hall").text == read_invite(text).text == line
+        assert Invite.parse(f"Hello,\n{text}\nBye, Zoë").text == line
 
 
 def test_a_damaged_line_is_refused_and_not_quoted() -> None:
@@ -125,3 +126,9 @@ def test_the_page_on_security_names_tests_that_exist() -> None:
     named = set(re.findall(r"`(test_\w+)`", (ROOT / "docs/security.md").read_text()))
     source = "".join(each.read_text() for each in (ROOT / "tests").rglob("test_*.py"))
     assert named and not named - set(re.findall(r"def (test_\w+)", source))
+
+
+def test_the_end_of_unused_invitations_leaves_a_caller_of_that_name_in() -> None:
+    trust = Trust(ADMIN.charter)
+    assert trust.add([ADMIN.revoke_unused("ann", trust, 1)]) and not trust.named("ann").is_revoked
+    assert trust.add([ADMIN.revoke("ann", trust, 2, lambda _: b"")]) and trust.named("ann").is_revoked
