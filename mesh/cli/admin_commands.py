@@ -32,6 +32,7 @@ key_option = click.option(
     "--key", "key_file", type=PathName(dir_okay=False), required=True, envvar="GOSSAMER_ADMIN_KEY",
     help="File of the administrator's key.",
 )  # fmt: skip
+force_option = click.option("--force", is_flag=True, help="Also if that may undo confirmed writes.")
 _json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
 
@@ -64,16 +65,6 @@ def report_absent(names: list[str]) -> None:
     """Names the members that a new statement has not reached."""
     if names:
         complain(f"unreachable now: {', '.join(names)}", "they learn of it from the first member that knows")
-
-
-def report_unasked(spaces: list[dict[str, Any]], absent: list[str]) -> None:
-    """Warns after a cut that lacks the ``absent`` members. ``confirm`` in partial ``spaces`` may have counted only
-    those."""
-    if spaces and absent:
-        complain(
-            f"in spaces with replicas, even confirmed writes are undone if only these have them: {', '.join(absent)}",
-            "keep the data directory of their author: `space.rejected_writes()` returns them there",
-        )
 
 
 @admin.command()
@@ -153,7 +144,8 @@ def close(key_file: Path, force: bool, data: Path | None, mesh: str | None, as_j
             if (late := sorted({*others, *held["absent"]})) and not force:
                 why = f"not invited yet, or unreachable: {', '.join(late)}"
                 raise ControlError(why, "start each with --invite and --secret-file, or add --force")
-            client.ask("trust.publish", statements=[*key.chain, key.sign(Closure(client.ask("trust.cut")))])
+            cut = client.ask("trust.cut", force=force)
+            client.ask("trust.publish", statements=[*key.chain, key.sign(Closure(cut))])
     Output(json=as_json).value(True, "only invited nodes and clients are admitted")
 
 
@@ -209,11 +201,15 @@ def invite(name: str, key_file: Path, role: Role, expires: str, mesh: str | None
 @click.argument("member")
 @key_option
 @click.option("--unused", is_flag=True, help="End only the unused invitations for the name MEMBER.")
+@force_option
 @node_options
-def revoke(member: str, key_file: Path, unused: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
+def revoke(
+    member: str, key_file: Path, unused: bool, force: bool, data: Path | None, mesh: str | None, as_json: bool
+) -> None:
     """Remove MEMBER for good: a name with all its invitations so far, or the id of one key.
 
-    Its writes count as far as reachable members have them now. Each member closes its links when the news arrives.
+    Its writes count as far as reachable members have them now. It refuses if unreachable ones may hold further
+    confirmed writes. Each member closes its links when the news arrives.
 
     MEMBER hands nothing over: tasks, blobs and partial spaces that no other member holds are lost. If you still trust
     it, stop it first.
@@ -229,7 +225,9 @@ def revoke(member: str, key_file: Path, unused: bool, data: Path | None, mesh: s
         if unused:
             revocation = key.revoke_unused(member, trust, until_ms)
         else:
-            revocation = key.revoke(meant, trust, until_ms, lambda of: client.ask("trust.cut", keys=[*map(bytes, of)]))
+            revocation = key.revoke(
+                meant, trust, until_ms, lambda of: client.ask("trust.cut", keys=[*map(bytes, of)], force=force)
+            )
         spaces = client.ask("status").get("spaces", [])
         client.ask("trust.publish", statements=[*key.chain, revocation])
     Output(json=as_json).value(True, f"revoked {'the unused invitations for ' if unused else ''}{escape(member)}")
@@ -250,9 +248,7 @@ def revoke(member: str, key_file: Path, unused: bool, data: Path | None, mesh: s
             f"this clock and the node's differ by {abs(behind_ms) // 1000} s: an unused invitation may remain valid",
             "correct the clocks, and repeat this command",
         )
-    report_absent(absent := [each for each in held["absent"] if unused or each != member])
-    if not unused:
-        report_unasked(spaces, absent)
+    report_absent([each for each in held["absent"] if unused or each != member])
     if trust.is_mixed:
         complain("with the secret it can still join under another key", f"gossamer admin close --key {key_file}")
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.cli.admin_commands import administer, key_option, report_absent, report_unasked
+from mesh.cli.admin_commands import administer, force_option, key_option, report_absent
 from mesh.cli.group import Command
 from mesh.cli.options import F, client_of, join_options, node_options
 from mesh.cli.output import Output, complain
@@ -138,14 +138,23 @@ def list_grants(name: str | None, data: Path | None, mesh: str | None, as_json: 
 @click.argument("name")
 @_kind_options
 @click.option("--all", "is_all", is_flag=True, help="All grants of NAME.")
+@force_option
 @key_option
 @node_options
 def withdraw(
-    name: str, is_all: bool, key_file: Path, data: Path | None, mesh: str | None, as_json: bool, **patterns: Any
+    name: str,
+    is_all: bool,
+    force: bool,
+    key_file: Path,
+    data: Path | None,
+    mesh: str | None,
+    as_json: bool,
+    **patterns: Any,
 ) -> None:
     """Withdraw grants of NAME, named as they were given. Prints those that are left.
 
-    Its writes to spaces count as far as the running node has them now, unless another grant covers them.
+    Its writes to spaces count as far as reachable members have them now, unless another grant covers them. It refuses
+    if unreachable ones may hold further confirmed writes.
     """
     from mesh.cli.key_files import read_key
     from mesh.trust.statements import Withdrawal
@@ -162,8 +171,8 @@ def withdraw(
             if absent := answer["absent"]:
                 remedy += f". These members are unreachable, and may know of other grants: {', '.join(absent)}"
             raise ControlError(f"{name} has no grant{what}; nothing was withdrawn", remedy)
-        cut = client.ask("trust.cut", keys=[*map(bytes, trust.keys(name))])
-        spaces = client.ask("status").get("spaces", []) if trust.keys(name) else []
+        ends_writes = is_all or any(each.grant.kind in ("space", "namespace") for each in meant)
+        cut = client.ask("trust.cut", keys=[*map(bytes, trust.keys(name))], force=force or not ends_writes)
         before_ms = trust.next_grant_ms(name, now_ms())
         for right in meant:  # one at a time, since a cut may be large
             signed = key.sign(Withdrawal(right.id, cut, before_ms, is_all))
@@ -171,7 +180,6 @@ def withdraw(
             trust.add([signed])
     _show(trust, [name], as_json)
     report_absent(answer["absent"])
-    report_unasked(spaces, [each for each in answer["absent"] if each != name])
     _report_overlaps(trust, name, named, "read")
     if (role := trust.named(name).role) != "reader":
         complain(f"{name} keeps the rights of its role {role}", "to limit it, revoke it and invite it as a reader")

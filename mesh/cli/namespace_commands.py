@@ -67,7 +67,7 @@ def private(name: str, key_file: Path, force: bool, data: Path | None, mesh: str
                 raise ControlError(why, "reconnect them, or add --force")
             if not force and client.ask("task-list", namespace=name, is_open=True, limit=1)["tasks"]:
                 raise ControlError(f"{name} has open tasks, which would fail", "wait for their end, or add --force")
-            signed = key.sign(Privacy(name, *client.ask("trust.cut", namespace=name)))
+            signed = key.sign(Privacy(name, *client.ask("trust.cut", namespace=name, force=force)))
             client.ask("trust.publish", statements=[*key.chain, signed])
             trust.add([signed])
     _show(trust, [name], as_json)

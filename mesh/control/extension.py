@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from mesh.control import log_positions
+from mesh.control.log_positions import LogPositions
 from mesh.core.extension import Context, Extension
 from mesh.core.metrics import EMPTY, Fill, Unit
 from mesh.transport.base import Link
@@ -25,12 +25,13 @@ class ClientsExtension(Extension):
 
     def __init__(self) -> None:
         self._server: ClientServer | None = None
+        self.log_positions: LogPositions  # only in a mesh with invitations
 
     def open(self, context: Context) -> None:
         super().open(context)
         context.accept_clients(self._accept)
         if context.trust is not None:
-            log_positions.serve(context)
+            self.log_positions = LogPositions(context)
         metrics = context.metrics
         metrics.gauge("clients", "Clients that are connected to this node.", lambda: self._fill("clients")[0])
         self._refused = metrics.counter("clients_refused_total", "Clients beyond the limit of this node.")

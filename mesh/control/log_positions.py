@@ -1,73 +1,159 @@
 """Makes the cut for a statement that ends a right, from what the members that are online hold.
 
 This node alone would not do: it may have just started, or not hold a space, and all that it lacks would be undone.
+Law: unless it is forced, no cut is made while a member is silent that may hold confirmed writes beyond it.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
-from typing import Annotated, Any
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
 from mesh.base.errors import MeshError
+from mesh.control.meetings import PUBLIC, Meetings, is_inside
 from mesh.core.control_request import NotSo
 from mesh.core.extension import Context
 from mesh.messaging.content.received import Request
+from mesh.protocol.generations import read_stream
 from mesh.transport.identity import NodeId, Origin
 from mesh.trust.cut import Position
+from mesh.trust.privacy import of_space
 
 POSITIONS = "mesh/trust/positions"
 ASK_S = 2.0  # for the answers, and again for the frames that they name. Guess: a removal should not wait long
 LOOK_S = 0.05
 ASKED_MAX = 64  # members at a time
 
-_Answer = list[tuple[str, bytes, Annotated[int, msgspec.Meta(ge=0, lt=1 << 42)]]]
+_Question = tuple[list[bytes] | None, list[bytes]]  # the authors, and the members that are offline
+_Answer = tuple[list[tuple[str, bytes, Annotated[int, msgspec.Meta(ge=0, lt=1 << 42)]]], dict[str, list[bytes]]]
 
 
-def serve(context: Context) -> None:
-    """Answer the members that make a cut."""
+class _Heard(NamedTuple):
+    """The answers by member, this node's included."""
 
-    async def answer(request: Request[Any]) -> Any:
+    positions: dict[NodeId, list[Position]]
+    met: dict[NodeId, dict[str, list[NodeId]]]
+
+
+class LogPositions:
+    """Asks the members, and answers them. A refusal is raised as ``NotSo``."""
+
+    def __init__(self, context: Context) -> None:
         assert context.admission is not None
-        keys = None if request.body is None else [*map(NodeId, msgspec.convert(request.body, list[bytes]))]
-        held = context.admission.positions(keys, request.sender)
-        return [(stream, bytes(origin), seq) for stream, origin, seq in held]
+        self._context, self._admission, self._trust = context, context.admission, context.admission.trust
+        self._meetings = Meetings(context, self._trust)
+        context.serve(POSITIONS, self._answer)
 
-    context.serve(POSITIONS, answer)
+    async def cut(self, keys: Sequence[NodeId] | None, *, force: bool) -> bytes:
+        """The cut of ``keys``; without any, that of all authors that are not invited to write."""
+        heard, standings = await self._catch_up(keys), self._trust.standings
+        if keys is None:
+            authors = {origin.node for each in heard.positions.values() for _, origin, _ in each}
+            ended = {each for each in authors if each not in standings or standings[each].role == "reader"}
+        else:
+            ended = set(keys)
+        if not force:
+            self._check({each for each in ended if each not in standings or not standings[each].is_client}, heard)
+        return self._context.node._cuts().of_keys(ended, heard.positions)
 
+    async def cut_of_namespace(self, namespace: str, *, force: bool) -> tuple[bytes, list[tuple[str, int]]]:
+        """See ``Cuts.of_namespace``."""
+        heard = await self._catch_up([*self._trust.standings])
+        if not force:
+            self._refuse(self._unmet(PUBLIC, (), heard), f" in the namespace {namespace!r}")
+        try:
+            return self._admission.cut_of_namespace(namespace, heard.positions)
+        except LookupError as wrong:
+            raise NotSo(str(wrong)) from None
 
-async def gather_cut(context: Context, keys: Sequence[NodeId] | None) -> bytes:
-    """The cut of ``keys``; without any, that of all authors that are not invited to write."""
-    assert context.admission is not None
-    try:
-        return context.admission.cut(keys, await catch_up(context, keys))
-    except LookupError as missing:
-        raise NotSo(str(missing)) from None
+    def _check(self, authors: Collection[NodeId], heard: _Heard) -> None:
+        context, trust = self._context, self._trust
+        for namespace in (*sorted(trust.private), PUBLIC):
+            if not (writers := [each for each in authors if self._may_have_written(each, namespace)]):
+                continue
+            where = f" in the private namespace {namespace!r}" if namespace else ""
+            if namespace and not is_inside(trust, context.id, namespace):
+                raise NotSo(
+                    f"{context.node.name} is not{where}, so all writes of that member there would be undone. "
+                    "Choose a node that is, such as one with the role admin, with --data or --join"
+                )
+            self._refuse(self._unmet(namespace, writers, heard), where)
+        if missed := context.node._cuts().unreported(authors, heard.positions):
+            self._refuse(missed[1], f" in the space {missed[0]!r}")
 
+    def _may_have_written(self, key: NodeId, namespace: str) -> bool:
+        trust = self._trust
+        role = trust.standings[key].role if key in trust.standings else "writer"
+        if namespace != PUBLIC:
+            return role == "admin" or trust.was_granted(key, "namespace", namespace, "read")
+        has_grant = any(each.grant.kind in ("space", "namespace") for each in trust.grants_so_far(key))
+        return role != "reader" or has_grant or trust.had_secret
 
-async def catch_up(context: Context, keys: Sequence[NodeId] | None) -> dict[NodeId, list[Position]]:
-    """Ask the members how far they have these logs, and wait a moment for what this node lacks of that."""
-    admission, slots = context.admission, asyncio.Semaphore(ASKED_MAX)
-    assert admission is not None
-    heard: dict[NodeId, list[Position]] = {}
+    def _unmet(self, namespace: str, authors: Collection[NodeId], heard: _Heard) -> list[NodeId]:
+        """The members that may hold confirmed writes beyond the cut, in spaces that are on all members of a namespace.
+        There are none if the authors were met. A member that reports more than the cut will have is not met yet."""
+        ahead = {
+            member
+            for member, stream in self._context.node._cuts().beyond(authors, heard.positions)
+            if (of_space(self._trust, read_stream(stream)[0]) or PUBLIC) == namespace
+        }
+        witnesses = {member for member, met in heard.met.items() if namespace in met} - ahead
+        met = witnesses.union(*(heard.met[each][namespace] for each in witnesses)) - ahead
+        if authors and met.issuperset(authors):
+            return []
+        return [each for each in self._members() - met - {*authors} if is_inside(self._trust, each, namespace)]
 
-    async def ask(member: NodeId) -> None:
-        async with slots:
-            with suppress(MeshError, ValueError, msgspec.ValidationError):
-                answer = await context.query(member, POSITIONS, keys and [*map(bytes, keys)], timeout=ASK_S)
-                heard[member] = [(stream, Origin(log), seq) for stream, log, seq in msgspec.convert(answer, _Answer)]
+    def _members(self) -> set[NodeId]:
+        """The nodes that are online, or may return with their data."""
+        context, trust = self._context, self._trust
+        known = {*context.peers, *context.unheard(), *(id for id, it in trust.standings.items() if not it.is_client)}
+        known -= {id for id, each in context.peers.items() if not each.has_disk and each.has_ended}
+        return {each for each in known if trust.is_member(each) and not context.is_retired(each)}
 
-    def is_behind() -> bool:
-        held = {(stream, origin): seq for stream, origin, seq in admission.positions(keys, context.id)}
-        return any(held.get((stream, origin), 0) < seq for each in heard.values() for stream, origin, seq in each)
+    def _refuse(self, members: Collection[NodeId], where: str) -> None:
+        if members:
+            standings, peers = self._trust.standings, self._context.peers
+            names = sorted(it.name if (it := standings.get(id) or peers.get(id)) else id.short for id in members)
+            raise NotSo(
+                f"these members may hold confirmed writes{where} that would be undone: {', '.join(names)}. "
+                "Nothing was changed. Start or reconnect them, retire those that are lost, or add --force"
+            )
 
-    await context.wait_for_mesh()
-    others = [peer.id for peer in context.peers.values() if peer.is_present and peer.id != context.id]
-    await asyncio.gather(*map(ask, others))
-    until = context.clock() + ASK_S
-    while is_behind() and context.clock() < until:  # noqa: ASYNC110 - logs have no event
-        await asyncio.sleep(LOOK_S)
-    return heard
+    async def _answer(self, request: Request[Any]) -> _Answer:
+        authors, offline = msgspec.convert(request.body, _Question)
+        keys = None if authors is None else [*map(NodeId, authors)]
+        held = self._admission.positions(keys, request.sender)
+        met = self._meetings.among([*(keys or ()), *map(NodeId, offline)], request.sender)
+        positions = [(stream, bytes(origin), seq) for stream, origin, seq in held]
+        return positions, {namespace: [*map(bytes, ids)] for namespace, ids in met.items()}
+
+    async def _catch_up(self, keys: Sequence[NodeId] | None) -> _Heard:
+        """Ask the members how far they have these logs, and wait a moment for what this node lacks of that."""
+        context, slots, heard = self._context, asyncio.Semaphore(ASKED_MAX), _Heard({}, {})
+
+        async def ask(member: NodeId) -> None:
+            async with slots:
+                with suppress(MeshError, ValueError, msgspec.ValidationError):
+                    answer = await context.query(member, POSITIONS, question, timeout=ASK_S)
+                    held, met = msgspec.convert(answer, _Answer)
+                    heard.positions[member] = [(stream, Origin(log), seq) for stream, log, seq in held]
+                    heard.met[member] = {namespace: [*map(NodeId, ids)] for namespace, ids in met.items()}
+
+        def is_behind() -> bool:
+            held = {(stream, log): seq for stream, log, seq in self._admission.positions(keys, context.id)}
+            return any(held.get((stream, log), 0) < seq for it in heard.positions.values() for stream, log, seq in it)
+
+        await context.wait_for_mesh()
+        online = [peer.id for peer in context.peers.values() if peer.is_present]
+        question = [keys and [*map(bytes, keys)], sorted(map(bytes, self._members().difference(online)))]
+        await asyncio.gather(*(ask(each) for each in online if each != context.id))
+        until = context.clock() + ASK_S
+        while is_behind() and context.clock() < until:  # noqa: ASYNC110 - logs have no event
+            await asyncio.sleep(LOOK_S)
+        heard.positions[context.id] = self._admission.positions(keys, context.id)
+        heard.met[context.id] = self._meetings.among([*(keys or ()), *self._members()], context.id)
+        return heard

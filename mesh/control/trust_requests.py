@@ -7,14 +7,13 @@ from typing import Annotated, Any
 from msgspec import Meta
 
 from mesh.base.errors import StorageFault
-from mesh.control.log_positions import catch_up, gather_cut
+from mesh.control.extension import ClientsExtension
 from mesh.control.node_requests import Process
 from mesh.core.admission import Admission
 from mesh.core.control_request import ControlRequest, NotSo
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.transport.identity import NodeId
-from mesh.trust.privacy import may_read
 from mesh.trust.statements import KEY, parse
 from mesh.trust.trust import Trust
 
@@ -53,32 +52,21 @@ def _absent(context: Context, trust: Trust, states: tuple[str, ...]) -> list[str
 
 class Cut(ControlRequest, frozen=True, tag="trust.cut"):
     """How far members have the logs of ``keys``; without any, those of all authors that are not invited to write.
-    With ``namespace``, the further fields of its ``Privacy``."""
+    With ``namespace``, the further fields of its ``Privacy``. With ``force``, also if that may undo confirmed writes.
+    """
 
     for_clients = True
 
     keys: list[KEY] | None = None
     namespace: str | None = None
+    force: bool = False
 
     async def answer(self, node: CoreNode) -> Any:
-        trust = _admission(node).trust
+        _admission(node)
+        positions = ClientsExtension.of(node).log_positions
         if self.namespace is not None:
-            heard = await catch_up(Process.of(node).context, [*trust.standings])
-            try:
-                return _admission(node).cut_of_namespace(self.namespace, heard)
-            except LookupError as wrong:
-                raise NotSo(str(wrong)) from None
-        for namespace in sorted(trust.private):
-            was_inside = any(
-                may_read(trust, each, namespace) or trust.was_granted(each, "namespace", namespace, "read")
-                for each in map(NodeId, self.keys or ())
-            )
-            if was_inside and not may_read(trust, node.id, namespace):
-                raise NotSo(
-                    f"{node.name} is not in the private namespace {namespace!r}, so all writes of that member there "
-                    "would be undone. Choose a node that is, such as one with the role admin, with --data or --join"
-                )
-        return await gather_cut(Process.of(node).context, None if self.keys is None else [*map(NodeId, self.keys)])
+            return await positions.cut_of_namespace(self.namespace, force=self.force)
+        return await positions.cut(None if self.keys is None else [*map(NodeId, self.keys)], force=self.force)
 
 
 class Publish(ControlRequest, frozen=True, tag="trust.publish"):

@@ -11,6 +11,7 @@ from typing import Any
 from crdt import Bounded, Counter, Flag, List, Map, Multi, Register, Set, Text
 from gossamer.moved import Renamed
 from mesh.core.runtime import Runtime
+from mesh.state.cuts import Cuts
 from mesh.state.space import Space
 from mesh.state.store import Store
 from mesh.trust.policy import Need
@@ -62,6 +63,9 @@ class SharedState:
 
     def _partial_spaces(self) -> Sequence[dict[str, Any]]:
         return self._running("node.spaces()").spaces.holders.describe()
+
+    def _cuts(self) -> Cuts:
+        return self._running("node.spaces()").spaces.cuts
 
     def store(self, name: str) -> Store:
         """Return the store ``name``: a key-value store on this node's disk, which is not replicated."""

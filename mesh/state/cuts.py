@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from itertools import filterfalse
 
 from mesh.protocol.generations import Generations, read_stream
 from mesh.state.base.services import Services
+from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.holders.holders import Holders
 from mesh.state.intake.authorization import Authorization
 from mesh.state.members.quorum import Quorum
@@ -25,7 +25,7 @@ class Cuts:
     ) -> None:  # fmt: skip
         assert services.rights is not None
         self._me, self._rights = services.identity.id, services.rights
-        self._replicas, self._holders, self._quorum = replicas, holders, quorum
+        self._replicas, self._holders, self._quorum, self._services = replicas, holders, quorum, services
         self._generations, self._authorization, self._seal = generations, authorization, seal
 
     def authors(self) -> set[NodeId]:
@@ -40,27 +40,53 @@ class Cuts:
         return [(*log.slot, log.head.seq) for log in logs if log.head.seq and log.slot.origin.node in keys]
 
     def of_keys(self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]] | None = None) -> bytes:
-        """The cut for a statement that ends a right of ``keys``. A position that was ``heard`` counts if it comes from
-        another writer of that space: a false one would let the keys write on."""
+        """The cut for a statement that ends a right of ``keys``."""
         self._seal()
-        heads = self.positions(keys, self._me)
         self._authorization.hold_back(keys)
-        for member, positions in (heard or {}).items():
-            if member not in keys:
-                heads += [each for each in positions if self._rights.vouches(member, read_stream(each[0])[0])]
-        return cut.pack(keys, heads)
+        return cut.pack(keys, [*self.positions(keys, self._me), *self._believed(keys, heard or {})])
 
-    def unreported(self, keys: Collection[NodeId], heard: Collection[NodeId]) -> tuple[str, list[NodeId]] | None:
-        """A partial space that ``keys`` may write and that a cut would miss, and its holders: none was ``heard``."""
-        may_keep = self._holders.audience.may_keep
+    def _believed(self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]]) -> list[Position]:
+        """Another member's position counts if that is another writer of the space: a false one would let the keys
+        write on."""
+        return [
+            each
+            for member, positions in heard.items()
+            for each in positions
+            if member == self._me or (member not in keys and self._rights.vouches(member, read_stream(each[0])[0]))
+        ]
+
+    def beyond(self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]]) -> set[tuple[NodeId, str]]:
+        """The members that report more of a stream than the cut will have, each with that stream."""
+        ends = {(stream, origin): seq for stream, origin, seq in sorted(self._believed(keys, heard))}
+        return {(member, it[0]) for member, held in heard.items() for it in held if it[2] > ends.get(it[:2], 0)}
+
+    def unreported(
+        self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]]
+    ) -> tuple[str, list[NodeId]] | None:
+        """A partial space that ``keys`` may write, and the silent members that may hold confirmed writes of it alone.
+
+        ``confirm`` skips offline holders only with ``replicas`` keepers online, so it takes that many among the silent
+        ones and the authors. If those are most of the mesh, they may have chosen keepers that are not listed here.
+        """
+        trust, network, quorum = self._rights.trust, self._services.network, self._quorum
+        answered, beyond, may_keep = {self._me, *heard}, self.beyond(keys, heard), self._holders.audience.may_keep
+        nodes = {*quorum.counted(), *(key for key, each in trust.standings.items() if not each.is_client)}
+        absent = {each for each in nodes - answered if not quorum.why_gone(each)}
+        knows_holders = len(absent) <= len(answered) and network.is_informed() and not network.lacks(DIRECTORY)
         for stream, entries in sorted(self._holders.directory.holders.items()):
             name, _ = read_stream(stream)
-            others = [each for each in entries if each not in keys and may_keep(each, name)]
-            if self._me in entries or self._generations.is_over(stream) or any(each in heard for each in others):
+            authors = {each for each in keys if self._rights.may_have_written(each, name)}
+            reported = {each for each in answered & entries.keys() if (each, stream) not in beyond}
+            sources = {each for each in reported if entries[each].is_complete}
+            if self._generations.is_over(stream) or authors <= sources:
                 continue
-            awaited = [*filterfalse(self._quorum.why_gone, others)]
-            if awaited and any(self._rights.may_have_written(each, name) for each in keys):
-                return name, awaited
+            others = {
+                each for each in (*entries, *(() if knows_holders else absent)) if may_keep(each, name)
+            } - reported
+            silent = sorted(each for each in others if each not in keys and not quorum.why_gone(each))
+            keepers = len(silent) + len(others & authors)
+            if silent and (not sources or keepers >= min(each.replicas for each in entries.values())):
+                return name, silent
         return None
 
     def of_namespace(

@@ -146,14 +146,25 @@ def test_grants_change_also_through_a_node_that_is_behind(trust: Trust, words: s
         assert [each.grant.pattern for each in merged.rights("ann") if not each.cuts] == ["b"]
 
 
-@pytest.mark.parametrize("absent", ["office", "hall"])
-def test_a_cut_without_other_members_warns_of_partial_spaces(trust: Trust, absent: str) -> None:
+def test_a_refused_cut_changes_nothing_without_force(trust: Trust, monkeypatch) -> None:
     with admin_commands.client_of(None, None) as client:
-        client.ask("trust.statements")["absent"].append(absent)
-        client.ask("status")["spaces"] = [{"name": "orders", "holders": []}]
-    run(grant, "give hall --space orders")
-    for command, line in ((grant, "withdraw hall --all"), (admin_commands.revoke, "hall")):
-        assert ("even confirmed writes are undone" in run(command, line)) == (absent == "office")
+        answer = client.ask
+
+    def ask(request: str, force: bool = False, **fields: Any) -> Any:
+        if request == "trust.cut" and not force:
+            raise ControlError("would be undone")
+        return answer(request, **fields)
+
+    monkeypatch.setattr(admin_commands, "client_of", lambda *_, **__: nullcontext(SimpleNamespace(ask=ask)))
+    run(grant, "give hall --space orders --task a")
+    run(grant, "withdraw hall --task a")
+    for command, line in ((grant, "withdraw hall --space orders"), (admin_commands.revoke, "hall")):
+        before = trust.digest()
+        with pytest.raises(ControlError, match="would be undone"):
+            run(command, line)
+        assert trust.digest() == before
+        run(command, f"{line} --force")
+        assert trust.digest() != before
 
 
 def test_a_grant_counts_after_a_withdrawal_with_a_clock_that_was_ahead(trust: Trust, monkeypatch) -> None:

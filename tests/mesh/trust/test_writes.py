@@ -12,8 +12,7 @@ from crdt import Document
 from crdt.engine.dropped import detach
 from gossamer import AccessDenied, Dropped, WritesLost, WritesRefused, WritesUndone
 from gossamer.bench.rights import measure
-from mesh.control.extension import ClientsExtension
-from mesh.control.log_positions import gather_cut
+from mesh.control.trust_requests import Cut
 from mesh.core.control_request import NotSo
 from mesh.state.base.rights import UNLIMITED, WriteRights
 from mesh.transport.identity import NodeId, Origin
@@ -327,7 +326,7 @@ def test_a_node_that_has_just_started_makes_a_cut_that_undoes_nothing(world: Wor
     with world.latency(0.05):
         a.restart()
         assert counts(a) == {0}
-        made = world.run_in(a, gather_cut(ClientsExtension.of(a.node).context, [hall.node.id]))
+        made = world.run_in(a, Cut([hall.node.id]).answer(a.node))
     assert [cut.position([made], "main", Origin.parse(actor)) for actor in b.node.space().clock] == [3]
 
 
@@ -335,11 +334,11 @@ def test_a_cut_needs_a_holder_of_each_partial_space(world: World) -> None:
     a, b, hall = met(world, a="reader", b="writer", hall="writer")
     hall.node.space("orders", replicas=2).counter("n").increment()
     world.run_for(3.0)
-    context, keys = ClientsExtension.of(a.node).context, [hall.node.id]
-    with world.partition([a], [b]), world.partition([hall], [b]), pytest.raises(NotSo, match="no holder of the space"):
-        world.run_in(a, gather_cut(context, keys))
+    keys = [hall.node.id]
+    with world.partition([a], [b]), world.partition([hall], [b]), pytest.raises(NotSo, match=r"orders.*undone: b"):
+        world.run_in(a, Cut(keys).answer(a.node))
     world.run_until(everybody_sees_everybody, within=30.0)
-    made = world.run_in(a, gather_cut(context, keys))
+    made = world.run_in(a, Cut(keys).answer(a.node))
     publish(world, a, lambda: Revocation("hall", 1 << 45, (), made))
     world.run_for(1.0)
     assert b.inside.trust.is_revoked(keys[0])

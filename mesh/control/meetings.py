@@ -1,0 +1,55 @@
+"""Which members this node has been online with since it started.
+
+``confirm`` does not wait for a member that has left, has not joined yet, or is past its lease. So a node may lack any
+write from before its start. Once it has met a member, it has fetched what that one had, and counts for later writes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from math import inf
+
+from mesh.core.extension import Context
+from mesh.protocol.facts import LinkOpened
+from mesh.transport.identity import NodeId
+from mesh.trust.privacy import may_read
+from mesh.trust.trust import Trust
+
+PUBLIC = ""  # stands for all namespaces that are not private
+
+
+def is_inside(trust: Trust, key: NodeId, namespace: str) -> bool:
+    return trust.is_member(key) if namespace == PUBLIC else may_read(trust, key, namespace)
+
+
+class Meetings:
+    """In a private namespace a meeting takes a link: an outsider reports who is online, and passes on no data."""
+
+    def __init__(self, context: Context, trust: Trust) -> None:
+        self._context, self._trust = context, trust
+        self._ends: dict[str, dict[NodeId, float]] = {}  # by namespace and member: when their last meeting ended
+        context.on_members(self._look)
+        context.observe(lambda event: self._look() if trust.private and isinstance(event, LinkOpened) else None)
+
+    def among(self, members: Iterable[NodeId], asker: NodeId) -> dict[str, list[NodeId]]:
+        """Those of ``members`` that this node has met within its lease, for each namespace that ``asker`` is in."""
+        self._look()
+        members = set(members)
+        return {
+            namespace: sorted(members & ends.keys())
+            for namespace, ends in self._ends.items()
+            if is_inside(self._trust, asker, namespace)
+        }
+
+    def _look(self) -> None:
+        context, trust, now = self._context, self._trust, self._context.clock()
+        config, has_disk = context.config.state, context.peers[context.id].has_disk
+        lease_s = config.lease_s if has_disk else min(config.lease_s, config.diskless_lease_s)
+        alive = [id for id, each in context.peers.items() if each.state == "alive"]
+        before, self._ends = self._ends, {}
+        for namespace in (PUBLIC, *sorted(each for each in trust.private if may_read(trust, context.id, each))):
+            ends = {id: min(end, now) for id, end in before.get(namespace, {}).items() if now - end < lease_s}
+            inside = (
+                id for id in alive if (id == context.id or context.is_linked(id)) and may_read(trust, id, namespace)
+            )
+            self._ends[namespace] = ends | dict.fromkeys(alive if namespace == PUBLIC else inside, inf)
