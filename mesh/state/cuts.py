@@ -40,10 +40,12 @@ class Cuts:
         return [(*log.slot, log.head.seq) for log in logs if log.head.seq and log.slot.origin.node in keys]
 
     def of_keys(self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]] | None = None) -> bytes:
-        """The cut for a statement that ends a right of ``keys``."""
+        """The cut for a statement that ends a right of ``keys``. It includes what they wrote to a namespace before that
+        became private: no member reports those logs to a node outside."""
         self._seal()
         self._authorization.hold_back(keys)
-        return cut.pack(keys, [*self.positions(keys, self._me), *self._believed(keys, heard or {})])
+        privacy = [each for cuts in self._rights.trust.privacy_cuts.values() for each in cuts]
+        return cut.pack(keys, [*self.positions(keys, self._me), *self._believed(keys, heard or {})], privacy)
 
     def _believed(self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]]) -> list[Position]:
         """Another member's position counts if that is another writer of the space: a false one would let the keys

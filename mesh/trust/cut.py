@@ -19,12 +19,15 @@ _Cut: TypeAlias = dict[bytes, dict[bytes, Annotated[int, msgspec.Meta(ge=0, lt=1
 _decode = msgspec.msgpack.Decoder(_Cut).decode
 
 
-def pack(keys: Iterable[NodeId], heads: Iterable[Position]) -> bytes:
-    """The cut of ``keys`` at the highest of ``heads`` for each log. A log takes about 20 bytes."""
+def pack(keys: Iterable[NodeId], heads: Iterable[Position], earlier: Iterable[bytes] = ()) -> bytes:
+    """The cut of ``keys`` at the highest of ``heads`` and ``earlier`` cuts. A log takes about 20 bytes."""
     cut: _Cut = {bytes(key): {} for key in sorted(keys)}
     for stream, origin, seq in sorted(heads):
         if seq and origin.node in cut:
             cut[origin.node][_name(stream, origin)] = seq
+    for other in map(_read, sorted(earlier)):
+        for key, logs in cut.items():
+            logs |= {name: seq for name, seq in other.get(key, {}).items() if seq > logs.get(name, 0)}
     return msgspec.msgpack.encode(cut)
 
 

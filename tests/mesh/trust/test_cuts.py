@@ -119,3 +119,12 @@ def test_a_new_admin_names_the_stopped_members_of_a_private_namespace() -> None:
         a.restart()
         world.run_for(2.0)
         assert kept(world, new, "hr/s", log) == seq
+
+
+def test_a_node_outside_keeps_the_writes_from_before_privacy() -> None:
+    with mesh() as (world, (a, *_, author)):
+        log, seq = write(world, author, "hr/s")
+        make_private(world, a)
+        (new,) = world.spawn(names=["new"])
+        world.run_for(2.0)
+        assert kept(world, new, "hr/s", log) == seq
