@@ -33,7 +33,8 @@ class Statements(ControlRequest, frozen=True, tag="trust.statements"):
 
     async def answer(self, node: CoreNode) -> Any:
         trust, context = _admission(node).trust, Process.of(node).context
-        if not trust.is_member(node.id):  # it hears no news, and could spread none
+        assert context.guard is not None
+        if context.guard.is_shut_out or not trust.is_member(node.id):  # it hears no news, and could spread none
             raise NotSo(f"{node.name} was revoked; choose another node with --data")
         return {
             "statements": trust.statements(), "had_secret": trust.had_secret, "now_ms": context.now_ms(),

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from gossamer import NotConfirmed
-from mesh.control.trust_requests import Cut
+from mesh.control.trust_requests import Cut, Statements
 from mesh.core.control_request import NotSo
 from mesh.transport.identity import Origin
 from mesh.trust import cut
@@ -128,3 +128,14 @@ def test_a_node_outside_keeps_the_writes_from_before_privacy() -> None:
         (new,) = world.spawn(names=["new"])
         world.run_for(2.0)
         assert kept(world, new, "hr/s", log) == seq
+
+
+def test_a_node_that_was_revoked_while_offline_serves_no_administrator() -> None:
+    with mesh() as (world, (a, b, *_)):
+        b.stop()
+        world.revoke("b", at=a)
+        world.run_for(1.0)
+        b.restart()
+        world.run_for(2.0)
+        with pytest.raises(NotSo, match="b was revoked"):
+            world.run_in(b, Statements().answer(b.node))
