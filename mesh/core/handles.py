@@ -12,6 +12,7 @@ from crdt import Bounded, Counter, Flag, List, Map, Multi, Register, Set, Text
 from gossamer.moved import Renamed
 from mesh.core.runtime import Runtime
 from mesh.state.cuts import Cuts
+from mesh.state.replica.rejected_writes import LostWrite
 from mesh.state.space import Space
 from mesh.state.store import Store
 from mesh.trust.policy import Need
@@ -52,6 +53,11 @@ class SharedState:
         runtime = self._running("node.spaces()")
         names = runtime.spaces.names
         return [each for each in names if not each.startswith(OWN_SPACES) and _is_listed(runtime, each)]
+
+    def rejected_writes(self, space: str = "main") -> list[LostWrite]:
+        """Like ``Space.rejected_writes``, also for a private space that this node may no longer open."""
+        spaces = self._running("node.rejected_writes()").spaces
+        return (spaces.held(space) or self.space(space)).rejected_writes()
 
     def _borrow(self, name: str) -> AbstractAsyncContextManager[Space]:
         """A space for a command, which should not keep a partial one on this node."""

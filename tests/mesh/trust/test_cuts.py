@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from gossamer import NotConfirmed
+from gossamer import AccessDenied, NotConfirmed
 from mesh.control.trust_requests import Cut, Statements
 from mesh.core.control_request import NotSo
 from mesh.transport.identity import Origin
 from mesh.trust import cut
-from mesh.trust.statements import Grant, Privacy
+from mesh.trust.statements import Grant, Privacy, Withdrawal
 from sim import World
 from sim.scenarios.private import sign
 
@@ -139,3 +139,17 @@ def test_a_node_that_was_revoked_while_offline_serves_no_administrator() -> None
         world.run_for(2.0)
         with pytest.raises(NotSo, match="b was revoked"):
             world.run_in(b, Statements().answer(b.node))
+
+
+def test_a_member_that_is_no_longer_inside_gets_its_undone_writes() -> None:
+    with mesh(insiders="e") as (world, (a, *_, author)):
+        made = world.run_in(a, Cut([author.node.id]).answer(a.node))
+        author.node.space("hr/s").counter("n").increment(10)
+        world.run_for(1.0)
+        sign(world, a, Withdrawal(a.inside.trust.rights("e")[0].id, made, 2, False))
+        world.run_for(1.0)
+        author.stop()
+        author.restart()
+        with pytest.raises(AccessDenied):
+            author.node.space("hr/s")
+        assert [each.fields["amount"] for each in author.node.rejected_writes("hr/s")] == [10]
