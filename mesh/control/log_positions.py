@@ -18,7 +18,6 @@ from mesh.control.meetings import PUBLIC, Meetings, is_inside
 from mesh.core.control_request import NotSo
 from mesh.core.extension import Context
 from mesh.messaging.content.received import Request
-from mesh.protocol.generations import read_stream
 from mesh.transport.identity import NodeId, Origin
 from mesh.trust.cut import Position
 from mesh.trust.privacy import of_space
@@ -99,7 +98,7 @@ class LogPositions:
         ahead = {
             member
             for member, stream in self._context.node._cuts().beyond(authors, heard.positions)
-            if (of_space(self._trust, read_stream(stream)[0]) or PUBLIC) == namespace
+            if (of_space(self._trust, stream) or PUBLIC) == namespace
         }
         witnesses = {member for member, met in heard.met.items() if namespace in met} - ahead
         met = witnesses.union(*(heard.met[each][namespace] for each in witnesses)) - ahead
