@@ -63,6 +63,20 @@ def _report_overlaps(trust: Trust, name: str, named: list[tuple[Kind, str]], acc
                 complain(text, "withdraw that too, and give narrower grants")
 
 
+def _report_role(trust: Trust, name: str, named: list[tuple[Kind, str]]) -> None:
+    """Warns if the role gives what the administrator meant to take away."""
+    from mesh.trust.privacy import of_space, of_topic
+
+    def is_private(kind: Kind, pattern: str) -> bool:
+        if kind == "namespace":
+            return pattern in trust.private
+        return (of_topic if kind == "topic" else of_space)(trust, pattern) is not None
+
+    role = trust.named(name).role
+    if role == "admin" or (role == "writer" and not all(is_private(*each) for each in named)):
+        complain(f"{name} keeps the rights of its role {role}", "to limit it, revoke it and invite it as a reader")
+
+
 def _show(trust: Trust, names: list[str], as_json: bool) -> None:
     columns = ("name", "kind", "pattern", "access")
     grants = (each.grant for name in names for each in _valid(trust, name))
@@ -113,6 +127,8 @@ def give(
         complain(f"this counts only for the exact name {name!r}", "give the grant to each name")
     elif all(each.name != name for each in trust.standings.values()):
         complain(f"no member or client is called {name} yet", "that is fine for a caller of a gateway or the page")
+    if read_only:
+        _report_role(trust, name, named)
     if read_only and any((*each, "write") in held for each in named):
         complain(f"{name} still has the grant to write", "withdraw that first, then give this again")
     elif read_only:
@@ -181,8 +197,7 @@ def withdraw(
     _show(trust, [name], as_json)
     report_absent(answer["absent"])
     _report_overlaps(trust, name, named, "read")
-    if (role := trust.named(name).role) != "reader":
-        complain(f"{name} keeps the rights of its role {role}", "to limit it, revoke it and invite it as a reader")
+    _report_role(trust, name, [(each.grant.kind, each.grant.pattern) for each in meant])
 
 
 for _each in grant.commands.values():

@@ -23,7 +23,7 @@ from mesh.core.diagnosis import _first_remedy
 from mesh.state.disk.memory import open_storage
 from mesh.transport.identity import Identity
 from mesh.trust.invite import Invite
-from mesh.trust.statements import Grant, Withdrawal
+from mesh.trust.statements import Grant, Privacy, Withdrawal
 from mesh.trust.trust import Trust
 from tests.fuzz.trust import ADMIN, HALL, INVITE, MEMBERS
 
@@ -165,6 +165,15 @@ def test_a_refused_cut_changes_nothing_without_force(trust: Trust, monkeypatch) 
         assert trust.digest() == before
         run(command, f"{line} --force")
         assert trust.digest() != before
+
+
+@pytest.mark.parametrize("what", ["--space main", "--namespace lab", "--namespace hr", "--space hr/s", "--topic hr.t"])
+def test_a_limit_that_the_role_overrides_is_reported(trust: Trust, what: str) -> None:
+    invited = ADMIN.invite("desk", "writer", 5, Random(5).randbytes).accept(Identity(b"d" * 32), 6)
+    with admin_commands.client_of(None, None) as client:
+        client.ask("trust.publish", statements=[*invited, ADMIN.sign(Privacy("hr", b"", ()))])
+    for line in (f"give desk {what} --read-only", f"withdraw desk {what}"):
+        assert ("its role writer" in run(grant, line)) == ("hr" not in what)
 
 
 def test_a_grant_counts_after_a_withdrawal_with_a_clock_that_was_ahead(trust: Trust, monkeypatch) -> None:
