@@ -148,7 +148,8 @@ class LogPositions:
 
         await context.wait_for_mesh()
         online = [peer.id for peer in context.peers.values() if peer.is_present]
-        question = [keys and [*map(bytes, keys)], sorted(map(bytes, self._members().difference(online)))]
+        offline = sorted(map(bytes, self._members().difference(online)))
+        question: _Question = (None if keys is None else [*map(bytes, keys)], offline)
         await asyncio.gather(*(ask(each) for each in online if each != context.id))
         until = context.clock() + ASK_S
         while is_behind() and context.clock() < until:  # noqa: ASYNC110 - logs have no event
