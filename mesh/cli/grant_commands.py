@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.cli.admin_commands import administer, key_option, report_absent, report_unasked
+from mesh.cli.admin_commands import administer, force_option, key_option, report_absent
 from mesh.cli.group import Command
 from mesh.cli.options import F, client_of, join_options, node_options
 from mesh.cli.output import Output, complain
@@ -63,6 +63,20 @@ def _report_overlaps(trust: Trust, name: str, named: list[tuple[Kind, str]], acc
                 complain(text, "withdraw that too, and give narrower grants")
 
 
+def _report_role(trust: Trust, name: str, named: list[tuple[Kind, str]]) -> None:
+    """Warns if the role gives what the administrator meant to take away."""
+    from mesh.trust.privacy import of_space, of_topic
+
+    def is_private(kind: Kind, pattern: str) -> bool:
+        if kind == "namespace":
+            return pattern in trust.private
+        return (of_topic if kind == "topic" else of_space)(trust, pattern) is not None
+
+    role = trust.named(name).role
+    if role == "admin" or (role == "writer" and not all(is_private(*each) for each in named)):
+        complain(f"{name} keeps the rights of its role {role}", "to limit it, revoke it and invite it as a reader")
+
+
 def _show(trust: Trust, names: list[str], as_json: bool) -> None:
     columns = ("name", "kind", "pattern", "access")
     grants = (each.grant for name in names for each in _valid(trust, name))
@@ -113,6 +127,8 @@ def give(
         complain(f"this counts only for the exact name {name!r}", "give the grant to each name")
     elif all(each.name != name for each in trust.standings.values()):
         complain(f"no member or client is called {name} yet", "that is fine for a caller of a gateway or the page")
+    if read_only:
+        _report_role(trust, name, named)
     if read_only and any((*each, "write") in held for each in named):
         complain(f"{name} still has the grant to write", "withdraw that first, then give this again")
     elif read_only:
@@ -138,14 +154,23 @@ def list_grants(name: str | None, data: Path | None, mesh: str | None, as_json: 
 @click.argument("name")
 @_kind_options
 @click.option("--all", "is_all", is_flag=True, help="All grants of NAME.")
+@force_option
 @key_option
 @node_options
 def withdraw(
-    name: str, is_all: bool, key_file: Path, data: Path | None, mesh: str | None, as_json: bool, **patterns: Any
+    name: str,
+    is_all: bool,
+    force: bool,
+    key_file: Path,
+    data: Path | None,
+    mesh: str | None,
+    as_json: bool,
+    **patterns: Any,
 ) -> None:
     """Withdraw grants of NAME, named as they were given. Prints those that are left.
 
-    Its writes to spaces count as far as the running node has them now, unless another grant covers them.
+    Its writes to spaces count as far as reachable members have them now, unless another grant covers them. It refuses
+    if unreachable ones may hold further confirmed writes.
     """
     from mesh.cli.key_files import read_key
     from mesh.trust.statements import Withdrawal
@@ -162,8 +187,8 @@ def withdraw(
             if absent := answer["absent"]:
                 remedy += f". These members are unreachable, and may know of other grants: {', '.join(absent)}"
             raise ControlError(f"{name} has no grant{what}; nothing was withdrawn", remedy)
-        cut = client.ask("trust.cut", keys=[*map(bytes, trust.keys(name))])
-        spaces = client.ask("status").get("spaces", []) if trust.keys(name) else []
+        ends_writes = is_all or any(each.grant.kind in ("space", "namespace") for each in meant)
+        cut = client.ask("trust.cut", keys=[*map(bytes, trust.keys(name))], force=force or not ends_writes)
         before_ms = trust.next_grant_ms(name, now_ms())
         for right in meant:  # one at a time, since a cut may be large
             signed = key.sign(Withdrawal(right.id, cut, before_ms, is_all))
@@ -171,10 +196,8 @@ def withdraw(
             trust.add([signed])
     _show(trust, [name], as_json)
     report_absent(answer["absent"])
-    report_unasked(spaces, [each for each in answer["absent"] if each != name])
     _report_overlaps(trust, name, named, "read")
-    if (role := trust.named(name).role) != "reader":
-        complain(f"{name} keeps the rights of its role {role}", "to limit it, revoke it and invite it as a reader")
+    _report_role(trust, name, [(each.grant.kind, each.grant.pattern) for each in meant])
 
 
 for _each in grant.commands.values():

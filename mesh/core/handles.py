@@ -11,6 +11,8 @@ from typing import Any
 from crdt import Bounded, Counter, Flag, List, Map, Multi, Register, Set, Text
 from gossamer.moved import Renamed
 from mesh.core.runtime import Runtime
+from mesh.state.cuts import Cuts
+from mesh.state.replica.rejected_writes import LostWrite
 from mesh.state.space import Space
 from mesh.state.store import Store
 from mesh.trust.policy import Need
@@ -52,6 +54,11 @@ class SharedState:
         names = runtime.spaces.names
         return [each for each in names if not each.startswith(OWN_SPACES) and _is_listed(runtime, each)]
 
+    def rejected_writes(self, space: str = "main") -> list[LostWrite]:
+        """Like ``Space.rejected_writes``, also for a private space that this node may no longer open."""
+        spaces = self._running("node.rejected_writes()").spaces
+        return (spaces.held(space) or self.space(space)).rejected_writes()
+
     def _borrow(self, name: str) -> AbstractAsyncContextManager[Space]:
         """A space for a command, which should not keep a partial one on this node."""
         return self._readable(name).spaces.borrowed(name)
@@ -62,6 +69,9 @@ class SharedState:
 
     def _partial_spaces(self) -> Sequence[dict[str, Any]]:
         return self._running("node.spaces()").spaces.holders.describe()
+
+    def _cuts(self) -> Cuts:
+        return self._running("node.spaces()").spaces.cuts
 
     def store(self, name: str) -> Store:
         """Return the store ``name``: a key-value store on this node's disk, which is not replicated."""
