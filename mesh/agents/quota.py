@@ -48,7 +48,7 @@ class Quota:
 
     With ``per``, it is a rate limit: used units become free again after ``per`` seconds. With None, they stay used.
 
-    Internal: ``ledger``, ``reclaimer``.
+    Internal: ``ledger``, ``reclaimer``, ``returning``.
     """
 
     def __init__(self, quotas: Quotas, key: str, per: float | None) -> None:
@@ -57,6 +57,7 @@ class Quota:
         self.ledger = Ledger(quotas.space, key)
         self.reclaimer = Reclaimer(quotas.node, quotas.context, key, self.ledger, self._count_as_used)
         self._usage = Usage(FOREVER_NS if per is None else int(per * SECOND))
+        self.returning = 0  # units that were given back before this node knew what is taken
         self._overdraft = 0  # as last seen
         if per is not None and (rights := self.ledger.counter.rights):
             self._usage.use(rights, int(self._context.began * SECOND))  # its usage before the start is not known
@@ -97,7 +98,14 @@ class Quota:
         Units beyond what this node knows to be taken are ignored, with a warning in the log. If several nodes give
         back the same units at once, the excess is deducted when they have each other's changes.
         """
-        if self.per is None and (returned := self.ledger.give_back(whole(units))) < units:
+        if self.per is not None:
+            return
+        returned = self.ledger.give_back(whole(units))
+        if returned < units and self._context.is_new(SPACE):
+            if not self.returning:
+                self._context.spawn(self._catch_up(), "quotas")
+            self.returning += units - returned
+        elif returned < units:
             text = "quota %r: %d units were given back, but only %d were taken. Use grant() to raise the limit"
             log.warning(text, self.key, units, returned)
 
@@ -147,9 +155,11 @@ class Quota:
         """Return when this node has ``units`` free. There is no await between that and their use."""
         if not isinstance(units, int) or units < 0:
             raise ValueError(f"a quota counts whole units from 0, not {units!r}")
-        if self.free >= units:
+        if self.free >= units and not self.returning:  # those must not undo a later take
             return
-        self.settle()
+        await self._catch_up()
+        if self._quotas.is_closed:
+            raise Closed("the wait for a quota", "the node stopped")
         if not self._quotas.hand_over.has_begun:
             with self._quotas.hand_over.expecting_rights():
                 await self._ask_holders(units)
@@ -157,6 +167,10 @@ class Quota:
                     await self._ask_holders(units)
         if (free := self.free) < units:
             raise QuotaExceeded(self.key, units, free, self._holders())
+
+    async def _catch_up(self) -> None:
+        await self._context.catch_up(SPACE)
+        self.settle()
 
     def _holders(self) -> dict[NodeId, int]:
         """Return the other nodes that hold rights, the largest holder first."""
@@ -212,6 +226,9 @@ class Quota:
     def settle(self) -> None:
         """Write this node's pending updates to the ledger. If the space is read-only now, the next call does it."""
         with suppress(MeshError):
+            if self.returning and not self._context.is_new(SPACE):
+                self.give_back(self.returning)
+                self.returning = 0
             self.ledger.book_excess()
             self._count_as_used(self.ledger.take_used())
             self._settle_own_actors()
@@ -268,6 +285,11 @@ class Quotas:
         if found is None:
             found = self._quotas[key] = Quota(self, key, per)
         return found
+
+    @property
+    def is_returning(self) -> bool:
+        """Whether a ``give_back`` waits until this node has caught up."""
+        return any(each.returning for each in self._quotas.values())
 
     def by_key(self, key: str) -> Quota:
         """The quota that is stored under ``key``."""

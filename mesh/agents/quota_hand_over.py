@@ -7,6 +7,7 @@ disk. So the heir knows that rights are in flight. If it begins to stop meanwhil
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
@@ -24,6 +25,8 @@ HAND_OVER_S = 5.0  # in all. Docker allows a stop 10 s
 HEIR_S = 2.0  # for one member to take the rights: two commits and two round trips
 HOLDS_S = 2.0  # guess: for running ``hold()`` blocks to end
 POLL_S = 0.01
+
+log = logging.getLogger("gossamer.agents")
 
 
 async def until(condition: Callable[[], object]) -> None:
@@ -60,6 +63,7 @@ class HandOver:
         """Hand over all rights but those of ``hold()`` blocks that do not end in time."""
         self.has_begun = True
         self._context.announce("stopping")
+        self._settled()
         holds_end, failed = self._context.clock() + HOLDS_S, set[NodeId]()
         with suppress(TimeoutError):
             async with asyncio.timeout(HAND_OVER_S):
@@ -75,7 +79,20 @@ class HandOver:
                     ):
                         await asyncio.sleep(POLL_S)
                     else:
-                        return
+                        break
+        self._report_losses()
+
+    def _report_losses(self) -> None:
+        """Without a disk, the rights that remain end with this node. That is no loss if the whole mesh ends with it."""
+        context = self._context
+        others = [peer for peer in context.peers.values() if peer.id != context.id]
+        lasting = [peer for peer in others if peer.has_disk or (peer.state != "left" and peer.status != "stopping")]
+        if context.peers[context.id].has_disk or not (lasting if others else context.joins):
+            return
+        for each in self._quotas():
+            if units := each.ledger.counter.rights:
+                text = "this node stops and has no disk, and no member has taken its %d units of the quota %r"
+                log.warning(text + ": they are lost. Give it a data directory", units, each.key)
 
     def _settled(self) -> list[Quota]:
         quotas = self._quotas()

@@ -71,12 +71,17 @@ class QuotaExtension(Extension):
             self._quotas = Quotas(self.context.node, self.context)
         return self._quotas
 
+    @property
+    def has_data(self) -> bool:
+        return any(map(self._has_rights, self._keys())) or (self._quotas is not None and self._quotas.is_returning)
+
     async def hand_over(self, deadline: float) -> None:
-        """Give this node's rights to a member that is not stopping. Takes at most ``HAND_OVER_S``, and does not suspend
-        if there are no rights or no such member. What it cannot hand over stays with this node."""
+        """Give this node's rights to a member that is not stopping. What it cannot hand over stays with this node."""
         self._is_stopping = True
         with suppress(MeshError):
-            if self._quotas is not None or any(self._has_rights(key) for key in self._keys()):
+            if self._quotas is not None or self.has_data:
+                if self.quotas.is_returning:
+                    await self.context.catch_up(SPACE)
                 await self.quotas.hand_over.run()
 
     def close(self) -> None:

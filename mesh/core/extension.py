@@ -45,6 +45,8 @@ if TYPE_CHECKING:
     from mesh.core.node import CoreNode
     from mesh.trust.trust import Trust
 
+POLL_S = 0.02  # how often ``catch_up`` looks
+
 T = TypeVar("T")
 E = TypeVar("E", bound="Extension")
 
@@ -123,6 +125,12 @@ class Extension:
     @property
     def is_idle(self) -> bool:
         """Whether a stop can skip ``drain`` and ``hand_over``. It then changes nothing in a simulated run."""
+        return False
+
+    @property
+    def has_data(self) -> bool:
+        """Whether it holds something that other members should get. If any extension does, a node that has just
+        started meets its mesh before ``hand_over``."""
         return False
 
     async def drain(self, grace_s: float) -> None:
@@ -463,6 +471,16 @@ class Context:
     def is_joining(self, settle_s: float) -> bool:
         """Whether ``wait_for_mesh`` would wait, or this node met the mesh less than ``settle_s`` ago."""
         return self.search.is_joining(settle_s)
+
+    def is_new(self, space: str = "") -> bool:
+        """Whether this node has just started, and may be about to learn of members, of partial spaces, or of writes to
+        ``space``. This ends ``CATCH_UP_S`` after it has met the mesh at the latest."""
+        return self.search.is_new(self.title(space))
+
+    async def catch_up(self, space: str = "") -> None:
+        """Wait while ``is_new``."""
+        while self.is_new(space):  # noqa: ASYNC110 - no one event ends it
+            await asyncio.sleep(POLL_S)
 
     async def wait_for_mesh(self) -> None:
         """Return when this node has met the mesh since it started, or has looked for it long enough: ``DISCOVERY_S``

@@ -24,7 +24,16 @@ class HoldersExtension(Extension):
     @property
     def is_idle(self) -> bool:
         holders = self._runtime.spaces.holders
-        return not (holders.holdings or holders.is_learning or self._unsent()) and self._runtime.topics.direct.is_idle
+        return not (holders.holdings or self._unsent()) and self._runtime.topics.direct.is_idle
+
+    @property
+    def has_data(self) -> bool:
+        """It also answers for ordinary spaces and messages, which the neighbours fetch. Writes that are on its disk do
+        not delay a node that knows of no mesh."""
+        context, runtime, holders = self.context, self._runtime, self._runtime.spaces.holders
+        written = holders.written() if context.joins or context.voters() else holders.only_here()
+        has_sent = runtime.topics.published or runtime.topics.publish_fill()[0] or runtime.delivery.outbox.fill()[0]
+        return bool(holders.holdings or written or has_sent)
 
     def _unsent(self) -> list[str]:
         """The spaces with writes that end with this node, since it has reached none of its addresses."""
@@ -33,7 +42,6 @@ class HoldersExtension(Extension):
 
     async def hand_over(self, deadline: float) -> None:
         await self._runtime.topics.direct.hand_over()
-        await self._runtime.spaces.holders.learn()
         if self._runtime.spaces.holders.holdings:
             self.context.announce("stopping")
         for failure in await self._runtime.spaces.holders.hand_over(int(deadline * SECOND), joins=self.context.joins):

@@ -326,7 +326,9 @@ class CoreNode(SharedState, Messenger, Membership):
         busy = [each for each in reversed(self._extensions.values()) if not each.is_idle]
         await asyncio.gather(*(_contained(each, each.drain, grace_s, within_s=grace_s + HAND_OVER_S) for each in busy))
         deadline = self._context.clock() + HAND_OVER_S
-        limit_s = HAND_OVER_S + OVERDUE_S
+        if self._context.is_new() and any(map(_has_data, self._extensions.values())):
+            await self._context.catch_up()  # else it would take itself for the last member
+        limit_s = deadline - self._context.clock() + OVERDUE_S
         busy = [each for each in self._extensions.values() if not each.is_idle]
         await asyncio.gather(*(_contained(each, each.hand_over, deadline, within_s=limit_s) for each in busy))
 
@@ -512,6 +514,14 @@ async def _contained(
     elif task.cancelled() or task.exception() is not None:
         error = None if task.cancelled() else task.exception()
         log.error("%s failed; the node stops all the same", name, exc_info=error)
+
+
+def _has_data(extension: Extension) -> bool:
+    try:
+        return extension.has_data
+    except Exception:
+        log.exception("%s.has_data failed; the node stops all the same", type(extension).__name__)
+        return True
 
 
 def _close(extension: Extension) -> None:

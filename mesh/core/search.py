@@ -20,6 +20,8 @@ from mesh.trust.policy import request_need
 DISCOVERY_S = 1.0  # a new node waits this long for discovery to find a member; it takes 12 ms on a LAN
 JOIN_S = 10.0  # and this long for an address that it was given
 SETTLE_S = 0.25  # after the first member was met: by then it has listed the others, and its logs (guess)
+SETTLE_RTTS = 3  # and on a slow link: both sides list their logs, and ask for what they lack
+CATCH_UP_S = 15.0  # at most, from then until it has the shared state that it needs (guess)
 ASK_S = 0.1  # between questions to the neighbours
 SILENT_S = 1.0  # a neighbour that has not asked for this long no longer waits for an address
 
@@ -67,6 +69,16 @@ class Search:
         if self._met_at is not None:
             return self._met_at < self._alone_at and self.is_joining(SETTLE_S)
         return self.is_joining(SETTLE_S) and (self._clock() < self._began + DISCOVERY_S or self.is_dialing())
+
+    def is_new(self, stream: str) -> bool:
+        """See ``Context.is_new``."""
+        if not self._table.others:
+            return self.is_looking()
+        if not self.is_joining(CATCH_UP_S):
+            return False
+        runtime = self._runtime
+        rtt_s = max(map(runtime.stack.swim.rtt_ns, runtime.neighbours), default=0) / SECOND
+        return self.is_joining(SETTLE_S + SETTLE_RTTS * rtt_s) or not runtime.spaces.holders.has_caught_up(stream)
 
     def is_dialing(self) -> bool:
         """Whether it has not met the mesh, and knows an address that has not failed."""

@@ -65,6 +65,10 @@ class KeepersExtension(Extension):
 
         return answer
 
+    @property
+    def has_data(self) -> bool:
+        return self._shards is not None and not all(self.context.store(f"mesh.{name}").is_empty for name in SHARDS)
+
     async def drain(self, grace_s: float) -> None:
         if self._shards is not None:
             self.context.announce("stopping")

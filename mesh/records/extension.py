@@ -76,6 +76,10 @@ class RecordsExtension(Extension):
             return await self.records.answer(request)
         return b""  # this node stops, as the asker sees soon
 
+    @property
+    def has_data(self) -> bool:
+        return self._records is not None and not self.context.store(STORE).is_empty
+
     async def hand_over(self, deadline: float) -> None:
         if self._records is not None:
             self.context.announce("stopping")

@@ -30,7 +30,6 @@ from mesh.transport.identity import NodeId, Origin
 
 STAY_NS = 10 * SECOND  # a copy stays after a start, an invitation or a command: it may be needed in a moment
 LAST_WRITES_NS = 5 * SECOND  # holders that stop together wait this long for each other
-LEARN_NS = 15 * SECOND  # a new node that stops waits this long to learn which spaces are partial
 LOOK_NS = 50 * MILLISECOND  # how often a caller that waits looks again, besides after each step
 EARLY_MAX = 1024  # invitations that wait for the directory; beyond that the oldest is dropped, and comes again
 LINKS_MAX = 64  # to other holders that stay open while idle; further ones are opened when they are needed
@@ -281,11 +280,16 @@ class Holders:
             replica.writer.check_open()
             if (holding := self.holdings.get(replica.name)) is not None:
                 return holding.is_ready
-            return network.is_informed() and not network.lacks(replica.name)
+            return self.has_caught_up(replica.name)
 
         if not await self.until(is_ready, deadline_ns):
             holding = self.holdings.get(replica.name)
             raise SpaceNotReady(replica.title, [] if holding is None else holding.awaited(), network.table.name_of)
+
+    def has_caught_up(self, stream: str) -> bool:
+        """Whether this node has the directory, and what its neighbours have listed of the ordinary ``stream``."""
+        network = self._services.network
+        return network.is_informed() and not network.lacks(stream)
 
     def may_turn_partial(self, stream: str) -> bool:
         """Whether this node takes ``stream`` for an ordinary space, and is about to learn if that is true."""
@@ -294,21 +298,15 @@ class Holders:
             return False
         return not network.is_informed() if network.table.others else network.is_looking()
 
-    def only_here(self) -> list[Replica]:
-        """Without a disk: the spaces to which this node has written, as far as it takes them for ordinary ones."""
-        if (me := self._services.network.table.get(self._me)) is None or me.record.durable:
-            return []
+    def written(self) -> list[Replica]:
+        """The program's spaces to which this node has written, as far as it takes them for ordinary ones."""
         ordinary = (it for stream, it in self._replicas.items() if stream not in self.holdings)
         return [each for each in ordinary if may_be_partial(each.name) and each.writer.has_written]
 
-    @property
-    def is_learning(self) -> bool:
-        """Whether one of those may turn out to be partial. The overlay would not take its writes then."""
-        return any(self.may_turn_partial(each.name) for each in self.only_here())
-
-    async def learn(self) -> None:
-        """Wait until that is known."""
-        await self.until(lambda: not self.is_learning, self._env.mono() + LEARN_NS)
+    def only_here(self) -> list[Replica]:
+        """The same, if it has no disk."""
+        me = self._services.network.table.get(self._me)
+        return [] if me is None or me.record.durable else self.written()
 
     async def release(self, holding: Holding, deadline_ns: int) -> None:
         """See ``Space.close``."""
@@ -336,12 +334,10 @@ class Holders:
     async def hand_over(self, deadline_ns: int, *, joins: bool) -> list[NotHandedOver]:
         """The node stops: wait until the keepers that stay have all that it holds. Returns what they do not have.
         ``joins``: it was given addresses to join, so it is not the last member just because it knows no other."""
-        network, table, holdings = self._services.network, self._services.network.table, self.holdings.values()
+        table, holdings = self._services.network.table, self.holdings.values()
 
         def is_done() -> bool:
-            if not table.others:
-                return not (holdings and network.is_looking())
-            return all(each.is_placed and not each.unconfirmed() for each in holdings)
+            return not table.others or all(each.is_placed and not each.unconfirmed() for each in holdings)
 
         self._is_stopping = True
         for holding in self.holdings.values():
