@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from mesh.agents.quota import Quota
 
 HAND_OVER_S = 5.0  # in all. Docker allows a stop 10 s
-HEIR_S = 2.0  # for one member to take the rights: two commits and two round trips
+HEIR_S = 2.0  # for one member to take the rights: three commits and two round trips
 HOLDS_S = 2.0  # guess: for running ``hold()`` blocks to end
 POLL_S = 0.01
 
@@ -132,6 +132,8 @@ class HandOver:
         self._settled()  # a quota that is first opened after they arrived would count them as used before the start
         with self.expecting_rights():
             async with asyncio.timeout(HEIR_S):
+                # A node that cannot write could not pass the rights on. Only a real write shows a full disk.
+                await self._context.store(SPACE).put("inherited_ms", self._context.now_ms())
                 clock = await self._context.request(sender, RELEASE, self._space.actor, timeout=HEIR_S)
                 if not clock:
                     raise TimeoutError

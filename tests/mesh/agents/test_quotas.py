@@ -329,6 +329,14 @@ def test_rights_go_to_a_member_without_a_disk_only_from_another_one(world: World
         assert available(world, server) == 5
 
 
+@pytest.mark.parametrize("full", [1, 2])
+def test_a_member_with_a_full_disk_inherits_nothing(world: World, mesh, full: int) -> None:
+    give(world, mesh[0], 10)
+    with mesh[full].failing_disk():
+        stop(world, mesh[0])
+        assert available(world, mesh[3 - full]) == 10
+
+
 def test_a_stop_is_bounded_when_no_member_answers(world: World) -> None:
     first, *others = world.spawn(6)
     world.run_for(2.0)
