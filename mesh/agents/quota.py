@@ -1,8 +1,8 @@
 """Quotas: limits that all nodes enforce together, also during a network partition.
 
 Each node holds a part of the limit, as the rights of a bounded counter, and uses no more than that. If its part is too
-small, it requests rights from the node that holds the most. The limit holds without any communication. A node that is
-cut off refuses what it has no rights for, even if other nodes have some left.
+small, it requests rights from the others, largest holder first. The limit holds without any communication. A node that
+is cut off refuses what it has no rights for, even if other nodes have some left.
 
 A node that stops hands its rights over (``quota_hand_over.py``), and those of a retired node are reclaimed
 (``quota_reclaim.py``). ``quota_ledger.py`` has the accounts.
@@ -14,8 +14,9 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable
-from contextlib import asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, suppress
 from datetime import timedelta
+from math import inf
 
 from crdt.types.counter import whole
 from mesh.agents.errors import QuotaExceeded
@@ -34,7 +35,8 @@ from mesh.transport.base import SECOND
 from mesh.transport.identity import NodeId
 
 ASK_S = 1.0  # how long one holder may take to answer, and the rights to arrive
-HOLDERS_ASKED = 3
+VAIN_MAX = 3  # one call asks at most this many holders that do not answer, or that had nothing to give lately
+LATELY_S = 5.0  # guess: so a node asks all holders of an exhausted quota about this often, however many calls it refuses
 AGAIN_S, AGAIN_MAX_S = 0.05, 2.0  # a caller that waits for units looks again after this long, doubled each time
 FOREVER_NS = 1 << 62
 
@@ -58,6 +60,7 @@ class Quota:
         self.reclaimer = Reclaimer(quotas.node, quotas.context, key, self.ledger, self._count_as_used)
         self._usage = Usage(FOREVER_NS if per is None else int(per * SECOND))
         self.returning = 0  # units that were given back before this node knew what is taken
+        self._empty: dict[NodeId, float] = {}  # holders that had nothing to give lately, and when
         self._overdraft = 0  # as last seen
         if per is not None and (rights := self.ledger.counter.rights):
             self._usage.use(rights, int(self._context.began * SECOND))  # its usage before the start is not known
@@ -181,21 +184,33 @@ class Quota:
         return dict(sorted(by_node.items(), key=lambda each: (-each[1], each[0])))
 
     async def _ask_holders(self, units: int) -> None:
-        """Request the missing units from the largest holders. Those that are down are asked last."""
-        context, space, asked = self._context, self._quotas.space, set[NodeId]()
-        while len(asked) < HOLDERS_ASKED and (missing := units - self.free) > 0:
+        """Request the missing units from each holder, the largest first. Those that had nothing to give lately follow
+        in turn, and then those that are down."""
+        context, asked, vain = self._context, set[NodeId](), 0
+        self._empty = {node: at for node, at in self._empty.items() if context.clock() < at + LATELY_S}
+        while vain < VAIN_MAX and self.free < units:
             holders = [node for node in self._holders() if node not in asked and not context.is_retired(node)]
             if not holders:
                 return
-            node = next(filter(context.is_present, holders), holders[0])
+            node = min(holders, key=lambda each: (not context.is_present(each), self._empty.get(each, -inf)))
             asked.add(node)
-            changes = space.watch(self.key)
-            with suppress(MeshError, TimeoutError):
-                async with asyncio.timeout(ASK_S):
-                    given = await context.request(node, SHARE, [self.key, missing, space.actor], timeout=ASK_S)
-                    while given and self.free < units:
-                        await anext(changes)
-            await changes.aclose()
+            if given := await self._ask(node, units):
+                self._empty.pop(node, None)
+            else:
+                vain += given is None or node in self._empty
+                self._empty[node] = context.clock()
+
+    async def _ask(self, node: NodeId, units: int) -> int | None:
+        """Request what is missing of ``units``. Returns how many have arrived, or None after an error or a timeout."""
+        space, had = self._quotas.space, self.free
+        with suppress(MeshError, TimeoutError):
+            async with aclosing(space.watch(self.key)) as changes, asyncio.timeout(ASK_S):
+                body = [self.key, units - had, space.actor]
+                given: int = await self._context.request(node, SHARE, body, timeout=ASK_S)
+                while given and self.free < had + given:
+                    await anext(changes)
+                return given
+        return None
 
     # -- giving rights away ------------------------------------------------------------------------------------------
 

@@ -540,3 +540,35 @@ def test_rights_of_a_former_log_return_but_not_while_they_are_held(world: World,
     world.run_for(30.0)
     assert mesh[0].node.space("mesh.quotas").actor != actor
     assert available(world, mesh[1]) == 5
+
+
+@given(st.lists(st.tuples(st.integers(0, 3), st.integers(0, 2)), min_size=4, max_size=6))
+@example([(2, 0)] * 3 + [(0, 1)] * 2)
+@example([(0, 1)] * 6)
+@settings(max_examples=4, deadline=None)
+def test_a_node_gets_all_free_units_wherever_they_are(parts: list[tuple[int, int]]) -> None:
+    with World(seed=1) as world:
+        taker, *holders = world.spawn(len(parts) + 1)
+        world.run_for(2.0)
+        for node, (used, free) in zip(holders, parts, strict=True):
+            give(world, node, used + free, 600)
+            world.run_in(node, quota(node, 600).take(used))
+        began = world.now
+        world.run_in(taker, quota(taker, 600).take(sum(free for _, free in parts)))
+        assert world.now - began < 1.0
+
+
+def test_repeated_refusals_ask_few_holders_and_each_in_turn(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    taker, *holders = world.spawn(7)
+    world.run_for(2.0)
+    for each in holders:
+        give(world, each, 1)
+    asked: list[Quota] = []
+
+    async def refuse(self: Quota, wanted: int, actor: str) -> int:
+        asked.append(self)
+        return 0
+
+    monkeypatch.setattr(Quota, "share", refuse)
+    assert [available(world, taker) for _ in range(3)] == [0, 0, 0]
+    assert [asked.count(quota(each)) for each in holders] == [2] * 6
