@@ -36,7 +36,9 @@ from mesh.transport.identity import NodeId
 
 ASK_S = 1.0  # how long one holder may take to answer, and the rights to arrive
 VAIN_MAX = 3  # one call asks at most this many holders that do not answer, or that had nothing to give lately
-LATELY_S = 5.0  # guess: so a node asks all holders of an exhausted quota about this often, however many calls it refuses
+LATELY_S = (
+    5.0  # guess: so a node asks all holders of an exhausted quota about this often, however many calls it refuses
+)
 AGAIN_S, AGAIN_MAX_S = 0.05, 2.0  # a caller that waits for units looks again after this long, doubled each time
 FOREVER_NS = 1 << 62
 

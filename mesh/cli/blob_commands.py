@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 PUT_WAIT_S = 86_400.0  # for a file of any size
 DELETE_WAIT_S = 60.0  # a node that has just started waits for the mesh, and a member may be slow
 STDIN = Path("-")
-DESCRIPTORS = "/dev/stdin", "/dev/fd/", "/proc/self/fd/"
 
 
 @command("blob")
@@ -69,7 +68,9 @@ def _put(client: Client, namespace: str, file: Path, copies: int, keep: float | 
 
 def _is_stream(file: Path) -> bool:
     """Whether it can be read only once, or only here: under the name of a descriptor, the node would find its own."""
-    return file.is_fifo() or (str(file).startswith(DESCRIPTORS) and file.exists())
+    from mesh.keepers.temporary import descriptor_of
+
+    return file.is_fifo() or descriptor_of(file) is not None
 
 
 def _get(client: Client, namespace: str, ref: str, output: Path | None) -> None:

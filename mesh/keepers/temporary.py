@@ -24,15 +24,18 @@ class OutputFile:
     Raises ``OSError``. For a FIFO that has no reader yet, it waits, or raises ``BlockingIOError`` without ``wait``.
     """
 
-    def __init__(self, path: Path, *, wait: bool = True) -> None:
+    def __init__(self, path: str | os.PathLike[str], *, wait: bool = True) -> None:
+        if os.fspath(path).endswith(("/", "/.")):  # ``Path`` drops that
+            raise IsADirectoryError(errno.EISDIR, "this names a folder: add the name of a file", os.fspath(path))
+        path = Path(path)
         self._unfinished: Path | None = None
         try:
             self._old: os.stat_result | None = path.stat()
         except FileNotFoundError:
             self._old = None
         self._target = _follow_links(path)
-        if _is_descriptor(self._target) and self._old is not None:
-            self._file = FileIO(os.dup(int(self._target.name)), "w")  # opening it again would lose its position
+        if (descriptor := descriptor_of(path)) is not None:
+            self._file = FileIO(os.dup(descriptor), "w")  # opening it again would lose its position
         elif self._old is not None and not stat.S_ISREG(self._old.st_mode):
             self._file = _open_stream(path, wait or not stat.S_ISFIFO(self._old.st_mode))
         else:
@@ -77,6 +80,11 @@ def open_beside(target: Path, mode: int = 0o666) -> FileIO:
         except FileExistsError:  # left by a crash, or of a process with the same id in another container
             continue
     raise FileExistsError(f"cannot create a temporary file for {target}: remove the .part files beside it")
+
+
+def descriptor_of(path: Path) -> int | None:
+    """The open file descriptor of this process that ``path`` leads to, if any, such as 0 for ``/dev/stdin``."""
+    return int(target.name) if path.exists() and _is_descriptor(target := _follow_links(path)) else None
 
 
 def _follow_links(path: Path) -> Path:

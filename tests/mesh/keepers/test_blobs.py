@@ -16,7 +16,7 @@ from mesh import BlobsFull, Node, NodeConfig, UnknownBlob
 from mesh.base.state_config import StateConfig
 from mesh.keepers.blobs import BlobRef
 from mesh.keepers.chunks import CHUNK_BYTES, pack, unpack
-from mesh.keepers.temporary import open_beside
+from mesh.keepers.temporary import OutputFile, descriptor_of, open_beside
 from sim import World
 from tests.inside import record_store, records
 
@@ -254,6 +254,21 @@ def test_save_continues_an_open_descriptor(world: World, tmp_path: Path) -> None
         world.run(blobs.save(world.run(blobs.put(b"new")), tmp_path / "stdout"))
         log.write(b" after")
     assert (tmp_path / "log").read_bytes() == b"before new after"
+
+
+def test_a_descriptor_is_recognised_under_any_name(tmp_path: Path) -> None:
+    with (tmp_path / "0").open("wb") as file:
+        number = file.fileno()
+        (tmp_path / "link").symlink_to(f"/dev/fd/{number}")
+        (tmp_path / "folder").symlink_to("/dev/fd")
+        names = f"/dev/fd/{number}", "link", f"folder/{number}", "0", "folder/999999"
+        assert [descriptor_of(tmp_path / each) for each in names] == [number, number, number, None, None]
+
+
+def test_the_name_of_a_folder_makes_no_file(tmp_path: Path) -> None:
+    with pytest.raises(IsADirectoryError):
+        OutputFile(f"{tmp_path}/new/")
+    assert not [*tmp_path.iterdir()]
 
 
 def test_a_temporary_file_of_another_process_with_the_same_id_is_left_alone(tmp_path: Path, monkeypatch) -> None:
