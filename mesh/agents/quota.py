@@ -36,9 +36,7 @@ from mesh.transport.identity import NodeId
 
 ASK_S = 1.0  # how long one holder may take to answer, and the rights to arrive
 VAIN_MAX = 3  # one call asks at most this many holders that do not answer, or that had nothing to give lately
-LATELY_S = (
-    5.0  # guess: so a node asks all holders of an exhausted quota about this often, however many calls it refuses
-)
+LATELY_S = 5.0  # guess: a node that refuses call after call asks all holders about this often
 AGAIN_S, AGAIN_MAX_S = 0.05, 2.0  # a caller that waits for units looks again after this long, doubled each time
 FOREVER_NS = 1 << 62
 
@@ -52,7 +50,7 @@ class Quota:
 
     With ``per``, it is a rate limit: used units become free again after ``per`` seconds. With None, they stay used.
 
-    Internal: ``ledger``, ``reclaimer``, ``returning``.
+    Internal: ``ledger``, ``reclaimer``.
     """
 
     def __init__(self, quotas: Quotas, key: str, per: float | None) -> None:
@@ -61,7 +59,7 @@ class Quota:
         self.ledger = Ledger(quotas.space, key)
         self.reclaimer = Reclaimer(quotas.node, quotas.context, key, self.ledger, self._count_as_used)
         self._usage = Usage(FOREVER_NS if per is None else int(per * SECOND))
-        self.returning = 0  # units that were given back before this node knew what is taken
+        self._returning = 0  # units that were given back before this node knew what is taken
         self._empty: dict[NodeId, float] = {}  # holders that had nothing to give lately, and when
         self._overdraft = 0  # as last seen
         if per is not None and (rights := self.ledger.counter.rights):
@@ -107,9 +105,9 @@ class Quota:
             return
         returned = self.ledger.give_back(whole(units))
         if returned < units and self._context.is_new(SPACE):
-            if not self.returning:
+            if not self._returning:
                 self._context.spawn(self._catch_up(), "quotas")
-            self.returning += units - returned
+            self._returning += units - returned
         elif returned < units:
             text = "quota %r: %d units were given back, but only %d were taken. Use grant() to raise the limit"
             log.warning(text, self.key, units, returned)
@@ -160,7 +158,7 @@ class Quota:
         """Return when this node has ``units`` free. There is no await between that and their use."""
         if not isinstance(units, int) or units < 0:
             raise ValueError(f"a quota counts whole units from 0, not {units!r}")
-        if self.free >= units and not self.returning:  # those must not undo a later take
+        if self.free >= units and not self._returning:  # those must not undo a later take
             return
         await self._catch_up()
         if self._quotas.is_closed:
@@ -243,9 +241,9 @@ class Quota:
     def settle(self) -> None:
         """Write this node's pending updates to the ledger. If the space is read-only now, the next call does it."""
         with suppress(MeshError):
-            if self.returning and not self._context.is_new(SPACE):
-                self.give_back(self.returning)
-                self.returning = 0
+            if self._returning and not self._context.is_new(SPACE):
+                self.give_back(self._returning)
+                self._returning = 0
             self.ledger.book_excess()
             self._count_as_used(self.ledger.take_used())
             self._settle_own_actors()
@@ -306,7 +304,7 @@ class Quotas:
     @property
     def is_returning(self) -> bool:
         """Whether a ``give_back`` waits until this node has caught up."""
-        return any(each.returning for each in self._quotas.values())
+        return any(each._returning for each in self._quotas.values())
 
     def by_key(self, key: str) -> Quota:
         """The quota that is stored under ``key``."""
