@@ -184,6 +184,7 @@ class Subscription:
 
     async def _wait(self) -> None:
         if not self._is_open:
+            aiter(self)  # which raises if it never was
             raise self._error or StopAsyncIteration
         self._check()
         if self._waiter is not None:

@@ -240,3 +240,10 @@ def test_what_is_wrong_is_refused_before_anything_is_queued(world: World, start:
         a.node.space("\0topics")
     world.run_for(1.0)
     assert reader.got == []
+
+
+def test_anext_says_that_a_subscription_was_never_opened(world: World, start: Start) -> None:
+    (a,) = start(1)
+    for unopened in (a.node.subscribe("t"), a.node.group("g")):
+        with pytest.raises(RuntimeError, match="async with"):
+            world.run_in(a, anext(unopened))
