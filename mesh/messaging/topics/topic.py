@@ -48,7 +48,7 @@ from mesh.state.intake.verifier import Done, Pending, Verifier
 from mesh.state.replica.fork_proof import Proof
 from mesh.transport.base import MILLISECOND, SECOND, Env
 from mesh.transport.errors import FrameInvalid
-from mesh.transport.frame import GENESIS, KIND_TOPIC, SignedFrame, parse, span_of
+from mesh.transport.frame import GENESIS, KIND_TOPIC, SignedFrame, parse
 from mesh.transport.identity import Identity, Mesh, NodeId, Origin
 
 ELDERS_NS = SECOND  # guess: who has what a neighbour lacks is heard of within so long
@@ -303,7 +303,7 @@ class Topics:
             self._forks.judge(log, frame)
             return
         log.move(Head(frame.last, frame.digest), self._env.mono(), frame.first)
-        self._window.add(log.slot, frame.first, frame.last, frame.raw)
+        self._window.add(log.slot, frame.first, frame.last, frame.raw, is_direct=bool(frame.hlc & DIRECT))
         if not frame.hlc & DIRECT:
             log.shared = log.head
             self._feed(Held(log.slot, frame.first, log.head, source, len(frame.raw)))
@@ -466,14 +466,15 @@ class Topics:
         return self._window.at(slot, first)
 
     def serve(self, slot: Slot, after: int, bytes_max: int) -> tuple[list[bytes], int]:
-        """What to send to one that holds ``slot`` up to ``after``, and how far it then holds it. Nothing: no more."""
+        """What to send to one that holds ``slot`` up to ``after``, and how far it then holds it. Nothing: no more.
+
+        Direct frames count as gone: only a ``TopicFetch`` says since when a subscriber wants them.
+        """
         log = self._logs.get(slot)
         if log is None or log.fork or after >= log.shared.seq:
             return [], after
-        begin, frames, last = self._window.after(slot, after, bytes_max)
+        begin, frames, last = self._window.after(slot, after, bytes_max, shared_only=True)
         if not frames or begin >= log.shared.seq:
             begin, frames, last = log.shared.seq, [], log.shared.seq
-        elif last > log.shared.seq:
-            frames, last = [raw for raw in frames if span_of(raw)[1] <= log.shared.seq], log.shared.seq
         gone = [encode(Gone(slot.stream, slot.origin, begin))] if begin > after else []
         return gone + frames, last

@@ -21,12 +21,12 @@ class Window:
         self._bytes_max = bytes_max
         self._bytes = 0
         self._order: deque[tuple[Slot, int]] = deque()
-        self._logs: dict[Slot, dict[int, tuple[int, bytes]]] = {}  # first sequence -> last, frame
+        self._logs: dict[Slot, dict[int, tuple[int, bytes, bool]]] = {}  # first sequence -> last, frame, is direct
 
-    def add(self, slot: Slot, first: int, last: int, raw: bytes) -> None:
+    def add(self, slot: Slot, first: int, last: int, raw: bytes, *, is_direct: bool = False) -> None:
         """Keep a frame; it is newer than all others of its log."""
         self._order.append((slot, first))
-        self._logs.setdefault(slot, {})[first] = last, raw
+        self._logs.setdefault(slot, {})[first] = last, raw, is_direct
         self._bytes += len(raw) + FRAME_EXTRA
         while self._bytes > self._bytes_max and len(self._order) > 1:
             oldest, at = self._order.popleft()
@@ -41,17 +41,21 @@ class Window:
         found = None if frames is None else frames.get(first)
         return None if found is None else found[1]
 
-    def after(self, slot: Slot, seq: int, bytes_max: int) -> tuple[int, list[bytes], int]:
+    def after(self, slot: Slot, seq: int, bytes_max: int, *, shared_only: bool = False) -> tuple[int, list[bytes], int]:
         """Frames of a log after ``seq`` without a hole between them, up to about ``bytes_max``: the sequence before
         the first of them, the frames, and the last sequence in them. None left: both are ``seq``."""
         frames = self._logs.get(slot, {})
+
+        def has(first: int) -> bool:
+            return first in frames and not (shared_only and frames[first][2])
+
         begin = seq
-        if begin + 1 not in frames:
-            begin = min((first for first in frames if first > seq), default=seq + 1) - 1
+        if not has(begin + 1):
+            begin = min((first for first in frames if first > seq and has(first)), default=seq + 1) - 1
         found: list[bytes] = []
         last, size = begin, 0
-        while (each := frames.get(last + 1)) is not None and size < bytes_max:
-            last, raw = each
+        while has(last + 1) and size < bytes_max:
+            last, raw, _ = frames[last + 1]
             found.append(raw)
             size += len(raw)
         return begin, found, last

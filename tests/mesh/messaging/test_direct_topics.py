@@ -186,3 +186,20 @@ def test_a_message_to_two_subscribers_takes_few_frames(size: int) -> None:
         frames = frames_for(world, lambda: publish(world, "a", 1), times=20, every_s=0.05)
         print(f"{size} nodes: {frames} frames a message")
         assert [len(each.numbers) for each in readers] == [20, 20] and 2 <= frames <= 6
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_frame_for_all_brings_a_new_subscription_no_earlier_direct_ones(world: World, restarts: bool) -> None:
+    Subscriber(world, world.nodes[1], "a")
+    publish(world, "a", 1, 2)
+    world.run_for(12.0)
+    if restarts:
+        world.nodes[1].kill()
+        world.nodes[1].restart()
+        world.run_for(3.0)
+    world.latency(0.001, least=0.005)
+    readers = [Subscriber(world, each, "a") for each in world.nodes[1:]]
+    world.run_in(world.nodes[0], world.nodes[0].node.broadcast(0))
+    publish(world, "a", 3)
+    world.run_for(2.0)
+    assert [(each.numbers, each.messages.dropped) for each in readers] == [([3], 0)] * 4
