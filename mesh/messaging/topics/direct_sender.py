@@ -37,6 +37,7 @@ OFFER_NS = 500 * MILLISECOND  # between offers to a subscriber that has not ackn
 SILENT_NS = 2 * SECOND  # without an answer; later frames go to the overlay
 ABSENT_NS = 600 * SECOND  # for this long; then they are only counted for that subscriber
 BATCH_BYTES = 256 << 10  # in answer to one fetch
+AWAY_MAX = 4096  # subscribers that were passed over; an earlier one that returns catches up at the next message
 STOP_LOOK_S = 0.02
 
 
@@ -80,6 +81,7 @@ class DirectSender:
         self._table, self._tunnel, self._neighbours = reach.table, reach.tunnel, neighbours
         self._runs = Runs()
         self._followers: dict[NodeId, _Follower] = {}
+        self._away: dict[NodeId, None] = {}  # passed over, since they were not expected back
         self._last = self._last_at = 0  # the last direct message, and its time
         self._has_unlisted: bool | None = None
         self._timer: Timer | None = None
@@ -97,6 +99,11 @@ class DirectSender:
 
     def members_changed(self) -> None:
         self._has_unlisted = None
+        back = [*filter(self._table.is_present, self._away)]
+        for node in back:
+            del self._away[node]
+        if back and self._runs.is_open:
+            self._catch_up(back)
 
     def renew(self) -> None:
         """The publisher has begun a new log."""
@@ -150,12 +157,26 @@ class DirectSender:
 
     def _follow(self, nodes: Iterable[NodeId], after: int) -> None:
         now = self._env.mono()
-        for node in filter(self._counts, nodes):
+        for node in nodes:
+            if not self._counts(node):
+                self._pass_over(node)
+                continue
             if node not in self._followers:
                 self._followers[node] = _Follower(node, self._reach.links, after, now)
             self._followers[node].matched_at = now
         if self._timer is None and self._followers:
             self._timer = self._env.call_at(now + OFFER_NS, self._on_time)
+
+    def _pass_over(self, node: NodeId) -> None:
+        self._away[node] = None
+        if len(self._away) > AWAY_MAX:
+            del self._away[next(iter(self._away))]
+
+    def _catch_up(self, nodes: list[NodeId]) -> None:
+        """Offer them the open run."""
+        self._follow(nodes, self._logs.own.shared.seq)
+        for node in filter(self._followers.__contains__, nodes):
+            self._offer(self._followers[node])
 
     def _on_directory(self, text: str) -> None:
         """A new subscription may be older than some messages of the open run."""
@@ -163,9 +184,7 @@ class DirectSender:
         if new := [node for node in listed if node not in self._followers and node != self._table.me]:
             with suppress(ValueError):  # any member can write anything there
                 if any(map(Pattern(text).matches, self._runs.topics())):
-                    self._follow(new, self._logs.own.shared.seq)
-                    for node in filter(self._followers.__contains__, new):
-                        self._offer(self._followers[node])
+                    self._catch_up(new)
 
     # -- sending -----------------------------------------------------------------------------------------------------
 
@@ -237,6 +256,8 @@ class DirectSender:
                 self._note(each, is_owed=is_silent)
             if not is_behind and self._env.mono() - each.matched_at >= PAUSE_NS:
                 del self._followers[node]
+                if each.acknowledged < self._last:
+                    self._pass_over(node)
         self._follow((), 0)
 
     def _note(self, follower: _Follower, *, is_owed: bool) -> None:

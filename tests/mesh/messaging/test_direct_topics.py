@@ -203,3 +203,23 @@ def test_a_frame_for_all_brings_a_new_subscription_no_earlier_direct_ones(world:
     publish(world, "a", 3)
     world.run_for(2.0)
     assert [(each.numbers, each.messages.dropped) for each in readers] == [([3], 0)] * 4
+
+
+@pytest.mark.parametrize("absence", ["left", "frozen without a disk"])
+def test_a_subscriber_that_was_not_expected_back_gets_what_it_missed(world: World, absence: str) -> None:
+    away = world.nodes[1] if absence == "left" else world.spawn(1, data=None)[0]
+    reader = Subscriber(world, away, "a")
+    world.run_for(2.0)
+    if absence == "left":
+        away.stop()
+        world.run_for(1.0)
+        with world.partition([away]):
+            away.restart()
+            reader = Subscriber(world, away, "a")
+            publish(world, "a", 1)
+    else:
+        with away.pause():
+            world.run_for(75.0)
+            publish(world, "a", 1)
+    assert is_direct(world)
+    world.run_until(lambda _: reader.numbers == [1], within=15.0)
