@@ -329,9 +329,13 @@ class Had(Entry, frozen=True, tag=35):
 
 
 class Past(LinkMessage, frozen=True, tag=36):
-    """Topic logs as I held them of late, for a neighbour that just joined; of one log the newest comes first."""
+    """Topic logs as I held them of late, for a neighbour that just joined; of one log the newest comes first.
+
+    ``evicted``: the ends of logs that I no longer serve, for any neighbour.
+    """
 
     entries: Annotated[list[Had], Meta(max_length=ENTRIES_MAX)]
+    evicted: Annotated[list[Had], Meta(max_length=ENTRIES_MAX)] = []
 
 
 # -- direct messages -----------------------------------------------------------------------------------------------

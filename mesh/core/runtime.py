@@ -540,8 +540,7 @@ class Runtime:
             self._send(peer, ProbeAck(message.number))
 
     def _on_ihave(self, peer: NodeId, message: IHave) -> None:
-        self.topics.on_ihave(peer, message)
-        self._receive(peer, message)
+        self._receive(peer, self.topics.on_ihave(peer, message))
 
     def _on_vector(self, peer: NodeId, message: Vector) -> None:
         self.spaces.peer_holds(peer, message.entries)  # a peer that knows more of our own log than we do

@@ -19,7 +19,19 @@ from typing import Any
 import msgspec
 
 from mesh.base.dispatch import Handled
-from mesh.base.messages import ENTRIES_MAX, Evidence, Gone, Have, IHave, Past, TopicFetch, TopicOffer, TopicResume, Want
+from mesh.base.messages import (
+    ENTRIES_MAX,
+    Evidence,
+    Gone,
+    Had,
+    Have,
+    IHave,
+    Past,
+    TopicFetch,
+    TopicOffer,
+    TopicResume,
+    Want,
+)
 from mesh.base.own_loop import check_home
 from mesh.base.state_config import StateConfig
 from mesh.base.wire import encode
@@ -52,6 +64,7 @@ from mesh.transport.frame import GENESIS, KIND_TOPIC, SignedFrame, parse
 from mesh.transport.identity import Identity, Mesh, NodeId, Origin
 
 ELDERS_NS = SECOND  # guess: who has what a neighbour lacks is heard of within so long
+AGO_MAX_NS = 1 << 60  # whatever a neighbour says, so that it can be told on
 
 _item = msgspec.msgpack.Encoder().encode
 
@@ -75,6 +88,7 @@ class Topics:
         self._env, self._identity, self._mesh = env, identity, mesh
         self._feed, self._tell, self._on_fault, self._send, self._outlets = feed, tell, on_fault, send, outlets
         self._is_asked, self._drop, self._guard, self._envelopes = is_asked, drop, guard, envelopes
+        self._forget = forget
         self._readers = Readers(
             config.subscription_bytes_max, on_broadcast=on_broadcast, drop=drop,
             check=partial(check_home, env, "a subscription"), mono=env.mono, guard=guard, envelopes=envelopes,
@@ -191,7 +205,9 @@ class Topics:
         elif frame in self._verifier or (log is not None and self._has(log, frame) and not self._is_copy(peer, frame)):
             self._on_repeated(peer, slot, frame)
             self._env.call_at(self._env.mono(), done)
-        elif self._is_witness(peer, slot, frame) and (log is None or frame.first > log.head.seq):
+        elif (log is None and frame.last <= self._logs.end_of(slot)) or (
+            self._is_witness(peer, slot, frame) and (log is None or frame.first > log.head.seq)
+        ):
             self._env.call_at(self._env.mono(), done)
         else:
             pending = Pending(frame, peer, done)
@@ -323,12 +339,18 @@ class Topics:
         """``peer`` proved that a publisher has signed two histories of a log."""
         self._forks.prove(self._logs.use(proof.slot), proof)
 
-    def on_ihave(self, peer: NodeId, message: IHave) -> None:
-        """How far a neighbour holds logs, and which history of them."""
+    def on_ihave(self, peer: NodeId, message: IHave) -> IHave:
+        """How far a neighbour holds logs, and which history of them. Returns it without what was read and evicted."""
+        stale = set()
         for entry in message.entries:
-            if entry.stream == TOPICS and (log := self._logs.get(Slot(TOPICS, Origin(entry.origin)))) is not None:
+            if entry.stream != TOPICS:
+                continue
+            if (log := self._logs.get(slot := Slot(TOPICS, Origin(entry.origin)))) is not None:
                 self._forks.compare(peer, log, entry)
                 self._share(log, entry.seq)
+            elif entry.seq <= self._logs.end_of(slot):
+                stale.add(entry)
+        return IHave([each for each in message.entries if each not in stale]) if stale else message
 
     def _share(self, log: TopicLog, seq: int) -> None:
         """A neighbour has the log up to ``seq``. If this node is past that, the overlay must not ask for it."""
@@ -378,6 +400,8 @@ class Topics:
         logs = [each for each in self._logs if each.shared.seq and not each.fork]
         for past in tell_past(logs, self._env.mono()):
             self._send(peer, past)
+        if ends := self._logs.latest_ends():
+            self._send(peer, Past([], ends))
         held = [Have(each.slot.stream, each.slot.origin, *each.shared) for each in logs]
         for at in range(0, len(held), ENTRIES_MAX):
             self._send(peer, IHave(held[at : at + ENTRIES_MAX]))
@@ -395,6 +419,8 @@ class Topics:
         """Where a neighbour stood of late. Logs older than this node begin where that was when this node joined.
         The first neighbour may be behind, or new itself: the others count too, until a frame of the log was taken."""
         age = self._age
+        for entry in message.evicted:
+            self._on_evicted(entry)
         if age >= JOINING_NS:
             return
         for entry in message.entries:
@@ -404,6 +430,20 @@ class Topics:
             if log.head.hash == GENESIS and log.head.seq < entry.seq and not log.fork:
                 self._begin(log, entry.seq)
                 self._take_aside(log)
+
+    def _on_evicted(self, end: Had) -> None:
+        """A neighbour no longer serves that log: count what this node has missed of it, unless another is asked."""
+        slot, ago = Slot(TOPICS, Origin(end.origin)), min(end.ago * MILLISECOND, AGO_MAX_NS)
+        if self._is_asked(None, slot):
+            return
+        if (log := self._logs.get(slot)) is not None:
+            if log is not self._logs.own and not log.fork:
+                self._lose(log, end.seq)
+        elif (missed := end.seq - self._logs.end_of(slot)) > 0:
+            self._logs.set_end(slot, end.seq, end.seq, self._env.mono() - ago)
+            self._forget(slot)
+            if ago < self._age:
+                self._readers.lose(missed, DropReason.MISSED)
 
     def _begin(self, log: TopicLog, seq: int) -> None:
         """``log`` goes on after ``seq``, whatever was before."""

@@ -30,8 +30,8 @@ class TopicLog:
     """
 
     __slots__ = (
-        "_marks", "_since", "aside", "ask_at", "asked", "begins", "clock_offset", "fork", "head", "more_after",
-        "offered", "proof", "recent", "shared", "slot", "spent",
+        "_marks", "aside", "ask_at", "asked", "begins", "clock_offset", "fork", "head", "more_after",
+        "offered", "proof", "recent", "shared", "since", "slot", "spent",
     )  # fmt: skip
 
     def __init__(self, slot: Slot, since: int) -> None:
@@ -45,7 +45,7 @@ class TopicLog:
         self.recent: deque[Head] = deque(maxlen=RECENT)  # the last heads, to compare with what neighbours say
         self.asked: dict[NodeId, None] = {}  # neighbours that were asked for their history; once a link is enough
         self.spent: dict[NodeId, int] = {}  # neighbours that no longer have what follows, and where theirs begins
-        self._since = since  # monotonic ns: it has stood here since
+        self.since = since  # monotonic ns: it has stood here since
         self._marks: deque[tuple[int, int]] = deque(maxlen=JOINING_NS // _MARK_NS + 2)  # and there, since then
 
     def move(self, head: Head, now: int, begins: int = 0) -> None:
@@ -53,14 +53,14 @@ class TopicLog:
         self.begins = begins
         self.recent.append(head)
         if not self._marks or now - self._marks[-1][0] >= _MARK_NS:
-            self._marks.append((self._since, self.head.seq))
-        self.head, self._since = head, now
+            self._marks.append((self.since, self.head.seq))
+        self.head, self.since = head, now
         if self.spent:
             self.spent = {}
 
     def past(self, now: int) -> Iterator[Had]:
         """Where it stood, the newest first, and for how long already."""
-        for since, seq in ((self._since, self.head.seq), *reversed(self._marks)):
+        for since, seq in ((self.since, self.head.seq), *reversed(self._marks)):
             if shared := min(seq, self.shared.seq):
                 yield Had(self.slot.origin, shared, max(0, now - since) // MILLISECOND)
 

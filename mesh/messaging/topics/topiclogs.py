@@ -4,25 +4,41 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
+from itertools import islice
+from typing import NamedTuple
 
+from mesh.base.messages import Had
 from mesh.messaging.topics.topiclog import TopicLog
-from mesh.protocol.effects import Slot
+from mesh.protocol.effects import Head, Slot
 from mesh.state.intake.verifier import Pending
-from mesh.transport.base import Env
+from mesh.transport.base import MILLISECOND, Env
+from mesh.transport.frame import GENESIS
 from mesh.transport.identity import NodeId
 
 LIVES_MAX = 16  # logs of one node that are remembered: each start makes one, so nobody crowds the others out
+ENDS_MAX = 16_384  # of evicted logs, the latest; about 300 bytes each
+ENDS_TOLD_MAX = 256  # of these to a new neighbour; about 50 bytes each
+
+
+class _End(NamedTuple):
+    seq: int
+    shared: int
+    since: int
 
 
 class TopicLogs:
     """``logs_max`` of them, the most recently used, and of one node ``LIVES_MAX``; the own one always. Frames set aside
-    in all of them weigh ``pending_frames_bytes_max`` at most. ``forget`` hears of each that is remembered no longer."""
+    in all of them weigh ``pending_frames_bytes_max`` at most. ``forget`` hears of each that is evicted.
+
+    Of an evicted log the end is kept, since neighbours evict in another order, and would supply it again.
+    """
 
     def __init__(
         self, env: Env, own: Slot, *, logs_max: int, pending_frames_bytes_max: int, forget: Callable[[Slot], None]
     ) -> None:  # fmt: skip
         self._env, self._logs_max, self._aside_bytes_max, self._forget = env, logs_max, pending_frames_bytes_max, forget
         self._lives: dict[NodeId, deque[Slot]] = {}  # each node's logs, the oldest first; not our own one
+        self._ends: dict[Slot, _End] = {}  # the oldest first
         self._aside_bytes = 0
         self.own = TopicLog(own, env.mono())
         self._logs: dict[Slot, TopicLog] = {own: self.own}  # least recently used first
@@ -45,10 +61,12 @@ class TopicLogs:
         return self._logs.get(slot)
 
     def use(self, slot: Slot) -> TopicLog:
-        """The log of ``slot``, now the most recently used. One that is new starts at its beginning."""
+        """The log of ``slot``, now the most recently used. A new one starts at 0, an evicted one at its end."""
         log = self._logs.pop(slot, None)
         if log is None:
             log = TopicLog(slot, self._env.mono())
+            if (end := self._ends.pop(slot, None)) is not None:
+                log.head, log.since = Head(end.seq, GENESIS), end.since
             lives = self._lives.get(slot.origin.node)
             if lives is not None and len(lives) >= LIVES_MAX:
                 self._drop(lives[0])
@@ -64,13 +82,28 @@ class TopicLogs:
         self.own = self._logs[own] = TopicLog(own, self._env.mono())
 
     def _drop(self, slot: Slot) -> None:
-        """Remember nothing more of ``slot``."""
-        self.empty_aside(self._logs.pop(slot))
+        log = self._logs.pop(slot)
+        self.empty_aside(log)
+        if log.head.seq:
+            self.set_end(slot, log.head.seq, log.shared.seq, log.since)
         lives = self._lives[slot.origin.node]
         lives.remove(slot)
         if not lives:
             del self._lives[slot.origin.node]
         self._forget(slot)
+
+    def end_of(self, slot: Slot) -> int:
+        """The last sequence of an evicted log; 0 for any other."""
+        return self._ends[slot].seq if slot in self._ends else 0
+
+    def set_end(self, slot: Slot, seq: int, shared: int, since: int) -> None:
+        self._ends[slot] = _End(seq, shared, since)
+        if len(self._ends) > ENDS_MAX:
+            del self._ends[next(iter(self._ends))]
+
+    def latest_ends(self) -> list[Had]:
+        now, latest = self._env.mono(), [*islice(reversed(self._ends.items()), ENDS_TOLD_MAX)][::-1]
+        return [Had(slot.origin, end.shared, (now - end.since) // MILLISECOND) for slot, end in latest if end.shared]
 
     # -- frames that came before those they follow ---------------------------------------------------------------------
 
