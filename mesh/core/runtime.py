@@ -219,6 +219,7 @@ class Runtime:
             on_fault=self._on_fault, send=self._send, outlets=self.neighbours.values, is_asked=self._is_asked,
             forget=self.stack.forget, on_broadcast=self.delivery.handlers.on_send_of, drop=drop, guard=self.guard,
             envelopes=None if trust is None else Envelopes(env, identity, mesh, trust), reach=reach,
+            run=incarnation, lacking=self.stack.logs.lacking,
         )  # fmt: skip
         self.on_members.add(self.topics.members_changed)
         self.serving = Serving(

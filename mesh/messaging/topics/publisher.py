@@ -47,12 +47,13 @@ class Publisher:
     def __init__(
         self, env: Env, identity: Identity, mesh: Mesh, config: MessagingConfig, *, stream: str,
         outlets: Callable[[], Iterable[Outlet]], sealed: Callable[[SignedFrame], None],
-        drop: Callable[[DropReason, int], None],
+        drop: Callable[[DropReason, int], None], prefix: bytes = b"",
     ) -> None:  # fmt: skip
         self.route: Callable[[list[bytes], int], int] = lambda items, first: 0  # gives the low bits of a frame's stamp
         self._env, self._identity, self._mesh, self._config = env, identity, mesh, config
         self._stream, self._outlets, self._sealed, self._drop = stream, outlets, sealed, drop
-        self.log = env.entropy(LOG_BYTES)  # a stream without journal: a fresh one at each start
+        self._prefix = prefix
+        self.log = self._new_log()  # a stream without journal: a fresh one at each start
         self._next, self._previous = 1, GENESIS
         self.published = 0  # messages that were signed
         self._items: list[bytes] = []
@@ -111,7 +112,7 @@ class Publisher:
 
     def renew(self) -> None:
         """Go on in a new log, from the next frame on."""
-        self.log = self._env.entropy(LOG_BYTES)
+        self.log = self._new_log()
         self._next, self._previous = 1, GENESIS
 
     def finish(self) -> None:
@@ -124,6 +125,9 @@ class Publisher:
         self._let_in()
 
     # -- inside ------------------------------------------------------------------------------------------------------
+
+    def _new_log(self) -> bytes:
+        return self._prefix + self._env.entropy(LOG_BYTES)[len(self._prefix) :]
 
     def _on_time(self) -> None:
         self._timer = None

@@ -49,6 +49,7 @@ from mesh.messaging.topics.readers import ROUTES_MAX, Readers
 from mesh.messaging.topics.runs import DIRECT, SUMMARISES, Summary, first_item
 from mesh.messaging.topics.subscribers import Subscribers
 from mesh.messaging.topics.subscription import Subscription
+from mesh.messaging.topics.succession import Succession, log_prefix
 from mesh.messaging.topics.topicforks import PROOFS_TOLD_MAX, TopicForks
 from mesh.messaging.topics.topiclog import JOINING_NS, TOPICS, TopicLog, tell_past
 from mesh.messaging.topics.topiclogs import TopicLogs
@@ -82,8 +83,8 @@ class Topics:
         feed: Callable[[Event], None], tell: Callable[[Fact], None], on_fault: Callable[[NodeId, str], None],
         send: Callable[[NodeId, IHave | Past | Want | Evidence], object], outlets: Callable[[], Iterable[Outlet]],
         is_asked: Callable[[NodeId | None, Slot], bool], forget: Callable[[Slot], None],
-        on_broadcast: Callable[[NodeId, bytes, bytes], None], drop: Drops, reach: Reach,
-        guard: Guard | None = None, envelopes: Envelopes | None = None,
+        on_broadcast: Callable[[NodeId, bytes, bytes], None], drop: Drops, reach: Reach, run: int,
+        lacking: Iterable[Slot], guard: Guard | None = None, envelopes: Envelopes | None = None,
     ) -> None:  # fmt: skip
         self._env, self._identity, self._mesh = env, identity, mesh
         self._feed, self._tell, self._on_fault, self._send, self._outlets = feed, tell, on_fault, send, outlets
@@ -95,7 +96,15 @@ class Topics:
         )  # fmt: skip
         self._verifier = Verifier(env, mesh, state, accept=self._accept, is_ready=lambda frame: True)
         self._publisher = Publisher(
-            env, identity, mesh, config, stream=TOPICS, outlets=self._paced_by, sealed=self._on_sealed, drop=drop
+            env,
+            identity,
+            mesh,
+            config,
+            stream=TOPICS,
+            outlets=self._paced_by,
+            sealed=self._on_sealed,
+            drop=drop,
+            prefix=log_prefix(run),
         )
         self._logs = TopicLogs(
             env,
@@ -104,6 +113,7 @@ class Topics:
             pending_frames_bytes_max=config.pending_frames_bytes_max,
             forget=forget,
         )
+        self._succession = Succession(env, self._logs, lacking, self._take_aside)
         self._window = Window(config.window_bytes)
         self._forks = TopicForks(
             self._window, tell=tell, feed=feed, ask=send, spread=self._spread, forked=self._on_forked
@@ -177,6 +187,7 @@ class Topics:
         self._subscribers.close()
         self.direct.close()
         self._copies.close()
+        self._succession.close()
         self._receiver.close()
         self._readers.end()
 
@@ -235,7 +246,7 @@ class Topics:
         So they read a lone message 0.1 ms earlier. It is checked right after their turn, since others need it: only
         then the frame is kept and relayed.
         """
-        if frame.origin.node != peer or not self._readers.is_any or log.spent:
+        if frame.origin.node != peer or not self._readers.is_any or log.spent or not self._succession.admits(log):
             return False
         is_next = frame.first == log.head.seq + 1 and frame.previous == log.head.hash
         return is_next and self._verifier.is_quiet(frame)
@@ -267,6 +278,8 @@ class Topics:
             self._on_repeated(peer, log.slot, frame)
         elif frame.last <= log.head.seq or frame.first in log.aside:
             self._forks.judge(log, frame)
+        elif frame.first <= log.head.seq + 1 and not self._succession.admits(log):
+            self._logs.set_aside(log, pending)
         elif frame.first <= log.head.seq + 1:
             self._grow(log, frame, peer, is_told=pending.is_told)
             self._take_aside(log)
@@ -280,7 +293,7 @@ class Topics:
                 self._feed(Gap(peer, log.slot, frame.first))
 
     def _take_aside(self, log: TopicLog) -> None:
-        while log.aside:
+        while log.aside and self._succession.admits(log):
             if (pending := self._logs.next_aside(log)) is None:
                 if not self._skip_run(log):
                     break
@@ -491,6 +504,8 @@ class Topics:
                     self._begin(log, upto)
                 else:
                     log.move(Head(upto, GENESIS), self._env.mono())
+            else:
+                log.is_admitted = True  # what was lost lies behind frames that wait
             self._take_aside(log)
             if log.fork:
                 return

@@ -30,7 +30,7 @@ class TopicLog:
     """
 
     __slots__ = (
-        "_marks", "aside", "ask_at", "asked", "begins", "clock_offset", "fork", "head", "more_after",
+        "_marks", "aside", "ask_at", "asked", "begins", "clock_offset", "fork", "head", "is_admitted", "more_after",
         "offered", "proof", "recent", "shared", "since", "slot", "spent",
     )  # fmt: skip
 
@@ -40,6 +40,7 @@ class TopicLog:
         self.shared = self.head  # as the overlay knows it; the frames beyond were sent directly
         self.offered = self.clock_offset = self.more_after = self.ask_at = 0  # see ``direct_receiver.py``
         self.aside: dict[int, Pending] = {}
+        self.is_admitted = False  # see ``succession.py``
         self.begins = self.fork = 0
         self.proof: Evidence | None = None
         self.recent: deque[Head] = deque(maxlen=RECENT)  # the last heads, to compare with what neighbours say

@@ -60,6 +60,9 @@ class TopicLogs:
         """The log of ``slot``, if it is remembered."""
         return self._logs.get(slot)
 
+    def of(self, node: NodeId) -> list[TopicLog]:
+        return [self._logs[slot] for slot in self._lives.get(node, ())]
+
     def use(self, slot: Slot) -> TopicLog:
         """The log of ``slot``, now the most recently used. A new one starts at 0, an evicted one at its end."""
         log = self._logs.pop(slot, None)

@@ -35,3 +35,18 @@ def test_each_run_of_a_publisher_is_received_once_or_counted(
     assert (near.bodies, near.messages.dropped) == ([*range(4 + in_cut)], 0)
     assert len(set(far.bodies)) == len(far.bodies) == 4 + in_cut - far.messages.dropped
     assert not late.messages.dropped
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_runs_that_were_missed_in_a_cut_arrive_in_order(seed: int) -> None:
+    with World(seed) as world:
+        a, b, c, *far = world.spawn(5)
+        readers = [Reader(world, each, "t") for each in far]
+        world.run_for(3.0)
+        world.latency(0.005)
+        world.partition([a, b, c], far[1:])
+        with world.partition([a, b, c], far[:1]):
+            world.run_for(5.0)
+            publish_in_runs(world, a, range(5))
+        world.run_until(lambda _: all(len(each.got) == 5 for each in readers), within=40.0)
+        assert [each.bodies for each in readers] == [[*range(5)]] * 2
