@@ -349,6 +349,13 @@ class Send(ApplicationMessage, frozen=True, tag=40):
     about: ABOUT = b""
 
 
+class NumberedSend(Send, frozen=True, tag=55):
+    """The ``seq``-th ``Send`` of a ``series``, from 0. They may take different paths, and are handled in order."""
+
+    series: NUMBER = 0
+    seq: NUMBER = 0
+
+
 class Request(ApplicationMessage, frozen=True, tag=41):
     """A question to the handler ``name``; "": a message for the message handler, to be acknowledged with None.
     ``budget_ms``: how long the asker still waits when this leaves it. ``items``: not 0, its body is a stream, which the

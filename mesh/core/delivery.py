@@ -25,6 +25,7 @@ from mesh.messaging.durable.dead_letters import DeadLetters
 from mesh.messaging.durable.inbox import Inbox
 from mesh.messaging.durable.outbox import Outbox
 from mesh.messaging.routing.expiry import LANES
+from mesh.messaging.routing.ordering import Resequencer
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.protocol.facts import Fact
 from mesh.protocol.reasons import DropReason
@@ -79,7 +80,8 @@ class Delivery:
         users = (self.handlers, self.direct, self.streams, self.feeds, self.outbox)
         self.out.link_soon.users += [each.peers for each in users]
         self.out.retransmission.on_lost = self._on_given_up
-        parts = (*users, self.inbox, self.out.link_soon, self.out.retransmission)
+        self._resequencer = Resequencer(env, self.handlers.on_send_of, drop)
+        parts = (*users, self.inbox, self._resequencer, self.out.link_soon, self.out.retransmission)
         self.handles = join(*(each.handles for each in parts), {Note: self._on_note})
         self.listeners: dict[str, Callable[[NodeId, bytes], object]] = {}  # of extensions, by the name of a ``Note``
         self._drop, self._guard = drop, registry.guard
@@ -117,7 +119,7 @@ class Delivery:
         peer = link.peer
         self.out.link_soon.remove(peer)
         for lane in LANES:
-            self.relay.take_over(peer, lane, link.unsent(lane), is_well=is_well)
+            self.out.take_over(peer, lane, link.unsent(lane), is_well=is_well)
         if not is_well:
             self.direct.lost(peer)
             self.handlers.lost(peer)
@@ -128,7 +130,7 @@ class Delivery:
 
     def gone(self, peer: NodeId) -> None:
         """``peer`` is down: what was asked of it over others has no link whose end would tell."""
-        self.out.retransmission.forget(peer)
+        self.out.gone(peer)
         if not self.out.is_near(peer):
             self.out.link_soon.forget(peer)
             self.direct.lost(peer)
@@ -157,6 +159,7 @@ class Delivery:
         """Whoever waits is told that the node stopped."""
         self.out.stop()
         self.direct.close()
+        self._resequencer.close()
         self.handlers.close()
         self.streams.close()
         self.feeds.close()

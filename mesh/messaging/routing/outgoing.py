@@ -7,24 +7,29 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from itertools import product
 
 from mesh.base.dispatch import Handler
 from mesh.base.errors import Closed, NotReached
-from mesh.base.messages import Arrivals, ArrivalsAsk, LinkMessage, Reply, Request
-from mesh.base.wire import encode
+from mesh.base.messages import Abandon, Arrivals, ArrivalsAsk, LinkMessage, Reply, Request, Send
+from mesh.base.wire import decode, encode
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.routing.expiry import ExpiryQueue
 from mesh.messaging.routing.link_on_demand import LinkOnDemand
 from mesh.messaging.routing.loopback import Loopback
+from mesh.messaging.routing.ordering import Numbering
 from mesh.messaging.routing.relay import Relay
 from mesh.messaging.routing.retransmission import Retransmission
+from mesh.protocol.reasons import DropReason
 from mesh.transport.base import SECOND, Env, Lane
 from mesh.transport.dialer import Dialer
+from mesh.transport.frame import is_signed_frame
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
 
+TAKEN_OVER_MAX = 256  # frames of one link that ended are sealed for another way: 20 ms of the loop
 SOON_MAX = 4096  # messages of ``send_soon`` that wait for one peer: a correct one has a few for each stream and letter
 
 
@@ -51,7 +56,8 @@ class Outgoing:
             env, identity, mesh, links=neighbours, is_member=is_present, deliver=self._on_opened, expiry=self._expiry,
             drop=drop,
         )  # fmt: skip
-        self._deliver = deliver
+        self._deliver, self._drop = deliver, drop
+        self._numbering = Numbering(env)
         self.retransmission = Retransmission(env, self.relay, self.try_send)
         self.relay.on_sent = self._on_relayed
         self._waiting: dict[tuple[NodeId, Lane], dict[asyncio.Future[None], None]] = {}  # for space, in order
@@ -73,6 +79,14 @@ class Outgoing:
         never does; 0: no limit.
         """
         lane = message.lane if lane is None else lane
+        if message.__class__ is Send:
+            way, is_relayed = (peer, lane, urgent), not self.is_near(peer)
+            if (is_relayed or way in self._numbering.series) and self._is_current(peer):
+                queue = partial(self._queue, peer, lane, urgent, ttl_ns)
+                return self._numbering.send(way, message, queue, is_relayed=is_relayed)
+        return self._queue(peer, lane, urgent, ttl_ns, message)
+
+    def _queue(self, peer: NodeId, lane: Lane, urgent: bool, ttl_ns: int, message: LinkMessage) -> bool:
         if (link := self._links.get(peer)) is not None:
             if peer in self._cache.links and not self._cache.try_use(peer, is_answer=message.__class__ is Reply):
                 return False
@@ -167,6 +181,25 @@ class Outgoing:
         for space in self._waiting.pop((peer, lane), {}):
             if not space.done():
                 space.set_result(None)
+
+    def take_over(self, peer: NodeId, lane: Lane, frames: Sequence[bytes], *, is_well: bool) -> None:
+        """These waited in ``lane`` for a link to ``peer`` that ended, and never left. Where ``peer`` ``is_well`` (the
+        link was let go) questions, answers and plain messages go over others, in order; letters and what follows a
+        stream are told of the loss elsewhere. Plain messages that go nowhere are counted."""
+        for at, raw in enumerate(frames):
+            if is_signed_frame(raw):
+                continue  # repaired: whoever lacks it pulls it
+            message = decode(peer, raw)
+            is_ours = is_well and at < TAKEN_OVER_MAX and isinstance(message, (Send, Request, Reply, Abandon))
+            is_gone = is_ours and self.try_send(peer, message, lane, ttl_ns=self._expiry.left_ns(raw))
+            if not is_gone and isinstance(message, Send):
+                self._drop(DropReason.LINK_ENDED)
+
+    def gone(self, peer: NodeId) -> None:
+        """``peer`` is down or has left. Its next run knows nothing of what was relayed to it."""
+        self.retransmission.forget(peer)
+        for way in product((peer,), Lane, (False, True)):
+            self._numbering.series.pop(way, None)
 
     def lost(self, peer: NodeId) -> None:
         """The link to ``peer`` closed: those who wait for space on it look for another way."""

@@ -18,14 +18,13 @@ import nacl.bindings as sodium
 import nacl.exceptions
 from msgspec.structs import replace
 
-from mesh.base.messages import Abandon, LinkMessage, Relayed, Reply, Request, Send
+from mesh.base.messages import LinkMessage, Relayed, Reply, Request
 from mesh.base.wire import KindUnknown, decode, encode, with_hops
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.routing.expiry import ExpiryQueue
 from mesh.protocol.reasons import DropReason
 from mesh.transport.base import MILLISECOND, Env, Lane, Link
 from mesh.transport.errors import PeerFault
-from mesh.transport.frame import is_signed_frame
 from mesh.transport.identity import Identity, Mesh, NodeId, signed_bytes
 
 PATH_HOPS_MAX = 16  # the most that the wire allows: a remembered path may be far from the shortest
@@ -33,7 +32,6 @@ HOPS_MAX = 8  # of a flood: ceil(log_(D-1) N) + 2 is 7 for a million members at 
 SEEN_MAX = 65_536  # messages recognised when they come again, by another way; 20 B each
 PATHS_MAX = 65_536  # members whose way back is remembered
 KEYS_MAX = 1024  # shared keys kept: one costs 100 us to compute
-TAKEN_OVER_MAX = 256  # frames of one link that ended are sealed for another way: 20 ms of the loop
 NONCE_BYTES = 24
 EXTRA = 256  # at most what being relayed adds to a message: two keys, number, hops, nonce, tag and their heads
 PURPOSE = b"relay"
@@ -113,19 +111,6 @@ class Relay:
         if is_sent and isinstance(message, Request | Reply):
             self.on_sent(to, message, lane, urgent, number)
         return is_sent
-
-    def take_over(self, peer: NodeId, lane: Lane, frames: Sequence[bytes], *, is_well: bool) -> None:
-        """These waited in ``lane`` for a link to ``peer`` that ended, and never left. Where ``peer`` ``is_well`` (the
-        link was let go) questions, answers and plain messages go over others, in order; letters and what follows a
-        stream are told of the loss elsewhere. Plain messages that go nowhere are counted."""
-        for at, raw in enumerate(frames):
-            if is_signed_frame(raw):
-                continue  # repaired: whoever lacks it pulls it
-            message = decode(peer, raw)
-            is_ours = is_well and at < TAKEN_OVER_MAX and isinstance(message, (Send, Request, Reply, Abandon))
-            is_gone = is_ours and self.send(peer, message, lane, ttl_ns=self._expiry.left_ns(raw))
-            if not is_gone and isinstance(message, Send):
-                self._drop(DropReason.LINK_ENDED)
 
     def on_message(self, peer: NodeId, message: Relayed, raw: bytes) -> None:
         """``peer`` handed this on. For us: open it; for others: hand the bytes on as they came, once, one hop less."""

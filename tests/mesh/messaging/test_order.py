@@ -2,11 +2,20 @@
 
 from __future__ import annotations
 
-import pytest
+import asyncio
+from typing import Any
 
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from mesh.base.messages import NumberedSend
+from mesh.messaging.routing.ordering import Resequencer
 from mesh.messaging.topics import topiclogs
 from sim.world import SimNode, World
+from tests import inside
 from tests.mesh.messaging.conftest import Start
+from tests.mesh.messaging.test_publisher import ME, FakeEnv
 from tests.mesh.messaging.test_topics import Reader, publish
 
 
@@ -50,3 +59,45 @@ def test_runs_that_were_missed_in_a_cut_arrive_in_order(seed: int) -> None:
             publish_in_runs(world, a, range(5))
         world.run_until(lambda _: all(len(each.got) == 5 for each in readers), within=40.0)
         assert [each.bodies for each in readers] == [[*range(5)]] * 2
+
+
+def received_by(node: SimNode) -> list[Any]:
+    got = []
+
+    @node.node.on_message
+    async def receive(message: Any) -> None:
+        got.append(message.body)
+
+    return got
+
+
+def test_messages_on_a_new_link_do_not_overtake_relayed_ones(world: World, start: Start) -> None:
+    a, b, _ = start(3)
+    got, sent = received_by(b), []
+
+    async def send() -> None:
+        while True:
+            await a.node.send(b.node.id, len(sent))
+            sent.append(b.node.id in inside.links(a.node))
+            await asyncio.sleep(0.02)
+
+    world.latency(0.001, least=0.05)
+    with world.partition([a], [b]):
+        world.run_for(6.0)
+        world.start_in(a, send())
+        world.run_for(1.0)
+    world.run_until(lambda _: any(sent), within=30.0)
+    world.run_for(0.5)
+    assert got == [*range(len(got))] and 0 < sent.index(True) < len(got)
+
+
+@given(st.lists(st.tuples(st.integers(0, 12), st.sampled_from([0, 0.05, 0.7])), unique_by=lambda each: each[0]))
+def test_numbered_messages_are_handled_in_order_or_counted(arrivals: list[tuple[int, float]]) -> None:
+    env, got, dropped = FakeEnv(1), [], []
+    receiver = Resequencer(env, lambda sender, body, about: got.append(body[0]), dropped.append)
+    for seq, pause in arrivals:
+        receiver.handles[NumberedSend](ME.id, NumberedSend(bytes([seq]), b"", 1, seq))
+        env.run_for(pause)
+    env.run_for(1.01)
+    assert got == sorted(got) and len(got) + len(dropped) == len(arrivals)
+    assert not dropped or sum(pause for _, pause in arrivals) > 0.99

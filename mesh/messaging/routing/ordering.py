@@ -1,0 +1,118 @@
+"""Keeps plain messages in order while their path changes: from one relay to another, or from relays to a link.
+
+A link keeps the order by itself, so messages are numbered only from a relayed one on. Nothing is sent again: the
+receiver waits a moment for a missing number, and then goes on without it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from heapq import heappop, heappush
+
+from mesh.base.dispatch import Handled
+from mesh.base.messages import NumberedSend, Send
+from mesh.messaging.content.drops import Drops
+from mesh.protocol.reasons import DropReason
+from mesh.transport.base import SECOND, Env, Lane, Timer
+from mesh.transport.identity import NodeId
+
+NUMBERED_NS = 30 * SECOND  # after the last relayed message; by then it has arrived, or is lost (guess)
+GAP_NS = SECOND  # that a message waits for earlier ones, while none of them arrives (guess)
+SERIES_MAX = 4096  # at each end; the least recently used is forgotten
+BYTES_MAX = 8 << 20  # of all messages that wait; beyond that, gaps are not waited for
+MESSAGE_EXTRA = 256  # bytes that a waiting message takes beside its body
+PER_TURN = 128  # waiting messages that are handled in one turn of the loop: fewer than may run at once
+
+
+class Numbering:
+    """The sender's end: a series for each receiver and priority."""
+
+    def __init__(self, env: Env) -> None:
+        self._env = env
+        self.series: dict[tuple[NodeId, Lane, bool], tuple[int, int, int]] = {}  # id, next number, until when
+
+    def send(
+        self, way: tuple[NodeId, Lane, bool], message: Send, queue: Callable[[Send], bool], *, is_relayed: bool
+    ) -> bool:
+        """Pass ``message`` to ``queue``, with a number if it needs one. A refused message uses none."""
+        now = self._env.mono()
+        series, seq, until = self.series.pop(way, (0, 0, now))
+        if until <= now:
+            if not is_relayed:
+                return queue(message)
+            series, seq = int.from_bytes(self._env.entropy(7), "big"), 0
+        is_sent = queue(NumberedSend(message.body, message.about, series, seq))
+        self.series[way] = series, seq + is_sent, now + NUMBERED_NS if is_relayed and is_sent else until
+        if len(self.series) > SERIES_MAX:
+            del self.series[next(iter(self.series))]
+        return is_sent
+
+
+@dataclass(slots=True)
+class _Series:
+    sender: NodeId
+    progress_at: int  # when a message last arrived ahead of all that wait
+    next: int = 0
+    waiting: list[tuple[int, int, bytes, bytes]] = field(default_factory=list)  # a heap: number, arrival, body, about
+    timer: Timer | None = None
+
+
+class Resequencer:
+    """The receiver's end. ``handle`` gets sender, body and metadata."""
+
+    def __init__(self, env: Env, handle: Callable[[NodeId, bytes, bytes], None], drop: Drops) -> None:
+        self._env, self._handle, self._drop = env, handle, drop
+        self._series: dict[tuple[NodeId, int], _Series] = {}
+        self._bytes = 0
+        self.handles: Handled = {NumberedSend: self._on_send}
+
+    def _on_send(self, sender: NodeId, message: NumberedSend) -> None:
+        key, now = (sender, message.series), self._env.mono()
+        series = self._series[key] = self._series.pop(key, None) or _Series(sender, now)
+        if len(self._series) > SERIES_MAX:
+            self._flush(self._series.pop(next(iter(self._series))))
+        is_first = not series.waiting or message.seq < series.waiting[0][0]
+        heappush(series.waiting, (message.seq, now, message.body, message.about))
+        self._bytes += len(message.body) + len(message.about) + MESSAGE_EXTRA
+        if is_first and message.seq >= series.next:
+            series.progress_at = now
+        if is_first or self._is_due(series):
+            self._release(series, 1)
+
+    def _due_at(self, series: _Series) -> int:
+        seq, arrived_at, _, _ = series.waiting[0]
+        return self._env.mono() if seq <= series.next else max(arrived_at, series.progress_at) + GAP_NS
+
+    def _is_due(self, series: _Series) -> bool:
+        return self._bytes > BYTES_MAX or self._due_at(series) <= self._env.mono()
+
+    def _release(self, series: _Series, count: int = PER_TURN) -> None:
+        while series.waiting and (count > 0 or self._bytes > BYTES_MAX) and self._is_due(series):
+            self._take(series)
+            count -= 1
+        if series.timer is not None:
+            series.timer.cancel()
+            series.timer = None
+        if series.waiting:
+            series.timer = self._env.call_at(self._due_at(series), partial(self._release, series))
+
+    def _take(self, series: _Series) -> None:
+        seq, _, body, about = heappop(series.waiting)
+        self._bytes -= len(body) + len(about) + MESSAGE_EXTRA
+        if seq < series.next:
+            self._drop(DropReason.OVERTAKEN)
+        else:
+            series.next = seq + 1
+            self._handle(series.sender, body, about)
+
+    def _flush(self, series: _Series) -> None:
+        while series.waiting:
+            self._take(series)
+        self._release(series)
+
+    def close(self) -> None:
+        """Pass on all that waits."""
+        for series in self._series.values():
+            self._flush(series)
