@@ -285,10 +285,11 @@ class Runtime:
 
     async def _drain(self) -> None:
         """Let the lanes take what was queued for them, for a moment: a program that publishes and ends is heard."""
-        until = self.env.mono() + self._drain_ns
+        began = self.env.mono()
         lanes = (Lane.DIRECT, Lane.BROADCAST, Lane.SYNC)  # what was refused there goes out here
-        while self.env.mono() < until and (
+        while self.env.mono() < began + self._drain_ns and (
             self.stack.tree.routes.is_behind
+            or self.delivery.out.retransmission.has_replies(began)  # the news that it has left would overtake them
             or any(link.queued(lane) for link in self.dialer.links.values() for lane in lanes)
         ):
             await self.env.sleep(DRAIN_LOOK_S)

@@ -32,6 +32,7 @@ class _Copy:
     urgent: bool
     number: int  # of its ``Relayed``
     sent_ns: int
+    first_ns: int
 
 
 @dataclass(slots=True)
@@ -55,19 +56,26 @@ class Retransmission:
 
     def keep(self, peer: NodeId, message: Request | Reply, lane: Lane, urgent: bool, number: int) -> None:
         """``message`` has left in the ``Relayed`` of that number."""
+        now, route = self._env.mono(), self._routes.get(peer)
+        earlier = route.copies.get((type(message), message.number)) if route else None
         self.discard(peer, type(message), message.number)
         if self._bytes + _size(message) > BYTES_MAX:
             return
         if peer not in self._routes:
             self._routes[peer] = _Route(self._ask_later(peer, 0))
         self._bytes += _size(message)
-        copy = _Copy(message, lane, urgent, number, self._env.mono())
+        copy = _Copy(message, lane, urgent, number, now, earlier.first_ns if earlier else now)
         self._routes[peer].copies[type(message), message.number] = copy
 
     def discard(self, peer: NodeId, kind: type, number: int) -> None:
         """That request or reply needs no repair any more."""
         if (route := self._routes.get(peer)) and (copy := route.copies.pop((kind, number), None)):
             self._bytes -= _size(copy.message)
+
+    def has_replies(self, before_ns: int) -> bool:
+        """Whether a reply that was first sent by then is not known to have arrived."""
+        copies = (each for route in self._routes.values() for each in route.copies.values())
+        return any(isinstance(each.message, Reply) and each.first_ns <= before_ns for each in copies)
 
     def forget(self, peer: NodeId) -> None:
         """Drop all copies for ``peer``."""

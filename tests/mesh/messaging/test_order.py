@@ -101,3 +101,24 @@ def test_numbered_messages_are_handled_in_order_or_counted(arrivals: list[tuple[
     env.run_for(1.01)
     assert got == sorted(got) and len(got) + len(dropped) == len(arrivals)
     assert not dropped or sum(pause for _, pause in arrivals) > 0.99
+
+
+def test_a_node_leaves_only_after_its_relayed_reply(world: World, start: Start) -> None:
+    a, b, _ = start(3)
+    world.partition([a], [b])
+    world.run_for(6.0)
+    world.latency(0.001, least=0.02)
+    answered, got = [], []
+
+    @b.node.on("ask")
+    async def answer(request: Any) -> bytes:
+        answered.append(True)
+        return bytes(200_000)
+
+    async def ask() -> None:
+        got.extend(await asyncio.gather(*(a.node.request(b.node.id, "ask", 0) for _ in range(4))))
+
+    world.start_in(a, ask())
+    world.run_until(lambda _: len(answered) == 4, within=5.0)
+    b.stop()
+    world.run_until(lambda _: len(got) == 4, within=2.0)
