@@ -15,7 +15,7 @@ from collections.abc import Callable, Hashable
 from functools import partial
 from typing import assert_never
 
-from mesh.base.callbacks import Callbacks, write
+from mesh.base.callbacks import Callbacks, log, write
 from mesh.base.dispatch import Handled, check_complete, join
 from mesh.base.messages import (
     Digest,
@@ -289,10 +289,16 @@ class Runtime:
         lanes = (Lane.DIRECT, Lane.BROADCAST, Lane.SYNC)  # what was refused there goes out here
         while self.env.mono() < began + self._drain_ns and (
             self.stack.tree.routes.is_behind
+            or (self.topics.is_unheard and (self.neighbours or self.is_looking()))
             or self.delivery.out.retransmission.has_replies(began)  # the news that it has left would overtake them
             or any(link.queued(lane) for link in self.dialer.links.values() for lane in lanes)
         ):
             await self.env.sleep(DRAIN_LOOK_S)
+        if self.topics.is_unheard and len(self.stack.swim.table) == 1 and self.is_joining():
+            log.warning(
+                "this node stops without having met a member: no other node gets what it has published. "
+                "Check the addresses that it was given, or call node.wait_for_members(2) first"
+            )
 
     # -- events in, effects out ------------------------------------------------------------------------------------
 

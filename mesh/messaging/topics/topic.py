@@ -129,6 +129,7 @@ class Topics:
         if guard is not None:
             guard.on_change.add(lambda added: self._checked.clear())
         self._joined: int | None = None  # monotonic ns of the first link
+        self._unheard = 0  # the last message that the first neighbour has to fetch, until it is served
         self._is_closed = False
         self.publish_fill, self.subscription_fill = self._publisher.fill, self._readers.fill
         self.early_fill = self._logs.fill
@@ -144,6 +145,11 @@ class Topics:
     def published(self) -> int:
         """How many messages this node has published or broadcast."""
         return self._publisher.published
+
+    @property
+    def is_unheard(self) -> bool:
+        """Whether messages from before the first link may yet be fetched. A neighbour that is new never asks."""
+        return self._unheard > 0 and self._age < JOINING_NS
 
     @property
     def has_readers(self) -> bool:
@@ -392,6 +398,8 @@ class Topics:
     def _on_sealed(self, frame: SignedFrame) -> None:
         self._grow(self._logs.own, frame, None)
         self.direct.on_sealed(frame)
+        if self._joined is None or self.is_unheard:
+            self._unheard = frame.last
 
     def _paced_by(self) -> Iterable[Outlet]:
         return self.direct.outlets() or self._outlets()
@@ -531,5 +539,7 @@ class Topics:
         begin, frames, last = self._window.after(slot, after, bytes_max, shared_only=True)
         if not frames or begin >= log.shared.seq:
             begin, frames, last = log.shared.seq, [], log.shared.seq
+        if log is self._logs.own and last >= self._unheard:
+            self._unheard = 0
         gone = [encode(Gone(slot.stream, slot.origin, begin))] if begin > after else []
         return gone + frames, last

@@ -122,3 +122,23 @@ def test_a_node_leaves_only_after_its_relayed_reply(world: World, start: Start) 
     world.run_until(lambda _: len(answered) == 4, within=5.0)
     b.stop()
     world.run_until(lambda _: len(got) == 4, within=2.0)
+
+
+@pytest.mark.parametrize("way", ["discovery", "address", "dead address"])
+def test_what_is_published_before_the_first_link_outlasts_a_stop_or_is_reported(
+    world: World, start: Start, caplog: pytest.LogCaptureFixture, way: str
+) -> None:
+    a, b = start(2)
+    reader, addresses = Reader(world, b, "t"), [*a.node.addresses]
+    world.run_for(3.0)
+    if is_lost := way == "dead address":
+        a.stop()
+    world.latency(0.001, least=0.02)
+    (script,) = world.spawn(
+        1, data=None, **({} if way == "discovery" else {"bootstrap": addresses, "discovery": False})
+    )
+    world.run_in(script, publish(script, "t", [1, 2]))
+    script.stop()
+    world.run_for(1.0)
+    assert reader.bodies == ([] if is_lost else [1, 2])
+    assert ("what it has published" in caplog.text) == is_lost
