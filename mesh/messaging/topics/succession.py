@@ -7,23 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from mesh.messaging.topics.topiclog import TOPICS, TopicLog
+from mesh.messaging.topics.topiclog import TOPICS, TopicLog, run_of
 from mesh.messaging.topics.topiclogs import TopicLogs
 from mesh.protocol.effects import Slot
 from mesh.transport.base import MILLISECOND, SECOND, Env, Timer
 
-RUN_BYTES = 4  # of a log id; the rest is random, since a restored backup repeats numbers
-RUNS_MAX = 1 << 24  # a higher number is taken for a random id
 WAIT_NS = 10 * SECOND  # as long as for missing direct messages; then the new log is read all the same
 LOOK_NS = 20 * MILLISECOND
-
-
-def log_prefix(run: int) -> bytes:
-    return (run % RUNS_MAX).to_bytes(RUN_BYTES, "big")
-
-
-def _run(slot: Slot) -> int:
-    return int.from_bytes(slot.origin.log[:RUN_BYTES], "big")
 
 
 class Succession:
@@ -38,19 +28,21 @@ class Succession:
         """Whether frames of ``log`` may be taken. If not, it waits from now on."""
         if not log.is_admitted and log not in self._waiting:
             if self._is_early(log.slot):
-                self._waiting[log] = self._env.mono() + WAIT_NS
+                node = log.slot.origin.node  # its logs stop waiting together, and so in order
+                ends = (until for each, until in self._waiting.items() if each.slot.origin.startswith(node))
+                self._waiting[log] = next(ends, self._env.mono() + WAIT_NS)
                 self._look_later()
             else:
                 log.is_admitted = True
         return log.is_admitted
 
     def _is_early(self, slot: Slot) -> bool:
-        node, run = slot.origin.node, _run(slot)
-        if not 1 < run < RUNS_MAX:
+        node, run = slot.origin.node, run_of(slot)
+        if run <= 1:
             return False
-        earlier = (each for each in self._logs.of(node) if _run(each.slot) < run and not each.fork)
+        earlier = (each for each in self._logs.of(node) if run_of(each.slot) < run and not each.fork)
         return any(each.aside or each.offered > each.head.seq for each in earlier) or any(
-            each.stream == TOPICS and each.origin.startswith(node) and _run(each) < run for each in self._lacking
+            each.stream == TOPICS and each.origin.startswith(node) and run_of(each) < run for each in self._lacking
         )
 
     def _look_later(self) -> None:

@@ -12,7 +12,7 @@ holes and order visible, so nothing is remembered but one number a log.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from functools import partial
 from typing import Any
 
@@ -49,10 +49,10 @@ from mesh.messaging.topics.readers import ROUTES_MAX, Readers
 from mesh.messaging.topics.runs import DIRECT, SUMMARISES, Summary, first_item
 from mesh.messaging.topics.subscribers import Subscribers
 from mesh.messaging.topics.subscription import Subscription
-from mesh.messaging.topics.succession import Succession, log_prefix
+from mesh.messaging.topics.succession import Succession
 from mesh.messaging.topics.topicforks import PROOFS_TOLD_MAX, TopicForks
-from mesh.messaging.topics.topiclog import JOINING_NS, TOPICS, TopicLog, tell_past
-from mesh.messaging.topics.topiclogs import TopicLogs
+from mesh.messaging.topics.topiclog import JOINING_NS, TOPICS, TopicLog, log_prefix, tell_past
+from mesh.messaging.topics.topiclogs import ENDS_TOLD_MAX, TopicLogs
 from mesh.messaging.topics.window import Window
 from mesh.protocol.effects import Event, Gap, Head, Held, Repeated, Slot, Spent
 from mesh.protocol.facts import Fact, LogRenewed
@@ -84,12 +84,12 @@ class Topics:
         send: Callable[[NodeId, IHave | Past | Want | Evidence], object], outlets: Callable[[], Iterable[Outlet]],
         is_asked: Callable[[NodeId | None, Slot], bool], forget: Callable[[Slot], None],
         on_broadcast: Callable[[NodeId, bytes, bytes], None], drop: Drops, reach: Reach, run: int,
-        lacking: Iterable[Slot], guard: Guard | None = None, envelopes: Envelopes | None = None,
+        lacking: Mapping[Slot, Mapping[NodeId, int]], guard: Guard | None = None, envelopes: Envelopes | None = None,
     ) -> None:  # fmt: skip
         self._env, self._identity, self._mesh = env, identity, mesh
         self._feed, self._tell, self._on_fault, self._send, self._outlets = feed, tell, on_fault, send, outlets
         self._is_asked, self._drop, self._guard, self._envelopes = is_asked, drop, guard, envelopes
-        self._forget = forget
+        self._forget, self._lacking = forget, lacking
         self._readers = Readers(
             config.subscription_bytes_max, on_broadcast=on_broadcast, drop=drop,
             check=partial(check_home, env, "a subscription"), mono=env.mono, guard=guard, envelopes=envelopes,
@@ -111,7 +111,7 @@ class Topics:
             self._own_slot,
             logs_max=config.logs_max,
             pending_frames_bytes_max=config.pending_frames_bytes_max,
-            forget=forget,
+            forget=self._evict,
         )
         self._succession = Succession(env, self._logs, lacking, self._take_aside)
         self._window = Window(config.window_bytes)
@@ -440,23 +440,27 @@ class Topics:
         """Where a neighbour stood of late. Logs older than this node begin where that was when this node joined.
         The first neighbour may be behind, or new itself: the others count too, until a frame of the log was taken."""
         age = self._age
-        for entry in message.evicted:
-            self._on_evicted(entry)
+        if news := [*filter(self._on_evicted, message.evicted[-ENDS_TOLD_MAX:])]:
+            for outlet in self._outlets():  # they may have been cut off together with this node
+                if outlet.peer != peer:
+                    self._send(outlet.peer, Past([], news))
         if age >= JOINING_NS:
             return
         for entry in message.entries:
             slot = Slot(TOPICS, Origin(entry.origin))
+            if entry.seq <= self._logs.end_of(slot):
+                continue
             if entry.ago * MILLISECOND < age or (log := self._logs.use(slot)) is self._logs.own:
                 continue
             if log.head.hash == GENESIS and log.head.seq < entry.seq and not log.fork:
                 self._begin(log, entry.seq)
                 self._take_aside(log)
 
-    def _on_evicted(self, end: Had) -> None:
-        """A neighbour no longer serves that log: count what this node has missed of it, unless another is asked."""
+    def _on_evicted(self, end: Had) -> bool:
+        """A neighbour no longer serves that log: count what this node has missed of it. True: tell the others."""
         slot, ago = Slot(TOPICS, Origin(end.origin)), min(end.ago * MILLISECOND, AGO_MAX_NS)
         if self._is_asked(None, slot):
-            return
+            return False
         if (log := self._logs.get(slot)) is not None:
             if log is not self._logs.own and not log.fork:
                 self._lose(log, end.seq)
@@ -465,6 +469,16 @@ class Topics:
             self._forget(slot)
             if ago < self._age:
                 self._readers.lose(missed, DropReason.MISSED)
+                return True
+        return False
+
+    def _evict(self, log: TopicLog) -> None:
+        """Deliver what waits in ``log``, and count what is known to be missing."""
+        if not log.fork:
+            log.is_admitted = True
+            self._take_aside(log)
+            self._lose(log, max([0, *log.aside, *self._lacking.get(log.slot, {}).values()]), is_shared=False)
+        self._forget(log.slot)
 
     def _begin(self, log: TopicLog, seq: int) -> None:
         """``log`` goes on after ``seq``, whatever was before."""
@@ -534,6 +548,8 @@ class Topics:
         Direct frames count as gone: only a ``TopicFetch`` says since when a subscriber wants them.
         """
         log = self._logs.get(slot)
+        if (end := self._logs.end_of(slot, shared=True)) > after:
+            return [encode(Gone(slot.stream, slot.origin, end))], end
         if log is None or log.fork or after >= log.shared.seq:
             return [], after
         begin, frames, last = self._window.after(slot, after, bytes_max, shared_only=True)

@@ -19,8 +19,20 @@ from mesh.transport.identity import NodeId
 
 TOPICS = TRANSIENT + "topics"
 JOINING_NS = 2 * SECOND  # after its first link a node is new: logs that it meets may be older than itself
+RUN_BYTES = 4  # of a log id; the rest is random, since a restored backup repeats numbers
+RUNS_MAX = 1 << 24  # a higher number is taken for a random id
 RECENT = 8  # heads of a log
 _MARK_NS = 250 * MILLISECOND  # how finely the past is known; so much older than itself may be what a newcomer gets
+
+
+def log_prefix(run: int) -> bytes:
+    return (run % RUNS_MAX).to_bytes(RUN_BYTES, "big")
+
+
+def run_of(slot: Slot) -> int:
+    """Which start of its publisher began that log; 0: its id is random, as in earlier releases."""
+    run = int.from_bytes(slot.origin.log[:RUN_BYTES], "big")
+    return run if run < RUNS_MAX else 0
 
 
 class TopicLog:

@@ -8,7 +8,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from mesh.base.messages import Had
-from mesh.messaging.topics.topiclog import TopicLog
+from mesh.messaging.topics.topiclog import TopicLog, run_of
 from mesh.protocol.effects import Head, Slot
 from mesh.state.intake.verifier import Pending
 from mesh.transport.base import MILLISECOND, Env
@@ -28,13 +28,13 @@ class _End(NamedTuple):
 
 class TopicLogs:
     """``logs_max`` of them, the most recently used, and of one node ``LIVES_MAX``; the own one always. Frames set aside
-    in all of them weigh ``pending_frames_bytes_max`` at most. ``forget`` hears of each that is evicted.
+    in all of them weigh ``pending_frames_bytes_max`` at most. ``forget`` gets each before it is evicted.
 
     Of an evicted log the end is kept, since neighbours evict in another order, and would supply it again.
     """
 
     def __init__(
-        self, env: Env, own: Slot, *, logs_max: int, pending_frames_bytes_max: int, forget: Callable[[Slot], None]
+        self, env: Env, own: Slot, *, logs_max: int, pending_frames_bytes_max: int, forget: Callable[[TopicLog], None]
     ) -> None:  # fmt: skip
         self._env, self._logs_max, self._aside_bytes_max, self._forget = env, logs_max, pending_frames_bytes_max, forget
         self._lives: dict[NodeId, deque[Slot]] = {}  # each node's logs, the oldest first; not our own one
@@ -72,7 +72,7 @@ class TopicLogs:
                 log.head, log.since = Head(end.seq, GENESIS), end.since
             lives = self._lives.get(slot.origin.node)
             if lives is not None and len(lives) >= LIVES_MAX:
-                self._drop(lives[0])
+                self._drop(min(lives, key=run_of))
             elif len(self._logs) >= self._logs_max:
                 self._drop(next(each for each in self._logs if each != self.own.slot))
             self._lives.setdefault(slot.origin.node, deque()).append(slot)
@@ -85,6 +85,7 @@ class TopicLogs:
         self.own = self._logs[own] = TopicLog(own, self._env.mono())
 
     def _drop(self, slot: Slot) -> None:
+        self._forget(self._logs[slot])
         log = self._logs.pop(slot)
         self.empty_aside(log)
         if log.head.seq:
@@ -93,11 +94,11 @@ class TopicLogs:
         lives.remove(slot)
         if not lives:
             del self._lives[slot.origin.node]
-        self._forget(slot)
 
-    def end_of(self, slot: Slot) -> int:
-        """The last sequence of an evicted log; 0 for any other."""
-        return self._ends[slot].seq if slot in self._ends else 0
+    def end_of(self, slot: Slot, *, shared: bool = False) -> int:
+        """The last sequence of an evicted log, or the last that the overlay had; 0 for any other log."""
+        end = self._ends.get(slot)
+        return 0 if end is None else end.shared if shared else end.seq
 
     def set_end(self, slot: Slot, seq: int, shared: int, since: int) -> None:
         self._ends[slot] = _End(seq, shared, since)

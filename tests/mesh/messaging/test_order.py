@@ -43,7 +43,7 @@ def test_each_run_of_a_publisher_is_received_once_or_counted(
     world.run_for(15.0)
     assert (near.bodies, near.messages.dropped) == ([*range(4 + in_cut)], 0)
     assert len(set(far.bodies)) == len(far.bodies) == 4 + in_cut - far.messages.dropped
-    assert not late.messages.dropped
+    assert far.bodies == sorted(far.bodies) and not late.messages.dropped
 
 
 @pytest.mark.parametrize("seed", range(3))
