@@ -42,13 +42,14 @@ class TellersConfig:
 class FrameSources:
     """The links listened to: chosen anew some time after links or members changed, told to begin and to end."""
 
-    __slots__ = ("_config", "_is_due", "_logs", "_me", "_overlay", "_peers", "_turn")
+    __slots__ = ("_config", "_has_lost", "_is_due", "_logs", "_me", "_overlay", "_peers", "_turn")
 
     def __init__(self, me: NodeId, config: TellersConfig, logs: Logs, overlay: HyParView) -> None:
         self._me, self._config, self._logs, self._overlay = me, config, logs, overlay
         self._peers: dict[NodeId, bytes] = {}  # and of whose writes each tells; empty: of everybody's
         self._turn = 0  # how often they were chosen in turn
         self._is_due = False  # the timer is set
+        self._has_lost = False  # a link, since they were chosen
 
     def changed(self) -> list[Effect]:
         """Links or members did: choose anew, in a moment."""
@@ -60,13 +61,14 @@ class FrameSources:
     def lost(self, peer: NodeId) -> None:
         """The link to ``peer`` ended."""
         self._peers.pop(peer, None)
+        self._has_lost = True
 
     def choose(self) -> list[Effect]:
         """The timer rang."""
-        self._is_due = False
+        has_lost, self._has_lost, self._is_due = self._has_lost, False, False
         again: list[Effect] = []
         links = self._overlay.links
-        if self._overlay.is_short:
+        if self._overlay.is_short or (has_lost and len(links) == 1):  # it may have what a third wrote before it went
             chosen = dict.fromkeys(links, b"")
         elif self._overlay.is_full_mesh:
             # Of two, one writes what the other hears: nobody is left to tell.
