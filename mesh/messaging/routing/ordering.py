@@ -23,7 +23,6 @@ GAP_NS = SECOND  # that a message waits for earlier ones, while none of them arr
 SERIES_MAX = 4096  # at each end; the least recently used is forgotten
 BYTES_MAX = 8 << 20  # of all messages that wait; beyond that, gaps are not waited for
 MESSAGE_EXTRA = 256  # bytes that a waiting message takes beside its body
-PER_TURN = 128  # waiting messages that are handled in one turn of the loop: fewer than may run at once
 
 
 class Numbering:
@@ -79,7 +78,7 @@ class Resequencer:
         if is_first and message.seq >= series.next:
             series.progress_at = now
         if is_first or self._is_due(series):
-            self._release(series, 1)
+            self._release(series)
 
     def _due_at(self, series: _Series) -> int:
         seq, arrived_at, _, _ = series.waiting[0]
@@ -88,10 +87,12 @@ class Resequencer:
     def _is_due(self, series: _Series) -> bool:
         return self._bytes > BYTES_MAX or self._due_at(series) <= self._env.mono()
 
-    def _release(self, series: _Series, count: int = PER_TURN) -> None:
-        while series.waiting and (count > 0 or self._bytes > BYTES_MAX) and self._is_due(series):
+    def _release(self, series: _Series) -> None:
+        """One for each arrival and turn of the loop: all at once could be more than may run."""
+        while series.waiting and self._is_due(series):
             self._take(series)
-            count -= 1
+            if self._bytes <= BYTES_MAX:
+                break
         if series.timer is not None:
             series.timer.cancel()
             series.timer = None

@@ -10,8 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh.base.messages import NumberedSend
+from mesh.messaging.calls.handlers import Handlers
 from mesh.messaging.routing.ordering import Resequencer
 from mesh.messaging.topics import topiclogs
+from mesh.transport.codec import decode_value
 from sim.world import SimNode, World
 from tests import inside
 from tests.mesh.messaging.conftest import Start
@@ -61,19 +63,12 @@ def test_runs_that_were_missed_in_a_cut_arrive_in_order(seed: int) -> None:
         assert [each.bodies for each in readers] == [[*range(5)]] * 2
 
 
-def received_by(node: SimNode) -> list[Any]:
-    got = []
-
-    @node.node.on_message
-    async def receive(message: Any) -> None:
-        got.append(message.body)
-
-    return got
-
-
-def test_messages_on_a_new_link_do_not_overtake_relayed_ones(world: World, start: Start) -> None:
+def test_messages_on_a_new_link_do_not_overtake_relayed_ones(
+    world: World, start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    got, sent = [], []  # taken before the handlers: the simulator starts those of one turn in any order
+    monkeypatch.setattr(Handlers, "on_send_of", lambda self, sender, body, about: got.append(decode_value(body)))
     a, b, _ = start(3)
-    got, sent = received_by(b), []
 
     async def send() -> None:
         while True:
