@@ -69,7 +69,7 @@ class Resequencer:
 
     def _on_send(self, sender: NodeId, message: NumberedSend) -> None:
         key, now = (sender, message.series), self._env.mono()
-        series = self._series[key] = self._series.pop(key, None) or _Series(sender, now)
+        series = self._series[key] = self._series.pop(key) if key in self._series else _Series(sender, now)
         if len(self._series) > SERIES_MAX:
             self._flush(self._series.pop(next(iter(self._series))))
         is_first = not series.waiting or message.seq < series.waiting[0][0]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -19,6 +20,12 @@ from tests import inside
 from tests.mesh.messaging.conftest import Start
 from tests.mesh.messaging.test_publisher import ME, FakeEnv
 from tests.mesh.messaging.test_topics import Reader, publish
+
+
+@pytest.fixture
+def world(request: pytest.FixtureRequest) -> Iterator[World]:
+    with World(getattr(request, "param", 11)) as world:
+        yield world
 
 
 def publish_in_runs(world: World, node: SimNode, numbers: range) -> None:
@@ -63,6 +70,7 @@ def test_runs_that_were_missed_in_a_cut_arrive_in_order(seed: int) -> None:
         assert [each.bodies for each in readers] == [[*range(5)]] * 2
 
 
+@pytest.mark.parametrize("world", range(4), indirect=True)
 def test_messages_on_a_new_link_do_not_overtake_relayed_ones(
     world: World, start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -98,25 +106,24 @@ def test_numbered_messages_are_handled_in_order_or_counted(arrivals: list[tuple[
     assert not dropped or sum(pause for _, pause in arrivals) > 0.99
 
 
+@pytest.mark.parametrize("world", range(6), indirect=True)
 def test_a_node_leaves_only_after_its_relayed_reply(world: World, start: Start) -> None:
-    a, b, _ = start(3)
+    a, b, *_ = start(6)
     world.partition([a], [b])
     world.run_for(6.0)
-    world.latency(0.001, least=0.02)
-    answered, got = [], []
+    world.latency(0.02)
+    got = []
 
     @b.node.on("ask")
-    async def answer(request: Any) -> bytes:
-        answered.append(True)
-        return bytes(200_000)
+    async def answer(request: Any) -> None:
+        await asyncio.sleep(0.5)
+        b.begin_stop()
 
     async def ask() -> None:
-        got.extend(await asyncio.gather(*(a.node.request(b.node.id, "ask", 0) for _ in range(4))))
+        got.append(await a.node.request(b.node.id, "ask", 0))
 
     world.start_in(a, ask())
-    world.run_until(lambda _: len(answered) == 4, within=5.0)
-    b.stop()
-    world.run_until(lambda _: len(got) == 4, within=2.0)
+    world.run_until(lambda _: got == [None], within=5.0)
 
 
 @pytest.mark.parametrize("way", ["discovery", "address", "dead address"])
