@@ -329,9 +329,13 @@ class Had(Entry, frozen=True, tag=35):
 
 
 class Past(LinkMessage, frozen=True, tag=36):
-    """Topic logs as I held them of late, for a neighbour that just joined; of one log the newest comes first."""
+    """Topic logs as I held them of late, for a neighbour that just joined; of one log the newest comes first.
+
+    ``evicted``: the ends of logs that I no longer serve, for any neighbour.
+    """
 
     entries: Annotated[list[Had], Meta(max_length=ENTRIES_MAX)]
+    evicted: Annotated[list[Had], Meta(max_length=ENTRIES_MAX)] = []
 
 
 # -- direct messages -----------------------------------------------------------------------------------------------
@@ -343,6 +347,13 @@ class Send(ApplicationMessage, frozen=True, tag=40):
 
     body: Annotated[bytes, Meta(max_length=BODY_BYTES_MAX)]
     about: ABOUT = b""
+
+
+class NumberedSend(Send, frozen=True, tag=55):
+    """The ``seq``-th ``Send`` of a ``series``, from 0. They may take different paths, and are handled in order."""
+
+    series: NUMBER = 0
+    seq: NUMBER = 0
 
 
 class Request(ApplicationMessage, frozen=True, tag=41):

@@ -15,7 +15,7 @@ from collections.abc import Callable, Hashable
 from functools import partial
 from typing import assert_never
 
-from mesh.base.callbacks import Callbacks, write
+from mesh.base.callbacks import Callbacks, log, write
 from mesh.base.dispatch import Handled, check_complete, join
 from mesh.base.messages import (
     Digest,
@@ -219,6 +219,7 @@ class Runtime:
             on_fault=self._on_fault, send=self._send, outlets=self.neighbours.values, is_asked=self._is_asked,
             forget=self.stack.forget, on_broadcast=self.delivery.handlers.on_send_of, drop=drop, guard=self.guard,
             envelopes=None if trust is None else Envelopes(env, identity, mesh, trust), reach=reach,
+            run=incarnation, lacking=self.stack.logs.lacking,
         )  # fmt: skip
         self.on_members.add(self.topics.members_changed)
         self.serving = Serving(
@@ -284,13 +285,20 @@ class Runtime:
 
     async def _drain(self) -> None:
         """Let the lanes take what was queued for them, for a moment: a program that publishes and ends is heard."""
-        until = self.env.mono() + self._drain_ns
+        began = self.env.mono()
         lanes = (Lane.DIRECT, Lane.BROADCAST, Lane.SYNC)  # what was refused there goes out here
-        while self.env.mono() < until and (
+        while self.env.mono() < began + self._drain_ns and (
             self.stack.tree.routes.is_behind
+            or (self.topics.is_unheard and (self.neighbours or self.is_looking()))
+            or self.delivery.out.retransmission.has_replies(began)  # the news that it has left would overtake them
             or any(link.queued(lane) for link in self.dialer.links.values() for lane in lanes)
         ):
             await self.env.sleep(DRAIN_LOOK_S)
+        if self.topics.is_unheard and len(self.stack.swim.table) == 1 and self.is_joining():
+            log.warning(
+                "this node stops without having met a member: no other node gets what it has published. "
+                "Check the addresses that it was given, or call node.wait_for_members(2) first"
+            )
 
     # -- events in, effects out ------------------------------------------------------------------------------------
 
@@ -540,8 +548,7 @@ class Runtime:
             self._send(peer, ProbeAck(message.number))
 
     def _on_ihave(self, peer: NodeId, message: IHave) -> None:
-        self.topics.on_ihave(peer, message)
-        self._receive(peer, message)
+        self._receive(peer, self.topics.on_ihave(peer, message))
 
     def _on_vector(self, peer: NodeId, message: Vector) -> None:
         self.spaces.peer_holds(peer, message.entries)  # a peer that knows more of our own log than we do

@@ -12,14 +12,26 @@ holes and order visible, so nothing is remembered but one number a log.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from functools import partial
 from typing import Any
 
 import msgspec
 
 from mesh.base.dispatch import Handled
-from mesh.base.messages import ENTRIES_MAX, Evidence, Gone, Have, IHave, Past, TopicFetch, TopicOffer, TopicResume, Want
+from mesh.base.messages import (
+    ENTRIES_MAX,
+    Evidence,
+    Gone,
+    Had,
+    Have,
+    IHave,
+    Past,
+    TopicFetch,
+    TopicOffer,
+    TopicResume,
+    Want,
+)
 from mesh.base.own_loop import check_home
 from mesh.base.state_config import StateConfig
 from mesh.base.wire import encode
@@ -37,9 +49,10 @@ from mesh.messaging.topics.readers import ROUTES_MAX, Readers
 from mesh.messaging.topics.runs import DIRECT, SUMMARISES, Summary, first_item
 from mesh.messaging.topics.subscribers import Subscribers
 from mesh.messaging.topics.subscription import Subscription
+from mesh.messaging.topics.succession import Succession
 from mesh.messaging.topics.topicforks import PROOFS_TOLD_MAX, TopicForks
-from mesh.messaging.topics.topiclog import JOINING_NS, TOPICS, TopicLog, tell_past
-from mesh.messaging.topics.topiclogs import TopicLogs
+from mesh.messaging.topics.topiclog import JOINING_NS, TOPICS, TopicLog, log_prefix, tell_past
+from mesh.messaging.topics.topiclogs import ENDS_TOLD_MAX, TopicLogs
 from mesh.messaging.topics.window import Window
 from mesh.protocol.effects import Event, Gap, Head, Held, Repeated, Slot, Spent
 from mesh.protocol.facts import Fact, LogRenewed
@@ -48,10 +61,11 @@ from mesh.state.intake.verifier import Done, Pending, Verifier
 from mesh.state.replica.fork_proof import Proof
 from mesh.transport.base import MILLISECOND, SECOND, Env
 from mesh.transport.errors import FrameInvalid
-from mesh.transport.frame import GENESIS, KIND_TOPIC, SignedFrame, parse, span_of
+from mesh.transport.frame import GENESIS, KIND_TOPIC, SignedFrame, parse
 from mesh.transport.identity import Identity, Mesh, NodeId, Origin
 
 ELDERS_NS = SECOND  # guess: who has what a neighbour lacks is heard of within so long
+AGO_MAX_NS = 1 << 60  # whatever a neighbour says, so that it can be told on
 
 _item = msgspec.msgpack.Encoder().encode
 
@@ -69,27 +83,37 @@ class Topics:
         feed: Callable[[Event], None], tell: Callable[[Fact], None], on_fault: Callable[[NodeId, str], None],
         send: Callable[[NodeId, IHave | Past | Want | Evidence], object], outlets: Callable[[], Iterable[Outlet]],
         is_asked: Callable[[NodeId | None, Slot], bool], forget: Callable[[Slot], None],
-        on_broadcast: Callable[[NodeId, bytes, bytes], None], drop: Drops, reach: Reach,
-        guard: Guard | None = None, envelopes: Envelopes | None = None,
+        on_broadcast: Callable[[NodeId, bytes, bytes], None], drop: Drops, reach: Reach, run: int,
+        lacking: Mapping[Slot, Mapping[NodeId, int]], guard: Guard | None = None, envelopes: Envelopes | None = None,
     ) -> None:  # fmt: skip
         self._env, self._identity, self._mesh = env, identity, mesh
         self._feed, self._tell, self._on_fault, self._send, self._outlets = feed, tell, on_fault, send, outlets
         self._is_asked, self._drop, self._guard, self._envelopes = is_asked, drop, guard, envelopes
+        self._forget, self._lacking = forget, lacking
         self._readers = Readers(
             config.subscription_bytes_max, on_broadcast=on_broadcast, drop=drop,
             check=partial(check_home, env, "a subscription"), mono=env.mono, guard=guard, envelopes=envelopes,
         )  # fmt: skip
         self._verifier = Verifier(env, mesh, state, accept=self._accept, is_ready=lambda frame: True)
         self._publisher = Publisher(
-            env, identity, mesh, config, stream=TOPICS, outlets=self._paced_by, sealed=self._on_sealed, drop=drop
+            env,
+            identity,
+            mesh,
+            config,
+            stream=TOPICS,
+            outlets=self._paced_by,
+            sealed=self._on_sealed,
+            drop=drop,
+            prefix=log_prefix(run),
         )
         self._logs = TopicLogs(
             env,
             self._own_slot,
             logs_max=config.logs_max,
             pending_frames_bytes_max=config.pending_frames_bytes_max,
-            forget=forget,
+            forget=self._evict,
         )
+        self._succession = Succession(env, self._logs, lacking, self._take_aside)
         self._window = Window(config.window_bytes)
         self._forks = TopicForks(
             self._window, tell=tell, feed=feed, ask=send, spread=self._spread, forked=self._on_forked
@@ -105,6 +129,7 @@ class Topics:
         if guard is not None:
             guard.on_change.add(lambda added: self._checked.clear())
         self._joined: int | None = None  # monotonic ns of the first link
+        self._unheard = 0  # the last message that the first neighbour has to fetch, until it is served
         self._is_closed = False
         self.publish_fill, self.subscription_fill = self._publisher.fill, self._readers.fill
         self.early_fill = self._logs.fill
@@ -120,6 +145,11 @@ class Topics:
     def published(self) -> int:
         """How many messages this node has published or broadcast."""
         return self._publisher.published
+
+    @property
+    def is_unheard(self) -> bool:
+        """Whether messages from before the first link may yet be fetched. A neighbour that is new never asks."""
+        return self._unheard > 0 and self._age < JOINING_NS
 
     @property
     def has_readers(self) -> bool:
@@ -163,6 +193,7 @@ class Topics:
         self._subscribers.close()
         self.direct.close()
         self._copies.close()
+        self._succession.close()
         self._receiver.close()
         self._readers.end()
 
@@ -191,7 +222,9 @@ class Topics:
         elif frame in self._verifier or (log is not None and self._has(log, frame) and not self._is_copy(peer, frame)):
             self._on_repeated(peer, slot, frame)
             self._env.call_at(self._env.mono(), done)
-        elif self._is_witness(peer, slot, frame) and (log is None or frame.first > log.head.seq):
+        elif (log is None and frame.last <= self._logs.end_of(slot)) or (
+            self._is_witness(peer, slot, frame) and (log is None or frame.first > log.head.seq)
+        ):
             self._env.call_at(self._env.mono(), done)
         else:
             pending = Pending(frame, peer, done)
@@ -219,7 +252,7 @@ class Topics:
         So they read a lone message 0.1 ms earlier. It is checked right after their turn, since others need it: only
         then the frame is kept and relayed.
         """
-        if frame.origin.node != peer or not self._readers.is_any or log.spent:
+        if frame.origin.node != peer or not self._readers.is_any or log.spent or not self._succession.admits(log):
             return False
         is_next = frame.first == log.head.seq + 1 and frame.previous == log.head.hash
         return is_next and self._verifier.is_quiet(frame)
@@ -251,6 +284,8 @@ class Topics:
             self._on_repeated(peer, log.slot, frame)
         elif frame.last <= log.head.seq or frame.first in log.aside:
             self._forks.judge(log, frame)
+        elif frame.first <= log.head.seq + 1 and not self._succession.admits(log):
+            self._logs.set_aside(log, pending)
         elif frame.first <= log.head.seq + 1:
             self._grow(log, frame, peer, is_told=pending.is_told)
             self._take_aside(log)
@@ -264,7 +299,7 @@ class Topics:
                 self._feed(Gap(peer, log.slot, frame.first))
 
     def _take_aside(self, log: TopicLog) -> None:
-        while log.aside:
+        while log.aside and self._succession.admits(log):
             if (pending := self._logs.next_aside(log)) is None:
                 if not self._skip_run(log):
                     break
@@ -303,7 +338,7 @@ class Topics:
             self._forks.judge(log, frame)
             return
         log.move(Head(frame.last, frame.digest), self._env.mono(), frame.first)
-        self._window.add(log.slot, frame.first, frame.last, frame.raw)
+        self._window.add(log.slot, frame.first, frame.last, frame.raw, is_direct=bool(frame.hlc & DIRECT))
         if not frame.hlc & DIRECT:
             log.shared = log.head
             self._feed(Held(log.slot, frame.first, log.head, source, len(frame.raw)))
@@ -323,12 +358,18 @@ class Topics:
         """``peer`` proved that a publisher has signed two histories of a log."""
         self._forks.prove(self._logs.use(proof.slot), proof)
 
-    def on_ihave(self, peer: NodeId, message: IHave) -> None:
-        """How far a neighbour holds logs, and which history of them."""
+    def on_ihave(self, peer: NodeId, message: IHave) -> IHave:
+        """How far a neighbour holds logs, and which history of them. Returns it without what was read and evicted."""
+        stale = set()
         for entry in message.entries:
-            if entry.stream == TOPICS and (log := self._logs.get(Slot(TOPICS, Origin(entry.origin)))) is not None:
+            if entry.stream != TOPICS:
+                continue
+            if (log := self._logs.get(slot := Slot(TOPICS, Origin(entry.origin)))) is not None:
                 self._forks.compare(peer, log, entry)
                 self._share(log, entry.seq)
+            elif entry.seq <= self._logs.end_of(slot):
+                stale.add(entry)
+        return IHave([each for each in message.entries if each not in stale]) if stale else message
 
     def _share(self, log: TopicLog, seq: int) -> None:
         """A neighbour has the log up to ``seq``. If this node is past that, the overlay must not ask for it."""
@@ -357,6 +398,8 @@ class Topics:
     def _on_sealed(self, frame: SignedFrame) -> None:
         self._grow(self._logs.own, frame, None)
         self.direct.on_sealed(frame)
+        if self._joined is None or self.is_unheard:
+            self._unheard = frame.last
 
     def _paced_by(self) -> Iterable[Outlet]:
         return self.direct.outlets() or self._outlets()
@@ -378,6 +421,8 @@ class Topics:
         logs = [each for each in self._logs if each.shared.seq and not each.fork]
         for past in tell_past(logs, self._env.mono()):
             self._send(peer, past)
+        if ends := self._logs.latest_ends():
+            self._send(peer, Past([], ends))
         held = [Have(each.slot.stream, each.slot.origin, *each.shared) for each in logs]
         for at in range(0, len(held), ENTRIES_MAX):
             self._send(peer, IHave(held[at : at + ENTRIES_MAX]))
@@ -395,15 +440,45 @@ class Topics:
         """Where a neighbour stood of late. Logs older than this node begin where that was when this node joined.
         The first neighbour may be behind, or new itself: the others count too, until a frame of the log was taken."""
         age = self._age
+        if news := [*filter(self._on_evicted, message.evicted[-ENDS_TOLD_MAX:])]:
+            for outlet in self._outlets():  # they may have been cut off together with this node
+                if outlet.peer != peer:
+                    self._send(outlet.peer, Past([], news))
         if age >= JOINING_NS:
             return
         for entry in message.entries:
             slot = Slot(TOPICS, Origin(entry.origin))
+            if entry.seq <= self._logs.end_of(slot):
+                continue
             if entry.ago * MILLISECOND < age or (log := self._logs.use(slot)) is self._logs.own:
                 continue
             if log.head.hash == GENESIS and log.head.seq < entry.seq and not log.fork:
                 self._begin(log, entry.seq)
                 self._take_aside(log)
+
+    def _on_evicted(self, end: Had) -> bool:
+        """A neighbour no longer serves that log: count what this node has missed of it. True: tell the others."""
+        slot, ago = Slot(TOPICS, Origin(end.origin)), min(end.ago * MILLISECOND, AGO_MAX_NS)
+        if self._is_asked(None, slot):
+            return False
+        if (log := self._logs.get(slot)) is not None:
+            if log is not self._logs.own and not log.fork:
+                self._lose(log, end.seq)
+        elif (missed := end.seq - self._logs.end_of(slot)) > 0:
+            self._logs.set_end(slot, end.seq, end.seq, self._env.mono() - ago)
+            self._forget(slot)
+            if ago < self._age:
+                self._readers.lose(missed, DropReason.MISSED)
+                return True
+        return False
+
+    def _evict(self, log: TopicLog) -> None:
+        """Deliver what waits in ``log``, and count what is known to be missing."""
+        if not log.fork:
+            log.is_admitted = True
+            self._take_aside(log)
+            self._lose(log, max([0, *log.aside, *self._lacking.get(log.slot, {}).values()]), is_shared=False)
+        self._forget(log.slot)
 
     def _begin(self, log: TopicLog, seq: int) -> None:
         """``log`` goes on after ``seq``, whatever was before."""
@@ -451,6 +526,8 @@ class Topics:
                     self._begin(log, upto)
                 else:
                     log.move(Head(upto, GENESIS), self._env.mono())
+            else:
+                log.is_admitted = True  # what was lost lies behind frames that wait
             self._take_aside(log)
             if log.fork:
                 return
@@ -466,14 +543,19 @@ class Topics:
         return self._window.at(slot, first)
 
     def serve(self, slot: Slot, after: int, bytes_max: int) -> tuple[list[bytes], int]:
-        """What to send to one that holds ``slot`` up to ``after``, and how far it then holds it. Nothing: no more."""
+        """What to send to one that holds ``slot`` up to ``after``, and how far it then holds it. Nothing: no more.
+
+        Direct frames count as gone: only a ``TopicFetch`` says since when a subscriber wants them.
+        """
         log = self._logs.get(slot)
+        if (end := self._logs.end_of(slot, shared=True)) > after:
+            return [encode(Gone(slot.stream, slot.origin, end))], end
         if log is None or log.fork or after >= log.shared.seq:
             return [], after
-        begin, frames, last = self._window.after(slot, after, bytes_max)
+        begin, frames, last = self._window.after(slot, after, bytes_max, shared_only=True)
         if not frames or begin >= log.shared.seq:
             begin, frames, last = log.shared.seq, [], log.shared.seq
-        elif last > log.shared.seq:
-            frames, last = [raw for raw in frames if span_of(raw)[1] <= log.shared.seq], log.shared.seq
+        if log is self._logs.own and last >= self._unheard:
+            self._unheard = 0
         gone = [encode(Gone(slot.stream, slot.origin, begin))] if begin > after else []
         return gone + frames, last

@@ -186,3 +186,40 @@ def test_a_message_to_two_subscribers_takes_few_frames(size: int) -> None:
         frames = frames_for(world, lambda: publish(world, "a", 1), times=20, every_s=0.05)
         print(f"{size} nodes: {frames} frames a message")
         assert [len(each.numbers) for each in readers] == [20, 20] and 2 <= frames <= 6
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_frame_for_all_brings_a_new_subscription_no_earlier_direct_ones(world: World, restarts: bool) -> None:
+    Subscriber(world, world.nodes[1], "a")
+    publish(world, "a", 1, 2)
+    world.run_for(12.0)
+    if restarts:
+        world.nodes[1].kill()
+        world.nodes[1].restart()
+        world.run_for(3.0)
+    world.latency(0.001, least=0.005)
+    readers = [Subscriber(world, each, "a") for each in world.nodes[1:]]
+    world.run_in(world.nodes[0], world.nodes[0].node.broadcast(0))
+    publish(world, "a", 3)
+    world.run_for(2.0)
+    assert [(each.numbers, each.messages.dropped) for each in readers] == [([3], 0)] * 4
+
+
+@pytest.mark.parametrize("absence", ["left", "frozen without a disk"])
+def test_a_subscriber_that_was_not_expected_back_gets_what_it_missed(world: World, absence: str) -> None:
+    away = world.nodes[1] if absence == "left" else world.spawn(1, data=None)[0]
+    reader = Subscriber(world, away, "a")
+    world.run_for(2.0)
+    if absence == "left":
+        away.stop()
+        world.run_for(1.0)
+        with world.partition([away]):
+            away.restart()
+            reader = Subscriber(world, away, "a")
+            publish(world, "a", 1)
+    else:
+        with away.pause():
+            world.run_for(75.0)
+            publish(world, "a", 1)
+    assert is_direct(world)
+    world.run_until(lambda _: reader.numbers == [1], within=15.0)
