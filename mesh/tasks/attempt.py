@@ -207,11 +207,9 @@ class Attempt:
 
     def interrupt(self, why: Interruption) -> None:
         """Raise ``CancelledError`` in the function."""
-        before = self.why
-        if self.is_closed or self._main is None or (before is not None and why in ("canceled", "timeout")):
+        if self.is_closed or self._main is None or (self.why is not None and why in ("canceled", "timeout")):
             return
-        stays_canceled = before == "canceled" and why == "moved" and not self._lacks_majority_to_clean_up()
-        self.why = before if stays_canceled else why
+        self.why = why  # also during a clean-up, which the next owner then continues
         if self._timer is not None:
             self._timer.cancel()
         self.limits.pause()
