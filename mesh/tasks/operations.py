@@ -222,7 +222,7 @@ class Step:
                 STEP.reset(token)
                 SCOPE.reset(scope)
         self._duration_ms = round((loop.time() - began) * 1000)
-        if task.cancelling() > cancels and (attempt.why is not None or attempt.is_closed) and not operation.is_once:
+        if task.cancelling() > cancels and (attempt.why is not None or attempt.is_closed):
             raise asyncio.CancelledError("what a step makes of the end of its attempt is no outcome")
 
     async def _call_within(self, seconds: float) -> Any:

@@ -40,3 +40,23 @@ def test_the_next_owner_continues_a_clean_up_that_outlasts_the_grace(
         world.run(bookings.task.cancel())
         assert "clean-up" not in bookings.error()
     assert sorted(refunds) == [*range(branches)]
+
+
+@pytest.mark.parametrize("end", ["stop", "timeout", "cancel"])
+@pytest.mark.parametrize("raises", [False, True])
+def test_a_once_that_catches_the_end_of_its_attempt_has_no_outcome(world: World, end: str, raises: bool) -> None:
+    async def pay() -> str:
+        try:
+            return await work("all", 999.0)
+        except asyncio.CancelledError:
+            if raises:
+                raise OSError("closed") from None
+            return "a part"
+
+    bookings = Bookings(world, lambda ctx: ctx.once("pay", pay), timeout=2.0 if end == "timeout" else None)
+    world.run_for(1.0)
+    if end == "stop":
+        bookings.owner.begin_stop()
+    elif end == "cancel":
+        world.run(bookings.task.cancel())
+    assert "may have had its effect" in bookings.error()
