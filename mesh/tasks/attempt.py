@@ -28,6 +28,7 @@ from mesh.transport.tasks import start_later
 
 CLEANUP_S = 10.0  # for ``finally`` blocks after a cancel or a timeout, and for a ``once`` that outlives its attempt
 UNWIND_S = 1.0  # for a function that may run no further step
+ONCE_S = 3600.0  # a replay waits this long for a running ``once``, which may need a branch that stands still; a guess
 SUSPEND_S = 0.002  # a slot is given back when nothing has computed for this long
 SLOW_WRITE_S = 1.0  # a write that takes longer counts as a wait
 CATCH_UP_S = 60.0  # a canceled task is replayed up to its last recorded operation, for at most this long,
@@ -73,6 +74,7 @@ class Attempt:
         self.unreached = self.status.frontier  # "" once the function has called it again
         self.is_out_of_time = False  # its clean-up was cut short
         self._is_standing = False  # a branch of a replay for the clean-up has come to new work
+        self._must_replay = False  # see ``_replay_soon``
         self._context = copy_context()
         self._main: asyncio.Task[Any] | None = None
         self._is_plain = False
@@ -102,7 +104,9 @@ class Attempt:
         try:
             await self._over
             if self._was_held_up(None):
-                self.why = "moved"
+                self._replay_soon()
+            if self._must_replay:
+                await self.own.wait(lambda: self.why is not None)
             while self._is_cleaning():  # in other branches, as under ``gather``
                 await self.own.wait(lambda: not self._is_cleaning())
             self._close()
@@ -175,7 +179,7 @@ class Attempt:
         for task in dict.fromkeys(self._branches.values()):
             if task not in onces:
                 task.cancel()
-        await self.own.wait(lambda: not any(each.is_once for each in self._branches), CLEANUP_S if onces else 0.0)
+        await self.own.wait(lambda: not self._has_once(), CLEANUP_S if onces else 0.0)
         for task in dict.fromkeys(self._branches.values()):
             if task in onces:
                 task.cancel()
@@ -224,6 +228,37 @@ class Attempt:
         else:
             self._loop.call_soon(self._cancel_main)
         self._timer = self._loop.call_later(seconds, self._on_time_over)
+        if self._must_replay:
+            self.own.notify()
+
+    def _has_once(self) -> bool:
+        return any(each.is_once for each in self._branches)
+
+    def _replay_soon(self) -> None:
+        """End the attempt as soon as no ``once`` runs. The function may be on a path that a replay does not take, so
+        its calls and cancels stand still until then, and are not recorded."""
+        if not self._has_once():
+            self.interrupt("moved")
+        elif not self._must_replay:
+            self._must_replay = True
+            self._timer = self._timer or self._loop.call_later(ONCE_S, self.interrupt, "moved")
+
+    async def _stand_still(self, operation: Operation) -> None:
+        """Return when the end of the attempt has cancelled ``operation``."""
+        while self.why is None and not self.is_closed:
+            with self.waiting(operation), suppress(asyncio.CancelledError):
+                await self._loop.create_future()
+
+    async def admit(self, *, is_named: bool) -> None:
+        """The function makes a call. If it has to be replayed first, this raises ``CancelledError``."""
+        step = STEP.get()
+        if self.why is not None or (step is not None and step.is_in_once):
+            return
+        if self._must_replay or (is_named and self._was_held_up(step)):
+            self._replay_soon()
+            with self.operation("", is_cleanup=False) as operation:
+                await self._stand_still(operation)
+            raise asyncio.CancelledError("the attempt has ended")
 
     def _cancel_main(self) -> None:
         assert self._main is not None
@@ -277,13 +312,14 @@ class Attempt:
             else:
                 self.interrupt("canceled")
         may_change = self.activity.waiting or self._is_busy or self._is_backing_off or self.own.must_stop
-        if self._updating is None and may_change:
+        if self._updating is None and (may_change or self._must_replay):
             self._updating = self._loop.call_later(SUSPEND_S, self._update)
 
     def _update(self) -> None:
         self._updating, own, status = None, self.own, self.status
-        is_suspended, has_once = self.activity.is_suspended, any(each.is_once for each in self._branches)
-        if self.why is None and not has_once and (own.must_stop or (own.is_leaving and is_suspended)):
+        is_suspended = self.activity.is_suspended
+        must_end = own.must_stop or self._must_replay or (own.is_leaving and is_suspended)
+        if self.why is None and must_end and not self._has_once():
             self.interrupt("moved")
             return
         if is_suspended and own.has_slot:
@@ -322,8 +358,6 @@ class Attempt:
         """One call of the context. Raises ``CancelledError`` if the attempt takes no more."""
         operation, task = Operation(name, STEP.get(), is_cleanup), asyncio.current_task()
         assert task is not None
-        if name and self._was_held_up(operation.parent):
-            self.interrupt("moved")
         self.check(operation)
         self.errors.begin(operation)
         self._branches[operation] = task
@@ -353,7 +387,7 @@ class Attempt:
         """Whether the function of ``step`` goes on, after a time, while a pause or a stop holds one of its calls back.
         That may have used up the time of an ``asyncio.wait``. A replay gives the function all of it again."""
         order = self._order if step is None else step.inner_order
-        if order is None or not self._is_held(None) or any(each.is_once for each in self._branches):
+        if order is None or not self._is_held(None):
             return False
         return order.times_ms()[0] >= SAME_MS and any(it.was_paused and it.order is order for it in self._branches)
 
@@ -569,11 +603,16 @@ class Attempt:
             if operation.is_abandoned and operation.is_held_back and ticket is not None:
                 raise  # it has an outcome, which the next try gets
             is_early = operation.is_held_back and ticket is not None
-            if self.why is None and (is_early or (operation.was_paused and not operation.is_once)):
+            was_held_up = (operation.was_paused or self._must_replay) and not operation.is_in_once
+            if self.why is None and (is_early or was_held_up):
                 # The engine may have used up the time of a ``wait_for``. A replay gives the function all of it again.
                 if is_early and self.status.releases:  # else an error may have caused this, which does not recur
                     order.give_up()
-                self.interrupt("moved")
+                if operation.is_in_once:  # which cannot end without it
+                    self.interrupt("moved")
+                else:
+                    self._replay_soon()
+                    await self._stand_still(operation)
                 raise
             self.errors.add(operation, error, "cancel")
             order.pace.fired(self._loop.time())

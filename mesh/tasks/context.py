@@ -414,6 +414,7 @@ class TaskContext(BaseTaskContext):
         is_child: bool = False,
     ) -> Any:
         attempt = self._attempt
+        await attempt.admit(is_named=name is not _unnamed)
         if name is _unnamed:
             with attempt.operation("", is_cleanup=is_cleanup) as operation:
                 return await work(operation)

@@ -60,3 +60,54 @@ def test_a_once_that_catches_the_end_of_its_attempt_has_no_outcome(world: World,
     elif end == "cancel":
         world.run(bookings.task.cancel())
     assert "may have had its effect" in bookings.error()
+
+
+@settings(max_examples=5, deadline=None)
+@given(
+    timer=st.sampled_from(["wait_for", "wait"]),
+    when_late=st.sampled_from(["call", "return"]),
+    resume_at=st.sampled_from([None, 5.0, 12.0]),  # None: the owner stops
+    seed=st.integers(0, 99),
+)
+@example("wait_for", "call", None, 0)
+@example("wait_for", "return", 5.0, 0)
+@example("wait", "call", 5.0, 0)
+@example("wait", "return", 12.0, 0)
+def test_a_pause_or_a_stop_changes_neither_a_timeout_nor_the_once_beside_it(
+    timer: str, when_late: str, resume_at: float | None, seed: int
+) -> None:
+    effects = []
+
+    async def job(ctx: TaskContext) -> None:
+        async def pay() -> None:
+            await asyncio.sleep(7.0)
+            await ctx.step("inside", effects.append, "paid")
+
+        async def look() -> None:
+            for name in "ab":
+                await ctx.step(name, work, None, 1.0)
+
+        paying = asyncio.create_task(ctx.once("pay", pay))
+        try:
+            if timer == "wait_for":
+                await asyncio.wait_for(look(), 4.0)
+            elif (await asyncio.wait([asyncio.create_task(look())], timeout=4.0))[1]:
+                raise TimeoutError
+        except TimeoutError:
+            if when_late == "call":
+                await ctx.once("late", effects.append, "late")
+            return
+        await paying
+        await ctx.once("ship", effects.append, "shipped")
+
+    with World(seed) as world:
+        bookings = Bookings(world, job)
+        world.run_for(0.5)
+        if resume_at is None:
+            bookings.owner.begin_stop()
+        else:
+            world.run(bookings.task.pause())
+            world.run_for(resume_at)
+            world.run(bookings.task.resume())
+        world.run(bookings.task.result(), within=60.0)
+    assert effects == ["paid", "shipped"]
