@@ -53,12 +53,14 @@ async def call(
     arguments: Sequence[Any],
     named: Mapping[str, Any],
     on_thread: Callable[[asyncio.Future[None]], object] | None = None,
+    on_awaitable: Callable[[], object] | None = None,
 ) -> Any:
     """The result of ``function``, awaited if it is awaitable. A plain function runs in a thread, where
     ``agent.node`` blocks. A method of the node, or of another object on its loop, runs on the loop.
 
     Cancelling the call does not stop the thread. ``on_thread`` receives a future that is done when the function has
     returned there. Wait for it with ``asyncio.wait`` or a callback: a cancelled ``await`` would cancel it.
+    ``on_awaitable`` is called if it has returned an awaitable there, as a plain decorator of an async function does.
 
     ``SystemExit`` is raised as a ``RuntimeError``, because asyncio would end the program. So are ``KeyboardInterrupt``,
     ``GeneratorExit`` and ``StopIteration`` from a thread.
@@ -67,6 +69,8 @@ async def call(
         value = function(*arguments, **named)
     else:
         value = await _in_thread(partial(function, *arguments, **named), on_thread)
+        if on_awaitable is not None and inspect.isawaitable(value):
+            on_awaitable()
     try:
         return await value if inspect.isawaitable(value) else value
     except SystemExit as error:

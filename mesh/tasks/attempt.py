@@ -77,7 +77,7 @@ class Attempt:
         self._must_replay = False  # see ``_replay_soon``
         self._context = copy_context()
         self._main: asyncio.Task[Any] | None = None
-        self._is_plain = False
+        self.is_plain = False  # its function runs in a thread
         self._branches: dict[Operation, asyncio.Task[Any]] = {}  # of the open operations
         self._over: asyncio.Future[None] = self._loop.create_future()
         self._timer: asyncio.TimerHandle | None = None  # ends the time after an interruption, or a replay
@@ -96,7 +96,7 @@ class Attempt:
     async def run(self, function: Callable[..., Any], named: Mapping[str, Any]) -> asyncio.Task[Any]:
         """Call the function, and return when it and its operations have ended, or their time is over. The task that is
         returned has its outcome, unless ``why`` or ``error`` is set."""
-        self._is_plain = not threads.is_async(function)
+        self.is_plain = not threads.is_async(function)
         main = self._main = start_later(self._call(function, named), "attempt of a task", context=self._context)
         main.add_done_callback(self._end)
         self.limits.resume()
@@ -138,10 +138,13 @@ class Attempt:
         """Call a function of the user. If it runs in a thread that outlives this call, that keeps a slot."""
         started: list[asyncio.Future[None]] = []
         try:
-            return await threads.call(function, arguments, named, started.append)
+            return await threads.call(function, arguments, named, started.append, None if name else self._on_awaitable)
         finally:
             if started and not started[0].done():
                 self.own.hold_slot(name, started[0])
+
+    def _on_awaitable(self) -> None:
+        self.is_plain = False
 
     def _end(self, main: asyncio.Task[Any] | None = None) -> None:
         if main is not None and not main.cancelled():
@@ -220,7 +223,7 @@ class Attempt:
         seconds = CLEANUP_S if why in ("canceled", "timeout") else UNWIND_S
         for order in (self._order, *(each.order for each in self._branches if each.order)):
             order.release_all()
-        if self._is_plain:  # a thread can be interrupted only in its calls of the context
+        if self.is_plain:  # a thread can be interrupted only in its calls of the context
             seconds = seconds if self._branches or why == "canceled" else 0.0
             for operation, task in self._branches.items():
                 if operation.parent is None:
@@ -549,7 +552,7 @@ class Attempt:
             await self._hold_back(operation, self._keep_pace(operation, order))
         await self.resume(operation)
         self._unpause()
-        branch = None if self._is_plain else asyncio.current_task()
+        branch = None if self.is_plain else asyncio.current_task()
         is_alone = operation.parent is None and order.has_one_call and not self.journal.is_format_2
         await self._line_of(operation).enter(self._tickets[operation], branch, order.scope, is_alone=is_alone)
         order.saw(operation)

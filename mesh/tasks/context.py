@@ -56,11 +56,9 @@ class TaskContext(BaseTaskContext):
     ``caller`` has the name and the role of its submitter in a mesh by invitation, and is None otherwise.
     """
 
-    def __init__(
-        self, attempt: Attempt, children: Callable[[], Children], restored: Any = None, *, is_plain: bool = False
-    ) -> None:
+    def __init__(self, attempt: Attempt, children: Callable[[], Children], restored: Any = None) -> None:
         self._children = children
-        self._attempt, self._is_plain, self._loop = attempt, is_plain, asyncio.get_running_loop()
+        self._attempt, self._loop = attempt, asyncio.get_running_loop()
         status = attempt.status
         self.id: str = status.id
         self.parent: str | None = status.task.parent
@@ -191,7 +189,7 @@ class TaskContext(BaseTaskContext):
             priority=priority or cast(Priority, [*PRIORITIES][own.priority]), ttl=ttl, version=version, about=about,
             delay=delay, at=at, agent=agent, returns=returns, is_checked_later=True,
         )  # fmt: skip
-        is_in_thread = self._is_plain and asyncio._get_running_loop() is not self._loop
+        is_in_thread = self._attempt.is_plain and asyncio._get_running_loop() is not self._loop
         refusal: Exception | None = None
         try:
             submission.check_arguments(task, arguments, prepared)  # now, since the caller may change them
@@ -307,7 +305,7 @@ class TaskContext(BaseTaskContext):
         found = self._operate(
             name or question, lambda it: operations.ask(self._attempt, it, question, data, returns, seconds), data
         )
-        return found if self._is_plain else _Answer(found)
+        return found if self._attempt.is_plain else _Answer(found)
 
     # -- for watchers ------------------------------------------------------------------------------------------------
 
@@ -387,7 +385,7 @@ class TaskContext(BaseTaskContext):
         caller's frame."""
         attempt, digest = self._attempt, digest_of(arguments) if self._is_restored_read else None
         run = partial(self._run, name, work, digest=digest, is_child=is_child)
-        if not self._is_plain:
+        if not self._attempt.is_plain:
             pending = run(attempt.why is not None and attempt.is_cleanup(sys.exception()))
             if asyncio._get_running_loop() is None and (step := STEP.get()) is not None:
                 step.to_await.append(pending)

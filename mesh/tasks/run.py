@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from msgspec import Raw
 from msgspec.structs import replace
 
-from mesh.agents import threads
 from mesh.agents.agent import HERE
 from mesh.agents.parameters import ArgumentsRefused
 from mesh.agents.task_function import TaskFunction, choose
@@ -244,7 +243,7 @@ class Run:
             return Released("its node takes no tasks")
         own.request_slot(force=True)
         attempt = self.attempt = Attempt(own, function.timeout, function.stalled, retries=function.retries)
-        context = TaskContext(attempt, self.children, restored, is_plain=not threads.is_async(function.call))
+        context = TaskContext(attempt, self.children, restored)
         began = self._context.clock()
         try:
             main = await attempt.run(function.call, function.parameters.read(values.decode(arguments), context))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from contextlib import suppress
+from functools import wraps
 
 import pytest
 
@@ -126,3 +127,29 @@ async def test_a_plain_step_that_took_too_long_begins_nothing_more() -> None:
     async with node_with(agent) as node:
         await (await node.submit("order"))
     assert effects == ["refund"]
+
+
+async def test_an_async_function_under_a_plain_decorator_is_an_async_task() -> None:
+    agent, effects, waits = Agent("worker"), [], asyncio.Event()
+
+    async def order(ctx: TaskContext) -> None:
+        try:
+            await ctx.step("pay", effects.append, "pay")
+            waits.set()
+            await asyncio.Event().wait()
+        finally:
+            waits.set()
+            await ctx.once("refund", effects.append, "refund")
+
+    @agent.task("order")
+    @wraps(order)
+    def decorated(*arguments, **named):
+        return order(*arguments, **named)
+
+    async with node_with(agent) as node:
+        task = await node.submit("order")
+        await waits.wait()
+        await task.cancel()
+        with pytest.raises(TaskFailed, match="canceled"):
+            await task
+    assert effects == ["pay", "refund"]
