@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections import abc
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from types import NoneType
 from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
@@ -41,15 +42,18 @@ class Parameters:
     """
 
     __slots__ = (
-        "_call", "_defaults", "_fields", "_is_custom", "_names", "_single", "_types", "_wrapper", "result", "schema",
+        "_call", "_defaults", "_fields", "_is_custom", "_names", "_single", "_types", "_wrapper", "description",
+        "result", "schema",
     )  # fmt: skip
 
     def __init__(self, function: Callable[..., Any], given: type = Call) -> None:
-        hints = _hints(function)
+        declared, bound = _without_partial(function)
+        hints = _hints(declared)
+        self.description = inspect.getdoc(declared) or ""
         self._call: str | None = None
         self._defaults: dict[str, Any] = {}  # the results of `pydantic.Field()` that stand for a default
         fields: list[tuple[str, Any] | tuple[str, Any, Any]] = []
-        parameters = inspect.signature(function).parameters
+        parameters = {name: each for name, each in inspect.signature(function).parameters.items() if name not in bound}
         for name, each in parameters.items():
             if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD, each.POSITIONAL_ONLY):
                 raise TypeError(f"{function!r} takes {each}: callers send arguments by name, so write each one out")
@@ -180,6 +184,15 @@ class Parameters:
         except (Mismatch, RecursionError) as wrong:
             return f"; as the value of `{name}`: {wrong}"
         return f"; pass the value by name, as in {{{name!r}: …}}"
+
+
+def _without_partial(function: Callable[..., Any]) -> tuple[Callable[..., Any], set[str]]:
+    """The function with the annotations and the docstring, and its keywords that are bound, so no caller sets them."""
+    bound: set[str] = set()
+    while isinstance(function, partial) and not hasattr(function, "__wrapped__"):
+        bound.update(function.keywords)
+        function = function.func
+    return function, bound
 
 
 def _hints(function: Callable[..., Any]) -> dict[str, Any]:

@@ -68,7 +68,7 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
         names = [*parameters.schema.get("properties", ())]
         return msgspec.structs.replace(
             self, streams=inspect.isasyncgenfunction(function), arguments=parameters.schema, result=parameters.result,
-            description=(inspect.getdoc(function) or "")[:DESCRIPTION_CHARS_MAX],
+            description=parameters.description[:DESCRIPTION_CHARS_MAX],
             order=() if names == sorted(names) else tuple(names), takes_call=takes_call,
         )  # fmt: skip
 

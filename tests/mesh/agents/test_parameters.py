@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Literal
 
 import msgspec
@@ -182,3 +183,14 @@ def test_the_schema_has_the_defaults_of_parameters_that_cannot_be_secrets() -> N
 
     defaults = {name: each.get("default") for name, each in Parameters(function).schema["properties"].items()}
     assert defaults == {"needed": None, "count": 3, "size": "m", "key": None}
+
+
+def test_a_partial_takes_the_arguments_that_are_not_bound() -> None:
+    def sell(shop: object, count: int, price: int) -> None:
+        """Sell some."""
+
+    parameters = Parameters(partial(sell, object(), price=3))
+    assert (parameters.read({"count": 2}, CALL), parameters.description) == ({"count": 2}, "Sell some.")
+    for wrong in {"count": "two"}, {"count": 2, "price": 0}:
+        with pytest.raises(ArgumentsRefused):
+            parameters.read(wrong, CALL)
