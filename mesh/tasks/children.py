@@ -234,6 +234,8 @@ class Children:
         except Closed:
             return
         except Exception as bug:
+            if self._context.guard is not None and self._context.guard.is_out:
+                return  # the next owner reads it
             log.exception("the end of the task %s, a child of %s, cannot be read", id, self._status.id)
             entry = ChildEnded(name, id, "failed", 0, error=f"its end cannot be read: {bug!r:.1000}")
         own.flush_reports()

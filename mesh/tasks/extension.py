@@ -36,6 +36,8 @@ class TasksExtension(Extension):
             self._runners: dict[Runner, None] = {}
             AgentsExtension.of(context.node).task_runner = self
             context.on_rights.add(self._on_rights)
+            if context.guard is not None:
+                context.guard.on_shut_out.add(self._on_rights)
         if context.guard is not None:
             from mesh.tasks.wire import FORWARD
 
@@ -56,6 +58,10 @@ class TasksExtension(Extension):
         context, namespace = self.context, runner.agent.namespace
         if runner.agent.tasks:
             self._runners[runner] = None
+        if context.guard is not None and context.guard.is_out:  # the members continue its tasks
+            for each in self._engines():
+                each.remove(namespace)
+            return
         if not context.is_private(namespace):
             self.engine.add(runner)
             return
@@ -105,7 +111,7 @@ class TasksExtension(Extension):
             await AgentsExtension.of(self.context.node).host.calls.finish(until - self.context.clock())
 
     def close(self) -> None:
-        engine, self._engine = self._engine, None
+        engine, self._engine, self._runners = self._engine, None, {}
         if engine is not None:
             engine.close()
         super().close()

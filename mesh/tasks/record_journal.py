@@ -15,6 +15,7 @@ from typing import Any
 
 from msgspec import Raw
 
+from mesh.core.extension import Context
 from mesh.keepers.errors import KeepersUnreachable, UnknownRecord
 from mesh.records.errors import NotWritten
 from mesh.records.log import rank
@@ -66,8 +67,8 @@ def add_lines(bodies: Bodies, write: Write, after: int, term: Term) -> AnyEntry:
 class RecordSource:
     """See ``journal.Source``. ``get_blob`` loads the large values of a task that was stored in format 2."""
 
-    def __init__(self, records: Records, reader: Reader, get_blob: GetBlob) -> None:
-        self._records, self.reader, self._get_blob = records, reader, get_blob
+    def __init__(self, records: Records, reader: Reader, get_blob: GetBlob, context: Context | None = None) -> None:
+        self._records, self.reader, self._get_blob, self._context = records, reader, get_blob, context
         self.namespace = records.namespace
         self._last = 0  # the line of the last entry
         self._is_stale = False
@@ -87,7 +88,7 @@ class RecordSource:
         return {name: values.decode(body) for name, body in self.reader.header.notes.items()}
 
     def again(self) -> Source:
-        other = RecordSource(self._records, self._records.reader(self.reader.header), self._get_blob)
+        other = RecordSource(self._records, self._records.reader(self.reader.header), self._get_blob, self._context)
         other.reader.follow(self.reader)
         other._is_stale = not self.reader.header.is_sealed
         return other
@@ -112,6 +113,8 @@ class RecordSource:
         return None if entries is None else [decode(each.body) for each in entries]
 
     async def wait(self, *, for_end: bool) -> None:
+        if self._context is not None and self._context.guard is not None:
+            self._context.guard.require_member("wait for a task")  # no change would reach this node
         await self.reader.wait(Watch.COMMIT if for_end else Watch.CHANGE)
 
     def holds_end(self) -> tuple[bool, bool]:

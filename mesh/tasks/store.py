@@ -149,7 +149,7 @@ class TaskStore:
     # -- finding -----------------------------------------------------------------------------------------------------
 
     def _source(self, header: Header) -> RecordSource:
-        return RecordSource(self.records, self.records.reader(header), self._get_blob)
+        return RecordSource(self.records, self.records.reader(header), self._get_blob, self._context)
 
     async def _get_blob(self, name: str) -> bytes:
         return await KeepersExtension.of(self._node).shards.blobs.get(name)

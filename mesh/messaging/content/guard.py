@@ -12,6 +12,7 @@ from contextvars import ContextVar
 from functools import lru_cache
 from typing import TypeAlias
 
+from mesh.base.callbacks import Callbacks
 from mesh.base.errors import AccessDenied
 from mesh.protocol.facts import Fact, RightDenied
 from mesh.transport.base import SECOND, Env, Timer
@@ -43,7 +44,30 @@ class Guard:
         self._topics = lru_cache(CACHED_MAX)(lambda topic, version: topic_need(topic, trust.private))
         self._repeats: dict[tuple[str, str], int] = {}
         self._timer: Timer | None = None
-        self.is_shut_out = False  # members refuse this node as revoked, so what it accepts would reach none of them
+        self._is_shut_out = False
+        self.on_shut_out = Callbacks[Callable[[], object]]()  # when ``is_shut_out`` changes
+
+    @property
+    def is_shut_out(self) -> bool:
+        """Whether members refuse this node as revoked, so that what it accepts would reach none of them."""
+        return self._is_shut_out
+
+    @is_shut_out.setter
+    def is_shut_out(self, is_out: bool) -> None:
+        if is_out != self._is_shut_out:
+            self._is_shut_out = is_out
+            self.on_shut_out()
+
+    @property
+    def is_out(self) -> bool:
+        """Whether this node holds its own revocation, or is shut out."""
+        return self._is_shut_out or self._trust.is_revoked(self.me)
+
+    def require_member(self, action: str) -> None:
+        """Raise ``AccessDenied`` if this node is out."""
+        if self.is_out:
+            remedy = "Members refuse it as revoked: ask for a new invitation, and use a new data directory"
+            raise AccessDenied(self._trust.standings[self.me].name, action, remedy)
 
     def allows(self, who: Who, need: Need) -> bool:
         """Whether ``who`` has this right now. Nothing is reported."""
@@ -75,8 +99,7 @@ class Guard:
         if (denial := self.denial(self.me if who is None else who, need)) is not None:
             raise denial
         if self.is_shut_out and who in (None, self.me) and need.access != "read" and need.role != "reader":
-            remedy = "Members refuse it as revoked: ask for a new invitation, and use a new data directory"
-            raise AccessDenied(self._trust.standings[self.me].name, need.action, remedy)
+            self.require_member(need.action)
 
     def topic(self, topic: str) -> Need:
         """What a message on ``topic`` needs."""
