@@ -14,6 +14,7 @@ from msgspec import Meta
 from mesh.base.errors import MeshError
 from mesh.core.control_request import ControlRequest, ControlStream, Name, Priority
 from mesh.core.node import CoreNode
+from mesh.tasks.entries import StepFailed
 from mesh.tasks.errors import UnknownTask
 from mesh.tasks.extension import TasksExtension
 from mesh.tasks.handle import TaskHandle
@@ -277,6 +278,8 @@ def task_fields(node: CoreNode, task: TaskHandle) -> dict[str, Any]:
     """A task as ``task show --json`` prints it."""
     status = task.known
     steps, can_resolve = list(status.steps), status.state == "failed" and not status.is_final
+    unresolved = sorted(status.begun.difference(steps)) if can_resolve else []
+    ends = (status.outcomes[each].entry for each in unresolved if each in status.outcomes)
     return {
         "id": task.id, "name": status.task.name, "namespace": status.task.namespace, "state": task.state,
         "progress": status.progress, "text": status.text, "question": task.question,
@@ -296,7 +299,8 @@ def task_fields(node: CoreNode, task: TaskHandle) -> dict[str, Any]:
             for each in status.open_questions
         ],
         "pause_requested": status.request.do == "pause" and not status.is_over,
-        "unresolved": sorted(status.begun.difference(steps)) if can_resolve else [],
+        "unresolved": unresolved,
+        "result_schemas": {each.name: each.returns for each in ends if isinstance(each, StepFailed) and each.returns},
     }  # fmt: skip
 
 

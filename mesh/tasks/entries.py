@@ -122,7 +122,7 @@ class Filled(Entry, frozen=True, tag="filled"):
 
 class StepFailed(Entry, frozen=True, tag="failed"):
     """A step has raised at its last try, or a ``once`` has raised or is uncertain. ``causes``: the operations inside
-    it whose errors led to this one."""
+    it whose errors led to this one. ``returns``: the JSON schema of the result of a ``once``, to resolve it."""
 
     name: str
     failure: Failure
@@ -131,6 +131,7 @@ class StepFailed(Entry, frozen=True, tag="failed"):
     at_ms: int = 0
     duration_ms: int = 0
     traceback: str = ""
+    returns: Any = None
 
 
 class TryFailed(Entry, frozen=True, tag="try"):

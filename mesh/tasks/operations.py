@@ -44,6 +44,7 @@ from mesh.tasks.tracebacks import log_fields, traceback_of
 from mesh.transport.tasks import start_later
 
 QUESTION_CHARS_MAX = 16_000  # a longer question with a name is cut
+SCHEMA_BYTES_MAX = 16 << 10  # what fits beside the error of a ``once``; a larger schema is left out
 SLEEP_RECORDED_S = 1.0  # a shorter sleep that is cut short begins anew
 CALL_MODULES = ("mesh.work", "mesh.node", "mesh.namespace")  # their methods return the type of ``returns=``
 CONFIRM_AFTER_S = (0.1, 1.0, 1.0)  # a ``once`` whose start was committed longer ago asks the majority again
@@ -284,8 +285,18 @@ class Step:
             causes = attempt.errors.causes(self._error, operation.names) if operation.names else ()
             failure, trace = failures.describe(self._error), traceback_of(self._error)
             self._log(self._error, "")
-            await attempt.write(operation, StepFailed(self._name, failure, causes, inner, *times, trace))
+            await attempt.write(
+                operation, StepFailed(self._name, failure, causes, inner, *times, trace, self._schema())
+            )
         return await outcome_of(attempt, operation)
+
+    def _schema(self) -> dict[str, Any] | None:
+        """That of its result, if it is a ``once`` and has one."""
+        if self._name in self._attempt.status.begun and self._wanted not in (Any, Unresolved):
+            with suppress(values.ValueUnfit):
+                schema = values.answer_schema(self._wanted)
+                return schema if len(values.encode(schema)) <= SCHEMA_BYTES_MAX else None
+        return None
 
 
 async def outcome_of(attempt: Attempt, operation: Operation) -> Outcome:

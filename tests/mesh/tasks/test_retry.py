@@ -9,6 +9,7 @@ from contextlib import suppress
 import pytest
 
 from mesh import Agent, Fatal, NoQuorum, NotUncertain, TaskCanceled, TaskContext, TaskFailed, TaskOver, UnknownTask
+from mesh.tasks.control import task_fields
 from mesh.tasks.journal import GATHER_S
 from sim import World
 from tests.mesh.tasks.support import Shop, owner_of, result_of, start, submit
@@ -144,6 +145,8 @@ def test_a_retry_does_not_repeat_an_uncertain_once(world: World) -> None:
 
 def test_a_resolved_result_of_the_wrong_type_is_uncertain_again(world: World) -> None:
     task = uncertain_order(world, start(world, 3, shop := Shop()), shop)
+    world.run(task.refresh())
+    assert task_fields(world.nodes[0].node, task)["result_schemas"] == {"pay": {"type": "string"}}
     world.run(task.resolve("pay", 5))
     with pytest.raises(TaskFailed, match=r"Uncertain.*The result that was given for it was refused"):
         world.run(task.result())
