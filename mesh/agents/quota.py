@@ -30,6 +30,7 @@ from mesh.agents.waiting import without_slot
 from mesh.base.errors import Closed, MeshError
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
+from mesh.core.stale_handles import require_current
 from mesh.state.space import Space
 from mesh.transport.base import SECOND
 from mesh.transport.identity import NodeId
@@ -71,6 +72,7 @@ class Quota:
 
         For a rate limit, this is the number of units in any ``per`` seconds.
         """
+        self._require_current()
         return self.ledger.limit
 
     @property
@@ -80,6 +82,7 @@ class Quota:
 
     def grant(self, units: int) -> None:
         """Raise the limit by ``units``. This node holds them at first, and other nodes request what they need."""
+        self._require_current()
         self.ledger.grant(units)
 
     async def take(self, units: int = 1, *, wait: float | timedelta = 0.0) -> None:
@@ -132,6 +135,9 @@ class Quota:
             if self.per is not None:
                 self._usage.use(units, began)
 
+    def _require_current(self) -> None:
+        require_current(self._context, self.key.partition("/")[0])
+
     def _now(self) -> int:
         return int(self._context.clock() * SECOND)
 
@@ -145,7 +151,9 @@ class Quota:
         deadline, pause = self._context.clock() + seconds, AGAIN_S
         while True:
             try:
-                return await self._need(units)
+                self._require_current()
+                await self._need(units)
+                return self._require_current()
             except QuotaExceeded:
                 if (left := deadline - self._context.clock()) <= 0:
                     raise

@@ -27,7 +27,7 @@ from mesh.records.records import CREATE_S, Records
 from mesh.records.wire import CREATED, Header, Place
 from mesh.tasks import format_2
 from mesh.tasks.audit_entries import audit_command
-from mesh.tasks.entries import Command, Ended, Migrated, Submitted, encode
+from mesh.tasks.entries import Command, Ended, Migrated, Requested, Submitted, encode
 from mesh.tasks.failed_tasks import FailedTasks
 from mesh.tasks.format_2 import Format2Journal, Format2Source
 from mesh.tasks.forwarding import Steer, forward
@@ -328,6 +328,8 @@ class TaskStore:
             await self._store_of(self._context.within(source.namespace)).command(source, status, command, what)
             return
         self._context.require(Need("task", status.task.name, status.task.namespace))
+        if not isinstance(command, Requested) and self._context.within(status.task.namespace) is not self._context:
+            raise MeshError(f"the namespace of the task {status.id} has become private: submit it again")
         if not self._context.allows(self._context.id, WRITE_RECORDS):
             await forward(self._context, Steer(status.id, command, what))
             return

@@ -584,3 +584,30 @@ def test_other_handles_from_before_privacy_continue_in_private(world: World) -> 
         team.on(team.out, lambda _: outer.set(2))
     assert (heard, team.ann.node.space("hr/main").value) == ([mark("message", 1)], {"a": mark("value", 1)})
     assert not team.tap.kinds("out", since=1)
+
+
+@pytest.mark.parametrize("per", [None, 3600])
+def test_a_quota_from_before_privacy_gives_no_more_units(world: World, per: int | None) -> None:
+    team = Team(world, is_private=False)
+    inner, outer = (team.on(each, lambda it: it.namespace(HR).quota("q", per=per)) for each in (team.ben, team.out))
+    team.on(team.ben, lambda _: inner.grant(10))
+    team.sign(Privacy(HR))
+    for node, quota, error in ((team.ben, inner, Closed), (team.out, outer, AccessDenied)):
+        for act in (quota.take, quota.grant):
+            with pytest.raises(error):
+                team.on(node, lambda _, act=act: act(1))
+
+
+def test_a_task_from_before_privacy_takes_no_answer(world: World) -> None:
+    team, agent = Team(world, is_private=False), Agent("asker", namespace=HR)
+
+    @agent.task("ask")
+    async def ask(ctx: TaskContext) -> str:
+        return await ctx.ask("What?", returns=str)
+
+    team.on(team.ben, lambda it: it.add(agent))
+    task = team.on(team.ann, lambda it: it.submit("ask", namespace=HR), then_s=1.0)
+    sign(world, team.ann, Privacy(HR))
+    with pytest.raises(MeshError, match="submit it again"):
+        team.on(team.ann, lambda _: task.answer(mark("answer", 1)))
+    assert not team.tap.kinds("out")
