@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from mesh.base.errors import ON_MESSAGE, AccessDenied
 from mesh.trust.statements import Access, Kind, Role, is_own_space
-from mesh.trust.trust import Standing
+from mesh.trust.trust import Standing, Trust
 
 # The mesh's own requests that a reader may send. All others need the role writer.
 OPEN_TO_READERS = frozenset({
@@ -45,18 +45,21 @@ class Need(NamedTuple):
         is_inside = self.kind in ("capability", "task") and self.namespace not in (None, "default")
         return f"{verb} the {self.kind} {self.name!r}" + (f" of the namespace {self.namespace!r}" if is_inside else "")
 
-    def denial(self, who: object, found: Standing | None, private: Collection[str]) -> AccessDenied:
+    def denial(self, who: object, found: Standing | None, trust: Trust) -> AccessDenied:
         """The error for a caller that lacks it."""
         if found is None:
             return AccessDenied(str(who), self.action, "Its invitation is not known here")
         revoked = "It was revoked: ask for a new invitation, and use a new data directory"
-        return AccessDenied(found.name, self.action, revoked if found.is_revoked else self._remedy(found.name, private))
+        return AccessDenied(found.name, self.action, revoked if found.is_revoked else self._remedy(found, trust))
 
-    def _remedy(self, caller: str, private: Collection[str]) -> str:
-        """What an administrator has to give."""
-        if self.kind is None or (self.kind == "space" and is_own_space(self.name) and self.namespace not in private):
+    def _remedy(self, found: Standing, trust: Trust) -> str:
+        """The least that an administrator has to give."""
+        caller, is_own = found.name, self.kind == "space" and is_own_space(self.name)
+        if self.kind is None or (is_own and self.namespace not in trust.private):
             return f"It needs the role {self.role}: gossamer invite {shlex.quote(caller)} --role {self.role} --key FILE"
-        kind, name = ("namespace", self.namespace) if self.namespace and self.namespace in private else self[:2]
+        kind, name = self.kind, self.name
+        if self.namespace and (is_own or not trust.permits(found, "namespace", self.namespace, "read", None)):
+            kind, name = "namespace", self.namespace
         exact = "".join(f"[{each}]" if each in "*?[" else each for each in name)
         words = [caller, f"--{kind}", exact, *(["--read-only"] if self.access == "read" else [])]
         return f"It needs a grant: gossamer grant give {shlex.join(words)} --key FILE"

@@ -90,7 +90,7 @@ class Guard:
         """None if ``who`` has this right. Otherwise the denial is reported."""
         if self._decided(who, need, self._trust.version):
             return None
-        denial = need.denial(who, self._standing(who), self._trust.private)
+        denial = need.denial(who, self._standing(who), self._trust)
         self.report(denial.caller, denial.action)
         return denial
 

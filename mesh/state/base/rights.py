@@ -122,7 +122,7 @@ class WriteRights:
 
     def denial(self, key: NodeId, title: str) -> AccessDenied:
         """The error for a write of ``key`` that it has no right to."""
-        denial = space_need(title).denial(key, self.trust.standing(key), self.trust.private)
+        denial = space_need(title).denial(key, self.trust.standing(key), self.trust)
         self.on_denied(denial.caller, denial.action)
         return denial
 
@@ -141,7 +141,7 @@ class WriteRights:
         """The error if the space is in a private namespace that ``key`` is not in."""
         if _namespace(title) not in self.trust.private or self.reads(key, title):
             return None
-        return space_need(title, "read").denial(key, self.trust.standing(key), self.trust.private)
+        return space_need(title, "read").denial(key, self.trust.standing(key), self.trust)
 
     def is_judged(self, key: NodeId) -> bool:
         """False for a key that can only be unknown because its statements are missing here. Nothing more of it is

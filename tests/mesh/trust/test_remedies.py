@@ -57,3 +57,24 @@ def test_a_quota_names_the_right_that_makes_it_work() -> None:
         guest.restart(invite=world.invite("guest", "writer"))
         world.run_for(2.0)
         world.run_in(guest, take("team"))
+
+
+@pytest.mark.parametrize(("kind", "name"), [("topic", "hr.news"), ("space", "hr/main")])
+def test_a_member_inside_is_advised_to_get_only_what_it_lacks(kind: str, name: str) -> None:
+    with World(0) as world:
+        boss, guest = invited(world, boss="admin", guest="reader")
+
+        async def act() -> None:
+            if kind == "topic":
+                await guest.node.publish(name, 1)
+            else:
+                guest.node.space(name).counter("n").increment()
+
+        for statement, advice in ((Privacy("hr"), "--namespace hr"), (grant("guest", "read"), f"--{kind} {name}")):
+            sign(world, boss, statement)
+            world.run_for(1.0)
+            with pytest.raises(AccessDenied, match=advice):
+                world.run_in(guest, act())
+        sign(world, boss, Grant("guest", kind, name, "write", 0))
+        world.run_for(1.0)
+        world.run_in(guest, act())
