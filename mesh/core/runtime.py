@@ -183,8 +183,8 @@ class Runtime:
                 feed=self._on_space_event, send=self._ask, reach=self._report, on_fault=self._on_fault, trust=trust,
             )
         )  # fmt: skip
-        if services.rights is not None and self.guard is not None:
-            services.rights.on_denied = self.guard.report
+        if services.rights is not None and (guard := self.guard) is not None:
+            services.rights.on_denied, services.is_shut_out = guard.report, lambda: guard.is_shut_out
         self.delivery = Delivery(
             env, identity, mesh, storage, config.messaging, durable=durable, dialer=self.dialer,
             neighbours=self.neighbours, is_current=self._is_current,

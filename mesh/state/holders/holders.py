@@ -354,6 +354,8 @@ class Holders:
         is_all_in_memory = is_last and not joins and not any(each.record.durable for each in table)
 
         def has_failed(holding: Holding) -> bool:
+            if holding.is_excluded:
+                return False
             if holding.has_disk:
                 return not is_last and not holding.keepers and bool(holding.replica.doc.clock)
             return holding.is_in_memory_only and not holding.confirmed() and not is_all_in_memory

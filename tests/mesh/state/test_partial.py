@@ -21,10 +21,12 @@ from mesh.core.holders_extension import HoldersExtension
 from mesh.state.holders.exchange import Exchange
 from mesh.transport.frame import is_signed_frame
 from mesh.transport.link import EstablishedLink
+from mesh.trust.statements import Privacy
 from mesh.web.control import Spaces
 from sim import World
 from sim.node import SimNode
 from sim.scenarios.partial_spaces import CONFIG, holders, stores
+from sim.scenarios.private import NAMESPACE, grant, sign, withdraw
 from sim.scenarios.split import everybody_sees_everybody
 from tests import inside
 from tests.inside import replicas
@@ -538,6 +540,39 @@ def test_both_sides_of_a_cut_create_the_same_space(world: World) -> None:
             assert counter.value == 0
             counter.increment()
     world.run_until(lambda _: all(each.value == 2 for each in counters), within=60.0)
+
+
+@pytest.mark.parametrize("count", [None, 2])
+def test_confirm_names_the_revocation(count: int | None) -> None:
+    with World(1, invited=True) as world:
+        start(world, 3)
+        a, b, _ = world.nodes
+        b.stop()
+        world.revoke(b.name, at=a)
+        world.run_for(1.0)
+        b.restart()
+        world.run_for(15.0)
+        space = b.node.space("orders", replicas=count)
+        space.counter("n").increment()
+        with pytest.raises(NotConfirmed, match="as revoked"):
+            world.run_in(b, space.confirm())
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_a_holder_that_lost_its_right_hands_nothing_over(is_revoked: bool, caplog: pytest.LogCaptureFixture) -> None:
+    with World(1, invited=True) as world:
+        (a, b, _), _ = kept(world, 3, 3)
+        sign(world, a, grant(a.name), grant(b.name), Privacy(NAMESPACE))
+        a.node.space(f"{NAMESPACE}/s").counter("n").increment()
+        world.run_for(3.0)
+        if is_revoked:
+            world.revoke(b.name, at=a)
+        else:
+            withdraw(world, a, b.name)
+        world.run_for(2.0)
+        stop = b.begin_stop()
+        world.run_until(lambda _: stop.done(), within=10.0)
+        assert "not handed over" not in caplog.text
 
 
 def test_a_mesh_without_disks_confirms_in_memory(world: World) -> None:
