@@ -83,7 +83,7 @@ def run(world: World, node: SimNode, act: Callable[..., Any], *arguments: Any) -
 def test_what_a_script_does_reaches_the_mesh(name: str, data: str | None, delay_s: float) -> None:
     act, has_arrived = ACTS[name]
     with World(seed=1) as world:
-        member, _ = world.spawn(2)
+        member, *_ = world.spawn(1 if data is None else 2)  # one alone has never had a link
         world.start_in(member, serve(member.node))
         world.run_for(2.0)
         if delay_s:

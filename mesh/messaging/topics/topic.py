@@ -128,6 +128,7 @@ class Topics:
         self._checked: dict[str, None] = {}  # topics published on before, so that checking them is rare
         if guard is not None:
             guard.on_change.add(lambda added: self._checked.clear())
+        self._began = env.mono()
         self._joined: int | None = None  # monotonic ns of the first link
         self._unheard = 0  # the last message that the first neighbour has to fetch, until it is served
         self._is_closed = False
@@ -148,7 +149,7 @@ class Topics:
 
     @property
     def is_unheard(self) -> bool:
-        """Whether messages from before the first link may yet be fetched. A neighbour that is new never asks."""
+        """Whether messages from before the first link may yet be fetched. A younger neighbour never asks."""
         return self._unheard > 0 and self._age < JOINING_NS
 
     @property
@@ -446,11 +447,13 @@ class Topics:
                     self._send(outlet.peer, Past([], news))
         if age >= JOINING_NS:
             return
+        waited = min(self._env.mono() - self._began, age + JOINING_NS)  # the neighbour may be the one that is new
         for entry in message.entries:
             slot = Slot(TOPICS, Origin(entry.origin))
             if entry.seq <= self._logs.end_of(slot):
                 continue
-            if entry.ago * MILLISECOND < age or (log := self._logs.use(slot)) is self._logs.own:
+            is_recent = entry.ago * MILLISECOND < (waited if slot.origin.node == peer else age)
+            if is_recent or (log := self._logs.use(slot)) is self._logs.own:
                 continue
             if log.head.hash == GENESIS and log.head.seq < entry.seq and not log.fork:
                 self._begin(log, entry.seq)
