@@ -76,6 +76,10 @@ class PrivacyExtension(Extension):
     def is_idle(self) -> bool:
         return not self._open
 
+    @property
+    def has_data(self) -> bool:
+        return any(each.has_data for each in self._extensions())
+
     async def drain(self, grace_s: float) -> None:
         await asyncio.gather(*(each.drain(grace_s) for each in self._extensions()))
 
