@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from itertools import count
-from pathlib import Path
 from typing import TypeAlias
 
 from mesh.base.durations import to_seconds
@@ -177,7 +176,7 @@ class Blobs:
         existing file keeps its mode, a symbolic link is followed, and a pipe or a device is written directly.
         """
         size = 0
-        with closing(await _open_output(Path(path))) as file:
+        with closing(await _open_output(path)) as file:
             async with aclosing(self.read(ref)) as parts:
                 async for part in parts:
                     await self._offload(partial(file.write, part))
@@ -212,7 +211,7 @@ def for_namespace(blobs: Blobs, namespace: str) -> Blobs:
     return handle
 
 
-async def _open_output(path: Path) -> OutputFile:
+async def _open_output(path: str | os.PathLike[str]) -> OutputFile:
     """A thread that waited for the reader of a FIFO could not be cancelled, so this polls."""
     while True:
         try:
