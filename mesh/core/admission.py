@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from mesh.base.errors import NotAdmitted, names_of
+from mesh.base.errors import NotAdmitted
 from mesh.base.messages import STATEMENTS_MAX, Statements
 from mesh.base.wire import encode
 from mesh.core.enrolment import CHARTER, SETTLED, STATEMENTS, UNCONFIRMED, is_unconfirmed
@@ -211,18 +211,6 @@ class Admission:
         """How far this node has the logs of ``keys``, or those of all authors that are not invited to write."""
         cuts = self._runtime.spaces.cuts
         return cuts.positions(cuts.authors() - self._writers() if keys is None else keys, asker)
-
-    def cut(self, keys: Sequence[NodeId] | None, heard: Mapping[NodeId, Sequence[Position]] | None = None) -> bytes:
-        """The cut at these positions, or at those that other members were ``heard`` to have. Raises ``LookupError``."""
-        cuts, heard = self._runtime.spaces.cuts, heard or {}
-        authors = cuts.authors() | {origin.node for each in heard.values() for _, origin, _ in each}
-        ended = authors - self._writers() if keys is None else set(keys)
-        if missed := cuts.unreported(ended, heard):
-            raise LookupError(
-                f"no holder of the space {missed[0]!r} answers, so writes there would be undone. Nothing was changed. "
-                f"Start one of {names_of(missed[1])}, or retire them if they are lost"
-            )
-        return cuts.of_keys(ended, heard)
 
     def _writers(self) -> set[NodeId]:
         return {key for key, each in self.trust.standings.items() if each.role != "reader"}

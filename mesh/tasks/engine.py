@@ -94,7 +94,7 @@ class Engine(Reasons):
                 self._schedules[self.spawn(schedule.run(), f"schedule of {each.name}")] = runner.agent.namespace
 
     def remove(self, namespace: str) -> None:
-        """Undo ``add`` for the agents of a namespace that has become private."""
+        """Undo ``add`` for the agents of a namespace: it has become private, or this node is revoked."""
         self.worker.remove(namespace)
         for each in [each for each, its in self._schedules.items() if its == namespace]:
             each.cancel()

@@ -363,7 +363,7 @@ def test_writes_from_the_time_of_the_secret_stay_when_their_author_becomes_a_rea
         each.stop()
         each.restart(invite=world.invite(each.name, role))
     agree(world, nodes)
-    publish(world, a, lambda: Closure(a.inside.admission.cut(None)))
+    publish(world, a, lambda: Closure(a.inside.spaces.cuts.of_keys([b.node.id])))
     b.node.group("guests").join()
     with corrupt(world, b, "overstep"):
         count(world, b, 1, 1000)
@@ -380,7 +380,7 @@ def test_writes_after_the_end_of_the_secret_count_once_their_author_is_a_writer(
     a.restart(invite=world.invite(a.name))
     count(world, late)
     world.run_until(lambda: counts(a) == {1}, within=30.0)
-    publish(world, a, lambda: Closure(a.inside.admission.cut(None)))
+    publish(world, a, lambda: Closure(a.inside.spaces.cuts.of_keys([late.node.id])))
     count(world, late, 1, 10)
     world.run_for(5.0)
     assert counts(a) == {1}
