@@ -178,9 +178,11 @@ def client_of(data: Path | None, mesh: str | None, *, is_any: bool = False) -> A
         if ctx.get_parameter_source("data") is ParameterSource.COMMANDLINE:
             raise click.UsageError("--join and --data cannot be combined")
         return RemoteControl(join, mesh, ctx.meta["gossamer.secret_file"], client_invite())
+    from mesh.cli.output import complain
     from mesh.control.connection import connect
 
-    is_any = is_any or (ctx is not None and ctx.find_root().invoked_subcommand in ANY_NODE)
+    if ctx is not None and ctx.find_root().invoked_subcommand in ANY_NODE:
+        return connect(data, mesh, is_any=True, warn=complain)
     return connect(data, mesh, is_any=is_any)
 
 

@@ -11,6 +11,7 @@ from click.core import ParameterSource
 
 from mesh.base.errors import MeshError
 from mesh.cli.options import client_invite
+from mesh.cli.output import complain
 from mesh.client import Client
 from mesh.control.connection import connect
 from mesh.control.errors import Misused, NoNode, Refused, Unanswered
@@ -23,7 +24,7 @@ def own_client(data: Path | None, mesh: str | None) -> Iterator[Client]:
     ctx = click.get_current_context()
     try:
         if not (join := ctx.meta.get("gossamer.join")):
-            with connect(data, mesh, is_any=True) as node:
+            with connect(data, mesh, is_any=True, warn=complain) as node:
                 client = Client(data=node.data)
         elif ctx.get_parameter_source("data") is ParameterSource.COMMANDLINE:
             raise click.UsageError("--join and --data cannot be combined")

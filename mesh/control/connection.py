@@ -19,7 +19,7 @@ import re
 import select
 import socket
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from types import TracebackType
@@ -269,11 +269,23 @@ def running(mesh: str | None = None) -> list[dict[str, Any]]:
     return found
 
 
-def connect(node: Path | None, mesh: str | None = None, *, is_any: bool = False) -> Client:
+def connect(
+    node: Path | None, mesh: str | None = None, *, is_any: bool = False, warn: Callable[[str, str], None] | None = None
+) -> Client:
     """Connect to the node with this data directory or name, or else to the only running one. Raises ``NoNode``.
 
-    ``is_any``: if several run here and all are members of one mesh, the first one will do.
+    ``is_any``: if several run here and all are members of one mesh, the first one that is not revoked will do.
+    ``warn`` receives a text and a remedy if the chosen node is revoked.
     """
+    client = _choose(node, mesh, is_any=is_any)
+    if warn is not None and client.data is not None:
+        with suppress(ControlError), Client(client.data) as other:  # a late answer must not reach ``client``
+            if (status := other.ask("status", wait=5.0)).get("revoked"):
+                warn(f"{status['name']} was revoked, so its data is out of date", "use another node of the mesh")
+    return client
+
+
+def _choose(node: Path | None, mesh: str | None, *, is_any: bool) -> Client:
     if node is not None:
         try:
             return Client(node)
@@ -286,6 +298,9 @@ def connect(node: Path | None, mesh: str | None = None, *, is_any: bool = False)
     if not found:
         of, how = ("", "") if mesh is None else (f" of the mesh {mesh!r}", f" --mesh {mesh}")
         raise NoNode(f"no node{of} runs here", f"start one: gossamer up{how}")
+    if is_any:
+        served = {each.get("charter") for each in found if not each.get("revoked")}
+        found = [each for each in found if not (each.get("revoked") and each["charter"] in served)]
     if is_any and len(found) > 1 and len({each["mesh"] for each in found}) == 1:
         return _any(found)
     return _only(found)

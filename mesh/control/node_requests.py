@@ -36,6 +36,12 @@ class Process(Extension):
         """Those of all extensions."""
         return {} if self._context is None else self._context.metrics.values()
 
+    def standing(self) -> dict[str, Any]:
+        """With invitations: whether the node is revoked, and the charter, which differs between meshes of one name."""
+        if self._context is None or (trust := self._context.trust) is None:
+            return {}
+        return {"charter": trust.root.id.hex(), "revoked": not trust.is_member(self._context.id)}
+
     def notice(self, fact: Fact) -> None:
         """Record the events that ``gossamer doctor`` needs, such as refused peers and clocks that are ahead."""
         match fact:
@@ -73,6 +79,7 @@ class Status(ControlRequest, frozen=True, tag="status"):
             "loopback_only": node.is_loopback_only, "chaos": process.chaos, "metrics": process.metrics(),
             "has_secret_file": bool(process.invitation.get("secret_file")),
             **({"adapters": adapters} if adapters else {}), **({"spaces": spaces} if spaces else {}),
+            **process.standing(),
         }  # fmt: skip
 
 

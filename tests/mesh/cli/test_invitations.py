@@ -35,7 +35,8 @@ def test_a_mesh_from_the_first_key_to_a_revocation(nodes: Nodes) -> None:
     read_until(hall, "member.revoked")
     assert "another node" in nodes.run("revoke", "script", "--key", new, "--data", "hall").stderr
     assert "this node was revoked" in nodes.run("doctor", "--data", "hall").stdout
-    assert [each["revoked"] for each in nodes.json("admin", "list", "--data", "office")] == [True, False, False]
+    assert [each["revoked"] for each in nodes.json("admin", "list")] == [True, False, False]
+    assert "hall was revoked, so its data is out of date" in nodes.run("dump", "--data", "hall").stderr
 
     stored = b"".join(each.read_bytes() for each in (nodes.folder / "state").rglob("*") if each.is_file())
     texts = [("gossamer-admin-", each.read_text()) for each in nodes.folder.glob("*.key*")]
