@@ -195,6 +195,8 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
             raise Misused(str(failed), "see gossamer up --help") from failed
         except OSError as failed:
             raise ControlError(*_describe_os_error(failed, options, data)) from failed
+        except ROOTS as failed:  # such as an agent that this node may not run; the text has the remedy
+            raise ControlError(str(failed)) from failed
         if is_new and (stopped := _stopped_nodes(options.mesh, data)):
             complain(
                 f"{name} is a new node, named after this host; an earlier one is not running: {', '.join(stopped)}",

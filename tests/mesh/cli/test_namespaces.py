@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.mesh.cli.nodes import Nodes, until
+from tests.mesh.cli.test_up import process
 
 
 @pytest.mark.slow
@@ -33,6 +34,11 @@ def test_a_namespace_is_made_private(nodes: Nodes) -> None:
     assert remote.read_text() == "private-value"
     assert sorted(nodes.json("dump", "--space", "hr/main", *script)["value"]) == ["after", "before"]
     assert "--namespace hr" in nodes.run("get", "after", "--space", "hr/main", "--data", "hall").stderr
+    (program := nodes.folder / "payroll.py").write_text(
+        "from gossamer import Agent\nagent = Agent('payroll', namespace='hr', private=True)"
+    )
+    refused = process(nodes.home, "run", str(program), "alone", "--no-discovery", "--listen", "127.0.0.1:0")
+    assert refused.returncode == 1 and refused.stderr.startswith("gossamer: the namespace 'hr' is not private")
     for name, has_it in (("office", True), ("hall", False)):
         files = (nodes.folder / nodes.ready[name]["data"]).rglob("*")
         assert any(b"private-value" in each.read_bytes() for each in files if each.is_file()) == has_it
