@@ -33,6 +33,7 @@ DURING_S = 0.05  # a call that takes longer is also interrupted at this time
 OUTAGE_S = 180.0  # of a cut or a freeze: the others take over, and a node that is cut off continues too
 UNANSWERED_S = 3600.0  # a question without an answer or a timeout fails the test after twice this time
 RESTART_S = 1.0  # the only node that can run the task is started again after this time
+NEEDS_THREAD = "the simulator runs a plain function in one step"  # in the error that ``TaskContext`` raises
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +62,9 @@ def survives(
     - ``same``: compares two results. It is not used if a fault has made a ``once`` uncertain.
 
     Raises ``AssertionError`` if a result differs, or a replay takes another path. The error names the fault and the
-    step.
+    step. Raises ``TypeError`` for a plain function that calls its context.
+
+    If the task fails also without a fault, this warns, and the text of its error is the result. So check ``result``.
     """
     __tracebackhide__ = True
     agent, made = getattr(task, "task", (None, None))
@@ -76,6 +79,11 @@ def survives(
     if wanted.state == "rejected":
         raise Violated(f"{made.name!r} does not take these arguments: {wanted.result}")
     if wanted.state == "failed":
+        if NEEDS_THREAD in wanted.result:
+            raise TypeError(
+                f"{made.name!r} cannot be tested: it or a child is a plain function that calls its context, which "
+                "needs a thread. Write `async def`"
+            )
         warnings.warn(f"{made.name!r} fails also without a fault: {wanted.result}", stacklevel=2)
     for fault in faults:
         for number, point in enumerate(wanted.points):
@@ -122,6 +130,10 @@ class _Observer:
         from mesh import TaskContext
         from mesh.agents import threads
 
+        def call_plain(**named: Any) -> Any:
+            self._reach("at its start")
+            return made.call(**named)
+
         async def call(**named: Any) -> Any:
             for each in named.values():
                 if isinstance(each, TaskContext):
@@ -132,7 +144,7 @@ class _Observer:
             return await made.call(**named)
 
         at = agent.tasks.index(made)
-        agent.tasks[at] = replace(made, call=call) if threads.is_async(made.call) else made
+        agent.tasks[at] = replace(made, call=call if threads.is_async(made.call) else call_plain)
         try:
             yield
         finally:

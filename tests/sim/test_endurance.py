@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from mesh import Agent, TaskContext
+from mesh import Agent, Fatal, TaskContext
 from sim import survives
 
 agent = Agent("press")
@@ -93,3 +93,25 @@ def test_a_missing_answer_is_named() -> None:
 def test_wrong_arguments_do_not_pass() -> None:
     with pytest.raises(AssertionError, match="does not take these arguments"):
         survives(report, {"topc": "tea"})
+
+
+@agent.task("plain")
+def plain(ctx: TaskContext, has_step: bool) -> object:
+    return ctx.step("name", str) if has_step else agent.node.name
+
+
+def test_a_plain_function_is_tested_or_refused() -> None:
+    with pytest.raises(AssertionError, match="killed at its start came to"):
+        survives(plain, {"has_step": False})
+    with pytest.raises(TypeError, match="async def"):
+        survives(plain, {"has_step": True})
+
+
+@agent.task("refuse")
+async def refuse() -> None:
+    raise Fatal("sold out")
+
+
+def test_a_failure_is_a_result_with_a_warning() -> None:
+    with pytest.warns(UserWarning, match="fails also without a fault"):
+        assert "sold out" in survives(refuse, faults=["kill"]).result
