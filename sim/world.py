@@ -14,11 +14,11 @@ from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
 from functools import cached_property
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Literal, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, get_args, overload
 
 from mesh.transport.base import MILLISECOND, Env
 from mesh.trust.admin_key import AdminKey
-from mesh.trust.statements import Role
+from mesh.trust.statements import Access, Grant, Kind, Privacy, Role
 from sim.base.errors import SimError
 from sim.base.plan import Plan
 from sim.base.seed import Seed
@@ -36,6 +36,7 @@ from sim.trouble import NeverFired, Trouble
 
 if TYPE_CHECKING:
     from mesh.transport.identity import Suite
+    from mesh.trust.trust import Trust
 
 log = logging.getLogger("gossamer.sim")
 
@@ -216,7 +217,6 @@ class World(Course, Trouble, Generic[P]):
     def revoke(self, name: str, *, at: SimNode[Any]) -> None:
         """Do what ``gossamer revoke`` does on the machine of the running node ``at``, without letting time pass. So
         writes count as far as ``at`` has them, or the running holders of a space that is not on all members."""
-        assert at.process is not None
         trust, spaces = at.inside.trust, at.inside.spaces
 
         def limited(each: SimNode[Any], keys: Any) -> list[Any]:
@@ -229,9 +229,47 @@ class World(Course, Trouble, Generic[P]):
             ]
             return spaces.cuts.of_keys(keys, {each.inside.identity.id: limited(each, keys) for each in members})
 
+        self._publish(at, lambda: self.admin.revoke(name, trust, self._now_ms, cut))
+
+    def grant(self, name: str, kind: Kind, pattern: str, *, at: SimNode[Any], read_only: bool = False) -> None:
+        """Do what ``gossamer grant give NAME --KIND PATTERN`` does on the machine of the running node ``at``, without
+        letting time pass. ``kind`` is "namespace", "space", "topic", "capability" or "task"."""
+        if kind not in get_args(Kind):
+            raise ValueError(f"the kind of a grant is one of {', '.join(get_args(Kind))}, not {kind!r}")
+        access: Access = "read" if read_only else "write"
+
+        def sign() -> bytes:
+            at_ms = at.inside.trust.next_grant_ms(name, self._now_ms)
+            return self.admin.sign(Grant(name, kind, pattern, access, at_ms))
+
+        self._publish(at, sign)
+
+    def make_private(self, namespace: str, *, at: SimNode[Any]) -> None:
+        """Do what ``gossamer namespace private --force`` does on the machine of the running node ``at``, without
+        letting time pass. So earlier writes of outsiders count as far as ``at`` has them."""
+        from mesh.cli.namespace_commands import RESERVED
+
+        if namespace in RESERVED:
+            raise ValueError(f"all members need the namespace {namespace!r}, so it cannot be private: choose another")
+
+        def sign() -> bytes:
+            cut, dropped = at.inside.spaces.cuts.of_namespace(namespace, {})
+            return self.admin.sign(Privacy(namespace, cut, tuple(dropped)))
+
+        if namespace not in self._trust_of(at).private:
+            self._publish(at, sign)
+
+    def _trust_of(self, node: SimNode[Any]) -> Trust:
+        trust: Trust | None = node.inside.trust if node.process is not None else None
+        if trust is None:
+            raise ValueError(f"{node.name} must be running and have an invitation, as in World(invited=True)")
+        return trust
+
+    def _publish(self, at: SimNode[Any], sign: Callable[[], bytes]) -> None:
+        trust = self._trust_of(at)
+        assert at.process is not None
         with nullcontext() if self.loop.is_running() else self.loop.entered():  # the node's callbacks need the loop
-            revocation = at.process.context.copy().run(self.admin.revoke, name, trust, self._now_ms, cut)
-            at.process.context.copy().run(trust.add, [revocation])
+            at.process.context.copy().run(lambda: trust.add([sign()]))
 
     # -- what happened ---------------------------------------------------------------------------------------------
 
