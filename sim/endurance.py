@@ -49,7 +49,7 @@ class Survived:
 def survives(
     task: Callable[..., Any], arguments: Any = None, *, answers: Mapping[str, Any] | None = None, nodes: int = 3,
     seed: int = 0, within: float = 86_400.0, same: Callable[[Any, Any], object] = eq,
-    faults: Sequence[Fault] = ("kill", "cut", "freeze"), agents: Sequence[Agent] = (),
+    faults: Sequence[Fault] = ("kill", "cut", "freeze"), agents: Sequence[Agent] = (), caller: str | None = None,
 ) -> Survived:  # fmt: skip
     """Check that ``task``, a function with ``@agent.task``, returns the same result when its node fails.
 
@@ -58,8 +58,12 @@ def survives(
 
     - ``answers``: the answer to each question of the task, and of its children.
     - ``agents``: further agents that its nodes run, for children and calls that its own agent does not offer.
+    - ``caller``: the name of the writer that submits it, for ``ctx.caller`` and ``callers=``.
     - ``within``: the time limit of one run, in virtual seconds.
     - ``same``: compares two results. It is not used if a fault has made a ``once`` uncertain.
+
+    With ``caller``, or an agent with ``private=True``, the nodes are invited. The namespace of such an agent is
+    private, and all nodes are in it.
 
     Raises ``AssertionError`` if a result differs, or a replay takes another path. The error names the fault and the
     step. Raises ``TypeError`` for a plain function that calls its context.
@@ -72,9 +76,8 @@ def survives(
         raise TypeError(f"{task!r} is no task: give a function that has the decorator @agent.task")
     if unknown := [each for each in faults if each not in FAULTS]:
         raise ValueError(f"faults is a list of {', '.join(map(repr, FAULTS))}; {unknown[0]!r} is none of them")
-    trial = _Trial(
-        agent, made, arguments, answers or {}, nodes, seed, within, tuple(each for each in agents if each is not agent)
-    )
+    others = tuple(each for each in agents if each is not agent)
+    trial = _Trial(agent, made, arguments, answers or {}, nodes, seed, within, others, caller)
     wanted = trial.run()
     if wanted.state == "rejected":
         raise Violated(f"{made.name!r} does not take these arguments: {wanted.result}")
@@ -222,6 +225,7 @@ class _Trial:
     seed: int
     within: float
     others: tuple[Agent, ...]
+    caller: str | None
 
     def run(self, fault: Fault | None = None, point: int = -1) -> _Outcome:
         """One run, in which the owner has ``fault`` at the point of that number."""
@@ -240,8 +244,8 @@ class _Trial:
             await self._inject(world, victim[0], fault)
 
         observer = _Observer(on_point)
-        with observer.watching(self.agent, self.made), World(self.seed, order="fifo") as world:
-            asker, *workers = world.spawn(self.nodes + 1, config=_patient())
+        with observer.watching(self.agent, self.made), self._world() as world:
+            asker, *workers = world.nodes
             for each in workers:
                 self._add_agents(each)
             world.run_for(SETTLE_S)
@@ -262,6 +266,20 @@ class _Trial:
             status = task.known
             skipped = observer.skipped(status.epoch, {*status.outcomes, *status.begun, *status.questions})
             return _Outcome(status.state, result, [*observer.points], observer.is_uncertain, skipped)
+
+    @contextmanager
+    def _world(self) -> Iterator[World]:
+        """A world whose nodes have the rights that the agents need. The first one submits the task."""
+        private = sorted({each.namespace for each in (self.agent, *self.others) if each.private})
+        names = [f"n{number + 1}" for number in range(self.nodes + 1)]
+        if self.caller:
+            names = [self.caller, *(each for each in names if each != self.caller)][: len(names)]
+        with World(self.seed, order="fifo", invited=bool(private or self.caller)) as world:
+            for node in world.spawn(names=names, config=_patient()):
+                for namespace in private:
+                    world.grant(node.name, "namespace", namespace, at=node)
+                    world.make_private(namespace, at=node)
+            yield world
 
     async def _until_done(self, task: TaskHandle, following: asyncio.Task[None]) -> None:
         """Raises ``Violated`` for a task that does not end."""

@@ -115,3 +115,16 @@ async def refuse() -> None:
 def test_a_failure_is_a_result_with_a_warning() -> None:
     with pytest.warns(UserWarning, match="fails also without a fault"):
         assert "sold out" in survives(refuse, faults=["kill"]).result
+
+
+@pytest.mark.parametrize(("is_private", "caller", "nodes"), [(True, None, 3), (True, "n2", 1), (False, "desk", 2)])
+def test_the_nodes_have_the_rights_that_the_agent_needs(is_private: bool, caller: str | None, nodes: int) -> None:
+    payroll = Agent("payroll", namespace="hr", private=is_private, callers=[caller] if caller else None)
+
+    @payroll.task("pay")
+    async def pay(ctx: TaskContext) -> str:
+        assert ctx.caller is not None
+        return await ctx.step("sign", at_once, ctx.caller.name)
+
+    survived = survives(pay, caller=caller, nodes=nodes, faults=["kill"])
+    assert survived.result == (caller or "n1") and survived.kills >= 2
