@@ -117,6 +117,8 @@ class Input:
         value, pairs = self._split(expected, expected)
         warnings: list[Complaint] = []
         value = _with_pairs(value, pairs, expected, what) if pairs else value
+        if doubt := _python_constant(word, value, expected):
+            warnings.append(doubt)
         return Reading(_as_expected(value, expected, warnings), warnings)
 
     @property
@@ -167,10 +169,29 @@ def text_of(content: bytes, source: str) -> str:
     return text.lstrip("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
 
 
-def read_value(text: str, source: str) -> Reading:
-    """Read a value whose type is not known: JSON, or else a text."""
-    warnings: list[Complaint] = []
-    return Reading(_as_expected(_read_value(text, source, None), Expected(), warnings), warnings)
+def read_result(text: str, schema: Any, step: str) -> Reading:
+    """Read the result of ``step``, whose ``schema`` may be None. Raises ``Misused`` and ``ValueUnreadable``."""
+    from mesh.tasks.values import ValueUnfit, check_answer
+
+    expected, warnings = Expected.of(schema), list[Complaint]()
+    value = _as_expected(_read_value(text, "--result", expected), expected, warnings)
+    if doubt := _python_constant(text, value, expected):
+        raise Misused(*doubt)
+    try:
+        check_answer(schema, value)
+    except ValueUnfit as wrong:
+        raise Misused(f"this is no result of the step {step!r}: {wrong}", "nothing was sent") from None
+    if schema is None and isinstance(value, float) and repr(value) != text and not warnings:
+        warnings.append((f"{text:.80} is sent as the float {value!r}", "for a Decimal, put it in double quotes"))
+    return Reading(value, warnings)
+
+
+def _python_constant(word: str | None, value: Any, expected: Expected) -> Complaint | None:
+    """The complaint if ``word`` was read as a text, and may mean a constant. The text "False" counts as true."""
+    meant = {"True": "true", "False": "false", "None": "null"}.get(word or "")
+    if meant is None or value != word or not expected.fits(parse(meant)):
+        return None
+    return f"{word} is no JSON, so it is a text", f"""write {meant}, or '"{word}"' for the text"""
 
 
 def _as_expected(value: Any, expected: Expected, warnings: list[Complaint], depth: int = 0) -> Any:

@@ -238,14 +238,17 @@ def resolve(
     """Settle an uncertain `once` of a failed task, and let the task continue.
 
     STEP began, and has no recorded result. Check first whether it had its effect. `gossamer task show ID` names it.
-    VALUE must have the type that the step returns.
+    VALUE is read as the type that the step returns.
     """
-    from mesh.cli.arguments import read_value
+    from mesh.cli.arguments import Reading, read_result
 
     if (result is not None) == run_again:
         raise click.UsageError("give either --result VALUE or --run-again")
-    reading = read_value("null" if result is None else result, "--result")
     with client_of(data, mesh) as client:
+        reading = Reading(None)
+        if result is not None:
+            schemas = _ask(client, "task-show", id=id).get("result_schemas", {})
+            reading = read_result(result, schemas.get(step), step)
         found = _ask(client, "task-resolve", id=id, step=step, result=reading.value, run_again=run_again, by=by)
     for warning in reading.warnings:
         complain(*warning)
