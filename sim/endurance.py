@@ -33,6 +33,7 @@ DURING_S = 0.05  # a call that takes longer is also interrupted at this time
 OUTAGE_S = 180.0  # of a cut or a freeze: the others take over, and a node that is cut off continues too
 UNANSWERED_S = 3600.0  # a question without an answer or a timeout fails the test after twice this time
 RESTART_S = 1.0  # the only node that can run the task is started again after this time
+NEEDS_THREAD = "the simulator runs a plain function in one step"  # in the error that ``TaskContext`` raises
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +49,7 @@ class Survived:
 def survives(
     task: Callable[..., Any], arguments: Any = None, *, answers: Mapping[str, Any] | None = None, nodes: int = 3,
     seed: int = 0, within: float = 86_400.0, same: Callable[[Any, Any], object] = eq,
-    faults: Sequence[Fault] = ("kill", "cut", "freeze"), agents: Sequence[Agent] = (),
+    faults: Sequence[Fault] = ("kill", "cut", "freeze"), agents: Sequence[Agent] = (), caller: str | None = None,
 ) -> Survived:  # fmt: skip
     """Check that ``task``, a function with ``@agent.task``, returns the same result when its node fails.
 
@@ -57,11 +58,17 @@ def survives(
 
     - ``answers``: the answer to each question of the task, and of its children.
     - ``agents``: further agents that its nodes run, for children and calls that its own agent does not offer.
+    - ``caller``: the name of the writer that submits it, for ``ctx.caller`` and ``callers=``.
     - ``within``: the time limit of one run, in virtual seconds.
     - ``same``: compares two results. It is not used if a fault has made a ``once`` uncertain.
 
+    With ``caller``, or an agent with ``private=True``, the nodes are invited. The namespace of such an agent is
+    private, and all nodes are in it.
+
     Raises ``AssertionError`` if a result differs, or a replay takes another path. The error names the fault and the
-    step.
+    step. Raises ``TypeError`` for a plain function that calls its context.
+
+    If the task fails also without a fault, this warns, and the text of its error is the result. So check ``result``.
     """
     __tracebackhide__ = True
     agent, made = getattr(task, "task", (None, None))
@@ -69,13 +76,17 @@ def survives(
         raise TypeError(f"{task!r} is no task: give a function that has the decorator @agent.task")
     if unknown := [each for each in faults if each not in FAULTS]:
         raise ValueError(f"faults is a list of {', '.join(map(repr, FAULTS))}; {unknown[0]!r} is none of them")
-    trial = _Trial(
-        agent, made, arguments, answers or {}, nodes, seed, within, tuple(each for each in agents if each is not agent)
-    )
+    others = tuple(each for each in agents if each is not agent)
+    trial = _Trial(agent, made, arguments, answers or {}, nodes, seed, within, others, caller)
     wanted = trial.run()
     if wanted.state == "rejected":
         raise Violated(f"{made.name!r} does not take these arguments: {wanted.result}")
     if wanted.state == "failed":
+        if NEEDS_THREAD in wanted.result:
+            raise TypeError(
+                f"{made.name!r} cannot be tested: it or a child is a plain function that calls its context, which "
+                "needs a thread. Write `async def`"
+            )
         warnings.warn(f"{made.name!r} fails also without a fault: {wanted.result}", stacklevel=2)
     for fault in faults:
         for number, point in enumerate(wanted.points):
@@ -122,6 +133,10 @@ class _Observer:
         from mesh import TaskContext
         from mesh.agents import threads
 
+        def call_plain(**named: Any) -> Any:
+            self._reach("at its start")
+            return made.call(**named)
+
         async def call(**named: Any) -> Any:
             for each in named.values():
                 if isinstance(each, TaskContext):
@@ -132,7 +147,7 @@ class _Observer:
             return await made.call(**named)
 
         at = agent.tasks.index(made)
-        agent.tasks[at] = replace(made, call=call) if threads.is_async(made.call) else made
+        agent.tasks[at] = replace(made, call=call if threads.is_async(made.call) else call_plain)
         try:
             yield
         finally:
@@ -210,6 +225,7 @@ class _Trial:
     seed: int
     within: float
     others: tuple[Agent, ...]
+    caller: str | None
 
     def run(self, fault: Fault | None = None, point: int = -1) -> _Outcome:
         """One run, in which the owner has ``fault`` at the point of that number."""
@@ -228,8 +244,8 @@ class _Trial:
             await self._inject(world, victim[0], fault)
 
         observer = _Observer(on_point)
-        with observer.watching(self.agent, self.made), World(self.seed, order="fifo") as world:
-            asker, *workers = world.spawn(self.nodes + 1, config=_patient())
+        with observer.watching(self.agent, self.made), self._world() as world:
+            asker, *workers = world.nodes
             for each in workers:
                 self._add_agents(each)
             world.run_for(SETTLE_S)
@@ -250,6 +266,20 @@ class _Trial:
             status = task.known
             skipped = observer.skipped(status.epoch, {*status.outcomes, *status.begun, *status.questions})
             return _Outcome(status.state, result, [*observer.points], observer.is_uncertain, skipped)
+
+    @contextmanager
+    def _world(self) -> Iterator[World]:
+        """A world whose nodes have the rights that the agents need. The first one submits the task."""
+        private = sorted({each.namespace for each in (self.agent, *self.others) if each.private})
+        names = [f"n{number + 1}" for number in range(self.nodes + 1)]
+        if self.caller:
+            names = [self.caller, *(each for each in names if each != self.caller)][: len(names)]
+        with World(self.seed, order="fifo", invited=bool(private or self.caller)) as world:
+            for node in world.spawn(names=names, config=_patient()):
+                for namespace in private:
+                    world.grant(node.name, "namespace", namespace, at=node)
+                    world.make_private(namespace, at=node)
+            yield world
 
     async def _until_done(self, task: TaskHandle, following: asyncio.Task[None]) -> None:
         """Raises ``Violated`` for a task that does not end."""
