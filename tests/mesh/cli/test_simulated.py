@@ -37,6 +37,13 @@ def define(agent: Agent) -> None:
         await (await ctx.submit("leaf", name="first"))
         await (await ctx.submit("tree", {"depth": depth - 1}, name=f"part {RED}{depth}"))
 
+    async def charge() -> str:
+        raise Fatal("no answer")
+
+    @agent.task("pay")
+    async def pay(ctx: TaskContext) -> str:
+        return await ctx.once("charge", charge)
+
     @agent.task("leaf")
     async def leaf() -> None: ...
 
@@ -59,7 +66,7 @@ def typed(world: World, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
             raise Refused(type(error).__name__, str(error)) from None
 
     def request(do: str, fields: dict[str, Any]) -> Any:
-        return msgspec.convert({"do": do, **fields}, REQUESTS | control.TaskShow)
+        return msgspec.convert({"do": do, **fields}, REQUESTS | control.TaskShow | control.TaskResolve)
 
     def stream(do: str, **fields: Any) -> Iterator[Any]:
         async def items() -> list[Any]:
@@ -151,3 +158,10 @@ def test_top_counts_open_and_recent_tasks_and_notices_the_end_of_an_old_one() ->
     assert next(views)["tasks"] == [{"name": "job", "processing": 1, "completed": 1}]
     rows[0]["state"] = "completed"
     assert [next(views)["ended_per_s"] for _ in range(2)] == [1000, 0]
+
+
+def test_a_result_is_read_as_the_type_of_its_once(typed: Any) -> None:
+    id = typed("task submit pay --json")["id"]
+    assert typed(f"task resolve {id} charge --result [1]").code == 2
+    assert typed(f"task resolve {id} charge --result 12345").code == 0
+    assert typed(f"task show {id} --json")["result"] == "12345"
