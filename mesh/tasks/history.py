@@ -19,7 +19,8 @@ class Journals(Protocol):
 
 
 class History:
-    """An end is shown only when a majority holds it, or when a minority has stopped waiting for the others.
+    """An end is shown only when a majority holds it, or when a minority has stopped waiting for the others. With
+    ``is_firm``, only in the first case.
 
     ``events``: a list that gets the events; they start again from 1 if entries were replaced. Methods raise
     ``UnknownRecord``, ``KeepersUnreachable`` and ``Closed``, and may run at the same time.
@@ -30,6 +31,7 @@ class History:
     ) -> None:
         self._store, self.source = store, source
         self.status = Status(id, events)
+        self.is_firm = False
         self._end: Ended | None = None  # the last entry, while it is held back
         self._reading = asyncio.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -78,7 +80,7 @@ class History:
                 return True
             if self._end is not None or self.status.is_provisional:
                 is_shown, is_provisional = source.holds_end()
-                if is_shown:
+                if is_shown and not (is_provisional and self.is_firm):
                     self._show_end()
                 self.status.is_provisional = is_provisional and self.status.is_over
             return False

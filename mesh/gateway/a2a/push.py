@@ -27,6 +27,7 @@ from mesh.gateway.a2a.tasks import Tasks, snapshot
 from mesh.gateway.http.outbound import NotAllowed, Outbound
 from mesh.tasks.errors import UnknownTask
 from mesh.tasks.extension import TasksExtension
+from mesh.tasks.firm_handle import FirmHandle
 from mesh.transport.tasks import start_later
 
 GATEWAY = "gateway/"
@@ -83,17 +84,17 @@ class Push:
 
     async def _follow(self, id: str, name: str) -> None:
         """Send the events of a task to one target, until the task has ended."""
-        task, pauses = TasksExtension.of(self._node).engine.task(id), list(TRIES_S)
+        pauses = list(TRIES_S)
         _, first = self._targets.of(id).get(name, (None, 0))
         try:
-            await task.refresh()
-            if TasksExtension.of(self._node).context.is_private(task.namespace):
+            task = await FirmHandle.of(TasksExtension.of(self._node).engine.task(id))
+            if TasksExtension.of(self._node).context.is_private(task.known.task.namespace):
                 return  # any writer can add a target
             async with aclosing(self._tasks.events(task, after=first)) as events:
-                await anext(events)  # the task as it was then
+                begun, _ = await anext(events)  # the task as it was then
                 async for view, updates in events:
                     config, sent = self._targets.of(id).get(name, (None, view.seq))
-                    if sent >= view.seq:
+                    if config is None or not updates or (sent >= view.seq and view is begun):  # else: a new history
                         continue
                     bodies = [MessageToDict(to_stream_response(each)) for each in updates]
                     if bodies and self._targets.is_legacy(id, name):

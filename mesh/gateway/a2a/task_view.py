@@ -74,6 +74,7 @@ class View:
         self._last: Any = None  # event
         self._finished: list[Any] = []  # the artifacts of an executor's finished turns
         self._is_turn_stale = False  # its current turn was interrupted
+        self._held_end: Any = None  # an executor's final event, until the task may end
 
     @property
     def is_over(self) -> bool:
@@ -91,12 +92,27 @@ class View:
             found.status.timestamp.FromMilliseconds(at_ms)
         return found
 
-    def take(self, event: Any) -> list[Any]:
-        """Apply ``event``, and return the updates for clients."""
+    def changes_from(self, other: View) -> list[Any]:
+        """Return the updates for a client that has followed another history. A2A cannot remove an artifact."""
+        new, old = self._task, other._task
+        fields = {**self._ids, "metadata": {CONTROL: self._phase(self._last)} if self._control else None}
+        changed = [each for each in new.artifacts if each not in old.artifacts]
+        updates = [TaskArtifactUpdateEvent(artifact=each, **fields) for each in changed]
+        return [*updates, TaskStatusUpdateEvent(status=new.status, **fields)]
+
+    def take(self, event: Any, *, may_end: bool = True) -> list[Any]:
+        """Apply ``event``, and return the updates for clients.
+
+        Unless the task ``may_end``, a final state that an executor reports waits for the end of the task.
+        """
         value, was_asking = self._fragments.join(event.value), self.is_asking
         raw = unpacked(value)
         self._follow_runs(event)
-        if value is None and event.value is not None:
+        if not may_end and isinstance(raw, Task | TaskStatusUpdateEvent) and raw.status.state in ENDED:
+            self._held_end, updates = raw, []
+        elif self._held_end is not None and STATES.get(event.state) in ENDED:
+            self._held_end, updates = None, self._executor(event, self._held_end)
+        elif value is None and event.value is not None:
             updates = []
         elif self.has_executor_event or raw is not None:
             updates = self._executor(event, raw)
@@ -125,7 +141,7 @@ class View:
         )
         if event.epoch != self._epoch or last.state in BETWEEN_RUNS:
             self._output.restart()
-            self._is_turn_stale = True
+            self._is_turn_stale, self._held_end = True, None
         elif not is_report:
             self._output.settle()
 

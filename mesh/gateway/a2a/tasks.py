@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing, contextmanager, suppress
+from functools import partial
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any
 
@@ -33,6 +34,7 @@ from mesh.gateway.base.values import to_answer
 from mesh.records.errors import NoQuorum
 from mesh.tasks.entries import Answered
 from mesh.tasks.errors import AlreadyAnswered, KeyTaken, NotAsked, TaskOver, UnknownTask
+from mesh.tasks.firm_handle import FirmHandle
 
 if TYPE_CHECKING:
     from mesh.tasks.handle import TaskHandle
@@ -68,6 +70,7 @@ class Tasks:
                     task = await info.access.create(
                         offer, arguments, key=key, context=context_id, message=to_store(message)
                     )
+                    task = await FirmHandle.of(task)
                 except KeyTaken as first:  # the same message with other headers
                     task = await info.access.task(first.task)
             if USED not in task.notes:
@@ -100,19 +103,24 @@ class Tasks:
         """Yield the task, then the updates of each event until it has ended.
 
         The task is as it is now, or was at the event ``after``, or at the first one from there for which ``begins``.
+        If a majority replaces events that were yielded, the next updates lead to the task as the majority has it.
         """
         result = await NodeAccess(self._node, task.known.task.namespace).result_schema(task)
-        view, has_begun = View(task.id, context_of(task), history_of(task), result, control=control), False
+        new_view = partial(View, task.id, context_of(task), history_of(task), result, control=control)
+        view, shown = new_view(), None
         first = task.known.seq if after is None else min(after, task.known.seq)
         with a2a_errors():
             async with aclosing(task.events()) as events:
                 async for event in events:
-                    updates = view.take(event)
-                    if has_begun:
-                        yield view, updates
-                    elif has_begun := event.seq >= first and (begins is None or begins(view)):
-                        yield view, [snapshot(view, task)]
-        if not has_begun:
+                    if event.seq <= view.seq:
+                        view, first = new_view(), task.known.seq
+                    updates = view.take(event, may_end=task.known.is_over or not task.missing_keepers())
+                    if view is not shown:
+                        if event.seq < min(first, task.known.seq) or (not shown and begins and not begins(view)):
+                            continue
+                        updates, shown = view.changes_from(shown) if shown else [snapshot(view, task)], view
+                    yield view, updates
+        if view is not shown:
             yield view, [snapshot(view, task)]
 
     async def cancel(self, params: Any, context: Any) -> Any:

@@ -20,6 +20,7 @@ from mesh.gateway.base.values import is_raw, to_arguments, with_parts
 from mesh.messaging.content.part import Part
 from mesh.tasks.errors import UnknownTask
 from mesh.tasks.extension import TasksExtension
+from mesh.tasks.firm_handle import FirmHandle
 from mesh.trust.policy import Need
 from mesh.trust.statements import Kind
 
@@ -121,7 +122,7 @@ class MeshAccess(Protocol):
         """Submit a task, and return its id."""
 
     def events(self, id: str, after: int = 0) -> AsyncGenerator[Event, None]:
-        """Yield the events of a task after number ``after``, until it ends."""
+        """Yield the events of a task after number ``after``, until it ends. They may begin again at 1."""
 
     async def questions(self, id: str) -> list[str]:
         """The questions that a task waits for now, the oldest first."""
@@ -270,8 +271,8 @@ class NodeAccess:
 
     async def task(self, id: str) -> TaskHandle:
         """Return a task with its current status. Raises ``UnknownTask``, also if this caller may not see it."""
-        task = self._engine.task(id[: ID_CHARS_MAX + 1])
-        submitted = (await task.refresh()).task
+        task = await FirmHandle.of(self._engine.task(id[: ID_CHARS_MAX + 1]))
+        submitted = task.known.task
         is_own = self.scope.may_see(submitted.namespace, submitted.agent, origin_in(submitted.about))
         if not is_own or not self._may_read(submitted.namespace):
             raise UnknownTask(id)

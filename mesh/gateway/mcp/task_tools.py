@@ -209,9 +209,13 @@ class TaskCall:
         """Report progress until the task has ended, or waits for answers."""
         if self._after and (questions := (await self.access.info(self._id)).questions):
             return questions
-        last, files = None, _Files()
+        last: Event | None = None
+        files = _Files()
         async with aclosing(self.access.events(self._id)) as events:  # all of them, for the files of earlier calls
-            async for last in events:
+            async for event in events:
+                if last is not None and event.seq <= last.seq:  # a majority has replaced what came before
+                    files, self._after = _Files(), 0
+                last = event
                 files.add(emitted := _emitted(last))
                 if last.seq <= self._after:
                     continue
@@ -226,6 +230,8 @@ class TaskCall:
         if last is None or last.state not in ENDED:
             self._after = 0
             return self._interrupted("the events of the task ended before its result")
+        if getattr(last, "provisional", False):  # only the control socket sends such an end
+            return self._interrupted("the task has no result yet, since most of its keepers do not answer")
         if last.state != "completed":
             ended = failure(f"the task was {last.state}: {last.text} (its id is {self._id})")
         elif refusal := result_refusal(last.value, self._id):
