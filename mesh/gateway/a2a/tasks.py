@@ -27,7 +27,7 @@ from mesh.gateway.a2a.raw import ENVELOPE, MESSAGE, envelope_of, packed, unpacke
 from mesh.gateway.a2a.request_info import RequestInfo, info_of
 from mesh.gateway.a2a.task_origins import USED, context_of, history_of, to_store
 from mesh.gateway.a2a.task_view import CONTROL, View
-from mesh.gateway.base.mesh_access import NodeAccess, Offer
+from mesh.gateway.base.mesh_access import ListIncomplete, NodeAccess, Offer
 from mesh.gateway.base.numbers import Rounded, with_integers
 from mesh.gateway.base.shown_questions import was_shown
 from mesh.gateway.base.values import to_answer
@@ -219,6 +219,8 @@ def a2a_errors(refused: type[A2AError] = InternalError) -> Iterator[None]:
         raise InvalidParamsError(str(failed)) from None
     except AccessDenied as failed:  # A2A has no error for it, and a client may retry an internal one
         raise UnsupportedOperationError(str(failed), data={"cause": "ACCESS_DENIED"}) from None
+    except ListIncomplete as failed:
+        raise InternalError(str(failed), data={"cause": "LIST_INCOMPLETE"}) from None
     except UnknownTask as failed:
         raise TaskNotFoundError(f"there is no task {failed.task!r:.80}") from None
     except MeshError as failed:

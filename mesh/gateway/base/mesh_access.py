@@ -27,6 +27,7 @@ from mesh.trust.statements import Kind
 if TYPE_CHECKING:
     from mesh.tasks.engine import Engine
     from mesh.tasks.handle import TaskHandle
+    from mesh.tasks.listing import TaskList
 
 CALL_S = 300.0  # time limit of an external call: the default limit of an agent's function
 SEARCHED_MAX = 20_000  # a list of tasks looks at this many of the newest in a namespace, and as many open ones
@@ -282,13 +283,24 @@ class NodeAccess:
         """Return the ids of the tasks that may be this caller's. ``task`` decides that for each.
 
         Tasks of older gateways look like those of members here. They come last, so they displace none of its own.
+        Raises ``ListIncomplete``.
         """
         found: dict[str, str] = {}
         for is_open in (True, False):
             listed = await self._engine.list(namespace=self.scope.namespace, is_open=is_open, limit=SEARCHED_MAX)
+            self._require_keepers(listed)
             found |= {each.id: each.by for each in listed}
         own = [id for id, by in found.items() if by == self.scope.by]
         return [*own, *(id for id, by in found.items() if not by.endswith(VIA))][:LISTED_MAX]
+
+    def _require_keepers(self, listed: TaskList) -> None:
+        """A task is on two members or more, so one that is silent hides none, unless it has the only disk."""
+        context = AgentsExtension.of(self._node).context.within(self.scope.namespace)
+        silent = {each: each.short for each in context.unheard() if not listed.is_complete and context.may_write(each)}
+        silent |= {each.id: each.name for each in listed.silent}
+        disks = {id for id, each in context.peers.items() if each.has_disk and (each.is_present or id in silent)}
+        if len(silent) > 1 or (disks and disks <= silent.keys()):
+            raise ListIncomplete(sorted(silent.values()))
 
     async def events(self, id: str, after: int = 0) -> AsyncGenerator[Event, None]:
         async with aclosing((await self.task(id)).events(after)) as events:
@@ -378,6 +390,17 @@ def _in_order(function: Capability) -> dict[str, Any]:
         return function.arguments
     ordered = {name: properties[name] for name in function.order if name in properties}
     return function.arguments | {"properties": ordered | properties}
+
+
+class ListIncomplete(RuntimeError):
+    """The members ``silent`` may have tasks that no other one knows."""
+
+    def __init__(self, silent: list[str]) -> None:
+        self.silent = silent
+        super().__init__(
+            f"the list of tasks may be incomplete: no answer of {', '.join(silent):.300}. Try again later, or get a "
+            "task by its id. `gossamer retire NAME` gives up a member that is lost"
+        )
 
 
 class NoSkill(LookupError):

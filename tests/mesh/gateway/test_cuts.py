@@ -14,11 +14,13 @@ pytest.importorskip("mcp", reason="needs gossamer[mcp]")
 
 from a2a.server.agent_execution import AgentExecutor
 from a2a.server.tasks import TaskUpdater
-from a2a.types import AgentCard, Part, StreamResponse, Task, TaskPushNotificationConfig, TaskState
+from a2a.types import AgentCard, ListTasksRequest, Part, StreamResponse, Task, TaskPushNotificationConfig, TaskState
+from a2a.utils.errors import InternalError
 from google.protobuf.json_format import ParseDict
 
 from gossamer import Agent, TaskContext
 from mesh.gateway.a2a.executor import A2AExecutorAgent
+from mesh.gateway.a2a.listing import listed
 from mesh.gateway.a2a.push import Push
 from mesh.gateway.a2a.push_targets import PushTargets
 from mesh.gateway.a2a.request_info import RequestInfo, Target
@@ -121,6 +123,26 @@ def test_clients_get_only_the_end_that_lasts(
     assert (state, texts["result"]) == ("TASK_STATE_COMPLETED", [result])
     assert outcome(streamed) == outcome(pushed) == (state, texts)
     assert [each.text for each in calling.result().content] == [result]
+
+
+@pytest.mark.parametrize("silent", [1, 2, 3])
+def test_a_list_has_all_tasks_or_is_an_error(world: World, silent: int) -> None:
+    here, *others = start(world, 4, lambda _: None)
+    ids = {submit(world, here).id for _ in range(8)}
+
+    def ids_listed() -> set[str]:
+        page = world.run_in(here, listed(Tasks(here.node), anyone_at(here), ListTasksRequest()))
+        return {each.id for each in page.tasks}
+
+    with world.partition(others[:silent]):
+        world.run_for(15.0)
+        if silent == 1:
+            assert ids_listed() == ids
+        else:
+            with pytest.raises(InternalError, match="incomplete: no answer of n2, n3"):
+                ids_listed()
+    world.run_for(30.0)
+    assert ids_listed() == ids
 
 
 async def ended_with(**event: Any) -> Any:
