@@ -29,7 +29,7 @@ from mesh.gateway.a2a.push import Push
 from mesh.gateway.a2a.push_targets import PushTargets
 from mesh.gateway.a2a.request_info import TARGET, VERSION, ContextBuilder, RequestInfo, Target, version_of
 from mesh.gateway.a2a.sdk_repairs import is_legacy_message_stream, prepare, with_final
-from mesh.gateway.a2a.tasks import Tasks
+from mesh.gateway.a2a.tasks import ACCESS_DENIED, Tasks
 from mesh.gateway.base.mesh_access import Offer
 from mesh.gateway.http.callers import Caller
 from mesh.gateway.http.endpoint import Endpoint, callers_of
@@ -42,6 +42,10 @@ CARDS = (AGENT_CARD_WELL_KNOWN_PATH, "/.well-known/agent.json")  # some clients 
 CARD_S = 60  # how long clients may cache a card
 PING_S = 3.0  # on an idle stream: by default, the SDK's client gives up after 5 s of silence
 ALL_INTERFACES = ("0.0.0.0", "[::]", "::")
+STATUS_NAMES = {
+    401: "UNAUTHENTICATED", 403: "PERMISSION_DENIED", 408: "DEADLINE_EXCEEDED", 413: "RESOURCE_EXHAUSTED",
+    429: "RESOURCE_EXHAUSTED", 503: "UNAVAILABLE",
+}  # fmt: skip
 
 
 class A2AGateway(Endpoint):
@@ -105,7 +109,7 @@ class A2AGateway(Endpoint):
         error = {415: ContentTypeNotSupportedError, 503: InternalError}.get(status, InvalidRequestError)(text)
         if Target.split(path)[1] == "/":
             return build_error_response(None, error)
-        return build_rest_error_payload(error)
+        return _with_status(build_rest_error_payload(error), status)
 
     async def _card(self, request: Any) -> Any:
         """Serve an agent card. A client without a required token learns only where to send one."""
@@ -171,9 +175,19 @@ def _watched(route: Any) -> Any:
             response.ping_interval = PING_S
             if is_legacy_message_stream(request):
                 response.body_iterator = with_final(response.body_iterator)
+        elif isinstance(response, JSONResponse) and response.status_code == 400:
+            match body := json.loads(bytes(response.body)):
+                case {"error": {"details": [{"metadata": {"cause": cause}}]}} if cause == ACCESS_DENIED:
+                    return JSONResponse(_with_status(body, 403), 403, media_type=response.media_type)
         return response
 
     return Route(route.path, answer, methods=route.methods)
+
+
+def _with_status(body: Any, status: int) -> Any:
+    """Return an error of HTTP+JSON with a status for which the SDK has no error."""
+    error = body["error"]
+    return {"error": {**error, "code": status, "status": STATUS_NAMES.get(status, error["status"])}}
 
 
 def _answer(made: Any, request: Any) -> Any:

@@ -21,6 +21,7 @@ from cryptography.x509 import load_pem_x509_certificate
 from mesh.core.node import CoreNode
 from mesh.gateway.a2a.request_info import LEGACY, VERSION, RequestInfo, without_patch
 from mesh.gateway.a2a.sdk_repairs import check_legacy_bytes
+from mesh.gateway.a2a.tasks import ACCESS_DENIED
 from mesh.gateway.http.admission import Admission, Refused
 from mesh.gateway.http.callers import Caller
 from mesh.gateway.http.request_spans import request_span
@@ -115,6 +116,19 @@ class _ContextBuilder(GrpcServerCallContextBuilder):
         return replace(self._info(caller), is_legacy=self._is_legacy).context(_headers(context), extensions)
 
 
+async def _abort_if_denied(error: Any, context: Any) -> None:
+    if error.data == {"cause": ACCESS_DENIED}:
+        await context.abort(CODES[403], error.message)
+
+
+class _Handler(GrpcHandler):
+    """The SDK's service, which has no status for a missing grant."""
+
+    async def abort_context(self, error: Any, context: Any) -> None:
+        await _abort_if_denied(error, context)
+        await super().abort_context(error, context)
+
+
 class _LegacyHandler(CompatGrpcHandler):
     """The SDK's service of A2A 0.3, with the repairs of ``sdk_repairs``."""
 
@@ -129,6 +143,10 @@ class _LegacyHandler(CompatGrpcHandler):
                 if each.status_update.status.state == a2a_v0_3_pb2.TASK_STATE_INPUT_REQUIRED:
                     each.status_update.final = True
                 yield each
+
+    async def abort_context(self, error: Any, context: Any) -> None:
+        await _abort_if_denied(error, context)
+        await super().abort_context(error, context)
 
     async def _check(self, request: Any, context: Any) -> None:
         try:
@@ -163,7 +181,7 @@ async def serving_grpc(
         interceptors=[_Admission(node, admission)], maximum_concurrent_rpcs=admission.limits.open_total_max,
         options=[("grpc.max_receive_message_length", admission.limits.body_bytes_max), ("grpc.so_reuseport", 0)],
     )  # fmt: skip
-    add_A2AServiceServicer_to_server(GrpcHandler(handler, _ContextBuilder(info)), server)
+    add_A2AServiceServicer_to_server(_Handler(handler, _ContextBuilder(info)), server)
     legacy = _LegacyHandler(handler, _ContextBuilder(info, is_legacy=True))
     a2a_v0_3_pb2_grpc.add_A2AServiceServicer_to_server(legacy, server)
     try:

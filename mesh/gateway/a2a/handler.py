@@ -113,6 +113,8 @@ class Handler(RequestHandler):
         elif offer.streams:
             access, context_id = info_of(context).access, _context_id(params, context)
             arguments = arguments_for(offer, params, context, context_id)
+            with a2a_errors():
+                access.authorized("capability", offer.name)  # a refusal has its status only before the stream begins
             items = self._items(offer, arguments, context, context_id)
             async with aclosing(self._streams.run(access.scope, context_id, items, offer.result)) as events:
                 async for event in events:

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
 CANCEL_S = 5.0  # how long to wait for a canceled task to end; then its current state is reported
 SAME_MAX = 100  # tasks that one message may start
 COMMANDS = ("pause", "resume", "retry")
+ACCESS_DENIED = "ACCESS_DENIED"  # the cause of an error that each binding gives its own status
 
 Begins = Callable[[View], bool]  # whether a response begins with the task as it is after this event
 
@@ -218,7 +219,7 @@ def a2a_errors(refused: type[A2AError] = InternalError) -> Iterator[None]:
     except (BodyInvalid, Rounded, ValueRefused) as failed:
         raise InvalidParamsError(str(failed)) from None
     except AccessDenied as failed:  # A2A has no error for it, and a client may retry an internal one
-        raise UnsupportedOperationError(str(failed), data={"cause": "ACCESS_DENIED"}) from None
+        raise UnsupportedOperationError(str(failed), data={"cause": ACCESS_DENIED}) from None
     except ListIncomplete as failed:
         raise InternalError(str(failed), data={"cause": "LIST_INCOMPLETE"}) from None
     except UnknownTask as failed:
