@@ -60,7 +60,10 @@ class Handler(RequestHandler):
 
     @asynccontextmanager
     async def _until_stopped(self, context: Any) -> AsyncIterator[None]:
-        """If the gateway stops during the block, raise an error with the client's next step."""
+        """If the gateway stops during the block, raise an error with the client's next step.
+
+        It also raises one if the caller was removed from its private namespace meanwhile.
+        """
         try:
             async with self.stopping.limit():
                 yield
@@ -69,6 +72,8 @@ class Handler(RequestHandler):
                 raise InternalError(stopped.of_call, data={"cause": "GATEWAY_STOPPED"}) from None
             text = f"{stopped}. The task {id} was not canceled: get it or subscribe to it, at any gateway"
             raise InternalError(text, data={"cause": "GATEWAY_STOPPED", "taskId": id}) from None
+        with a2a_errors():
+            info_of(context).access.require_inside()
 
     async def _each_until_stopped(self, context: Any, events: AsyncGenerator[Any, None]) -> AsyncGenerator[Any, None]:
         async with aclosing(events):

@@ -177,6 +177,12 @@ class NodeAccess:
         if (guard := context.guard) is not None and (guard.is_shut_out or context.is_revoked(context.id)):
             guard.require(Need(None, "pass on calls"))
 
+    def require_inside(self) -> None:
+        """Raises ``AccessDenied`` if the namespace is private, and this caller is not in it, or no longer."""
+        context, namespace = AgentsExtension.of(self._node).context, self.scope.namespace
+        if self._named is not None and context.guard is not None and context.is_private(namespace):
+            context.guard.require(Need("namespace", namespace, access="read"), self._named)
+
     def _may_read(self, namespace: str) -> bool:
         need = Need("namespace", namespace, access="read")
         return (caller := self._named) is None or AgentsExtension.of(self._node).context.allows(caller, need)
@@ -212,13 +218,16 @@ class NodeAccess:
         return [each for each in active if each.ready or each.name not in ready]
 
     async def call(self, offer: Offer, arguments: Any, conversation: Conversation | None = None) -> Marked:
-        return cast(Marked, await self._call(offer, arguments, timeout=CALL_S, conversation=conversation))
+        result = await self._call(offer, arguments, timeout=CALL_S, conversation=conversation)
+        self.require_inside()
+        return cast(Marked, result)
 
     async def stream(
         self, offer: Offer, arguments: Any, conversation: Conversation | None = None
     ) -> AsyncGenerator[Marked, None]:
         async with aclosing(self._call(offer, arguments, stream=True, conversation=conversation)) as items:
             async for item in items:
+                self.require_inside()
                 yield item
 
     def _call(self, offer: Offer, arguments: Any, **options: Any) -> Any:
@@ -305,6 +314,7 @@ class NodeAccess:
     async def events(self, id: str, after: int = 0) -> AsyncGenerator[Event, None]:
         async with aclosing((await self.task(id)).events(after)) as events:
             async for event in events:
+                self.require_inside()
                 yield event
 
     async def questions(self, id: str) -> list[str]:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import AsyncIterator
 from contextlib import aclosing
+from typing import Any
 
 import pytest
 
@@ -13,13 +16,14 @@ from a2a.client import ClientConfig, create_client
 from a2a.types import TaskPushNotificationConfig
 from a2a.utils.errors import A2AError
 
-from gossamer import Agent, Call, TaskContext
+from gossamer import AccessDenied, Agent, Call, TaskContext
 from gossamer.a2a import A2AGateway
 from mesh.gateway.a2a.push import Push
 from mesh.gateway.a2a.push_targets import PushTargets
 from mesh.gateway.a2a.task_origins import SPACE
+from mesh.gateway.base.mesh_access import NodeAccess
 from mesh.gateway.http.callers import Caller
-from mesh.trust.statements import Grant, Privacy
+from mesh.trust.statements import Grant, Privacy, Withdrawal
 from tests.mesh.audit.test_callers import BEARER, TOKEN, Hall
 from tests.mesh.cli.fake import eventually
 from tests.mesh.gateway.test_a2a import answers, message
@@ -65,3 +69,52 @@ async def test_a_gateway_keeps_a_private_namespace_out_of_shared_state(monkeypat
         PushTargets(node).put(public.id, TaskPushNotificationConfig(url=gateway.url), 0)
         await eventually(lambda: public.id in pushed)
         assert pushed == {public.id}
+
+
+@pytest.mark.parametrize("way", ["send", "stream", "access"])  # MCP uses the last
+@pytest.mark.parametrize("skill", ["call", "items", "task"])
+async def test_an_open_request_ends_with_the_grant(skill: str, way: str) -> None:
+    hall, agent, ann = Hall(), Agent("clerk", namespace="hr"), Caller("ann", "hr")
+    is_open, got = asyncio.Event(), list[Any]()
+
+    @agent.capability("call")
+    async def salary() -> str:
+        hall.publish(Withdrawal(grant, b""))
+        return "salary"
+
+    @agent.capability("items")
+    async def items() -> AsyncIterator[str]:
+        yield await salary()
+
+    @agent.task("task")
+    async def task(ctx: TaskContext) -> str:
+        if way == "access":
+            await is_open.wait()
+        return await salary()
+
+    async def request() -> None:
+        access = NodeAccess.for_caller(node, ann, is_known=True)
+        offer = (await access.offers())[skill]
+        if way != "access":
+            client = await create_client(gateway.url, ClientConfig(httpx_client=http, streaming=way == "stream"))
+            events = client.send_message(message(skill=skill, data={}))
+        elif skill == "call":
+            return got.append(await access.call(offer, {}))
+        else:
+            events = access.stream(offer, {}) if offer.streams else access.events(await access.submit(offer, {}))
+        async for each in events:
+            got.append(each)
+            is_open.set()
+        return None
+
+    async with (
+        hall.node as node,
+        A2AGateway(node, tokens={TOKEN: ann}) as gateway,
+        aclosing(httpx.AsyncClient(headers=BEARER)) as http,
+    ):
+        hall.publish(Privacy("hr"))
+        _, grant = (hall.publish(Grant(name, "namespace", "hr", "write", 0)) for name in ("hall", "ann"))
+        node.add(agent)
+        with pytest.raises((A2AError, AccessDenied), match="ann may not"):
+            await request()
+    assert "salary" not in repr(got)
