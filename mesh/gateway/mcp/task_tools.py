@@ -233,7 +233,8 @@ class TaskCall:
         if getattr(last, "provisional", False):  # only the control socket sends such an end
             return self._interrupted("the task has no result yet, since most of its keepers do not answer")
         if last.state != "completed":
-            ended = failure(f"the task was {last.state}: {last.text} (its id is {self._id})")
+            verb = "failed" if last.state == "failed" else f"was {last.state}"
+            ended = failure(f"the task {verb}: {last.text} (its id is {self._id})")
         elif refusal := result_refusal(last.value, self._id):
             ended = failure(refusal)
         else:

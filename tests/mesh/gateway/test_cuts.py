@@ -158,3 +158,8 @@ async def ended_with(**event: Any) -> Any:
 async def test_a_provisional_end_from_the_control_socket_is_no_result() -> None:
     result = await ended_with(state="completed", provisional=True)
     assert result.is_error and '"wait": true' in result.content[0].text
+
+
+@pytest.mark.parametrize("words", ["failed", "was canceled", "was rejected"])
+async def test_an_end_without_a_result_is_named(words: str) -> None:
+    assert (await ended_with(state=words.split()[-1])).content[0].text.startswith(f"the task {words}: why")
