@@ -20,12 +20,14 @@ from mesh.gateway.base.values import is_raw, to_arguments, with_parts
 from mesh.messaging.content.part import Part
 from mesh.tasks.errors import UnknownTask
 from mesh.tasks.extension import TasksExtension
+from mesh.tasks.firm_handle import FirmHandle
 from mesh.trust.policy import Need
 from mesh.trust.statements import Kind
 
 if TYPE_CHECKING:
     from mesh.tasks.engine import Engine
     from mesh.tasks.handle import TaskHandle
+    from mesh.tasks.listing import TaskList
 
 CALL_S = 300.0  # time limit of an external call: the default limit of an agent's function
 SEARCHED_MAX = 20_000  # a list of tasks looks at this many of the newest in a namespace, and as many open ones
@@ -121,7 +123,7 @@ class MeshAccess(Protocol):
         """Submit a task, and return its id."""
 
     def events(self, id: str, after: int = 0) -> AsyncGenerator[Event, None]:
-        """Yield the events of a task after number ``after``, until it ends."""
+        """Yield the events of a task after number ``after``, until it ends. They may begin again at 1."""
 
     async def questions(self, id: str) -> list[str]:
         """The questions that a task waits for now, the oldest first."""
@@ -175,6 +177,12 @@ class NodeAccess:
         if (guard := context.guard) is not None and (guard.is_shut_out or context.is_revoked(context.id)):
             guard.require(Need(None, "pass on calls"))
 
+    def require_inside(self) -> None:
+        """Raises ``AccessDenied`` if the namespace is private, and this caller is not in it, or no longer."""
+        context, namespace = AgentsExtension.of(self._node).context, self.scope.namespace
+        if self._named is not None and context.guard is not None and context.is_private(namespace):
+            context.guard.require(Need("namespace", namespace, access="read"), self._named)
+
     def _may_read(self, namespace: str) -> bool:
         need = Need("namespace", namespace, access="read")
         return (caller := self._named) is None or AgentsExtension.of(self._node).context.allows(caller, need)
@@ -210,13 +218,16 @@ class NodeAccess:
         return [each for each in active if each.ready or each.name not in ready]
 
     async def call(self, offer: Offer, arguments: Any, conversation: Conversation | None = None) -> Marked:
-        return cast(Marked, await self._call(offer, arguments, timeout=CALL_S, conversation=conversation))
+        result = await self._call(offer, arguments, timeout=CALL_S, conversation=conversation)
+        self.require_inside()
+        return cast(Marked, result)
 
     async def stream(
         self, offer: Offer, arguments: Any, conversation: Conversation | None = None
     ) -> AsyncGenerator[Marked, None]:
         async with aclosing(self._call(offer, arguments, stream=True, conversation=conversation)) as items:
             async for item in items:
+                self.require_inside()
                 yield item
 
     def _call(self, offer: Offer, arguments: Any, **options: Any) -> Any:
@@ -270,8 +281,8 @@ class NodeAccess:
 
     async def task(self, id: str) -> TaskHandle:
         """Return a task with its current status. Raises ``UnknownTask``, also if this caller may not see it."""
-        task = self._engine.task(id[: ID_CHARS_MAX + 1])
-        submitted = (await task.refresh()).task
+        task = await FirmHandle.of(self._engine.task(id[: ID_CHARS_MAX + 1]))
+        submitted = task.known.task
         is_own = self.scope.may_see(submitted.namespace, submitted.agent, origin_in(submitted.about))
         if not is_own or not self._may_read(submitted.namespace):
             raise UnknownTask(id)
@@ -281,17 +292,29 @@ class NodeAccess:
         """Return the ids of the tasks that may be this caller's. ``task`` decides that for each.
 
         Tasks of older gateways look like those of members here. They come last, so they displace none of its own.
+        Raises ``ListIncomplete``.
         """
         found: dict[str, str] = {}
         for is_open in (True, False):
             listed = await self._engine.list(namespace=self.scope.namespace, is_open=is_open, limit=SEARCHED_MAX)
+            self._require_keepers(listed)
             found |= {each.id: each.by for each in listed}
         own = [id for id, by in found.items() if by == self.scope.by]
         return [*own, *(id for id, by in found.items() if not by.endswith(VIA))][:LISTED_MAX]
 
+    def _require_keepers(self, listed: TaskList) -> None:
+        """A task is on two members or more, so one that is silent hides none, unless it has the only disk."""
+        context = AgentsExtension.of(self._node).context.within(self.scope.namespace)
+        silent = {each: each.short for each in context.unheard() if not listed.is_complete and context.may_write(each)}
+        silent |= {each.id: each.name for each in listed.silent}
+        disks = {id for id, each in context.peers.items() if each.has_disk and (each.is_present or id in silent)}
+        if len(silent) > 1 or (disks and disks <= silent.keys()):
+            raise ListIncomplete(sorted(silent.values()))
+
     async def events(self, id: str, after: int = 0) -> AsyncGenerator[Event, None]:
         async with aclosing((await self.task(id)).events(after)) as events:
             async for event in events:
+                self.require_inside()
                 yield event
 
     async def questions(self, id: str) -> list[str]:
@@ -377,6 +400,17 @@ def _in_order(function: Capability) -> dict[str, Any]:
         return function.arguments
     ordered = {name: properties[name] for name in function.order if name in properties}
     return function.arguments | {"properties": ordered | properties}
+
+
+class ListIncomplete(RuntimeError):
+    """The members ``silent`` may have tasks that no other one knows."""
+
+    def __init__(self, silent: list[str]) -> None:
+        self.silent = silent
+        super().__init__(
+            f"the list of tasks may be incomplete: no answer of {', '.join(silent):.300}. Try again later, or get a "
+            "task by its id. `gossamer retire NAME` gives up a member that is lost"
+        )
 
 
 class NoSkill(LookupError):
