@@ -303,7 +303,7 @@ def test_the_keys_of_the_administrator_and_of_a_node_are_replaced(world: World) 
         world.spawn(invite=unused, **through(b))
     (new,) = world.spawn(invite=world.invite("n2"))
     meet(world, a, b, new)
-    publish(a, world.admin.revoke(b.node.id, a.inside.trust, 0, a.inside.admission.cut))
+    publish(a, world.admin.revoke(b.node.id, a.inside.trust, 0, a.inside.spaces.cuts.of_keys))
     world.run_for(2.0)
     assert linked(a, new) and not inside.links(b.node) and new.node.counter("n").value == 1
 
