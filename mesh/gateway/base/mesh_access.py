@@ -13,11 +13,13 @@ from mesh.agents.conversation import Conversation
 from mesh.agents.extension import AgentsExtension
 from mesh.agents.records import AgentRecord, Capability
 from mesh.agents.results import Marked
+from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
 from mesh.gateway.base.schemas import Schema, any_result
 from mesh.gateway.base.task_owners import VIA, Origin, Scope, origin_in
 from mesh.gateway.base.values import is_raw, to_arguments, with_parts
 from mesh.messaging.content.part import Part
+from mesh.records.members import COPIES
 from mesh.tasks.errors import UnknownTask
 from mesh.tasks.extension import TasksExtension
 from mesh.tasks.firm_handle import FirmHandle
@@ -28,6 +30,8 @@ if TYPE_CHECKING:
     from mesh.tasks.engine import Engine
     from mesh.tasks.handle import TaskHandle
     from mesh.tasks.listing import TaskList
+
+log = escaping_logger("gossamer.gateway")
 
 CALL_S = 300.0  # time limit of an external call: the default limit of an agent's function
 SEARCHED_MAX = 20_000  # a list of tasks looks at this many of the newest in a namespace, and as many open ones
@@ -297,19 +301,23 @@ class NodeAccess:
         found: dict[str, str] = {}
         for is_open in (True, False):
             listed = await self._engine.list(namespace=self.scope.namespace, is_open=is_open, limit=SEARCHED_MAX)
-            self._require_keepers(listed)
             found |= {each.id: each.by for each in listed}
+        self._require_keepers(listed)
         own = [id for id, by in found.items() if by == self.scope.by]
         return [*own, *(id for id, by in found.items() if not by.endswith(VIA))][:LISTED_MAX]
 
     def _require_keepers(self, listed: TaskList) -> None:
-        """A task is on two members or more, so one that is silent hides none, unless it has the only disk."""
+        """Refuse a list that probably lacks many tasks, and warn of one that may lack some. A large mesh always has
+        silent members, and they hide a task only if all its keepers fell silent together."""
         context = AgentsExtension.of(self._node).context.within(self.scope.namespace)
         silent = {each: each.short for each in context.unheard() if not listed.is_complete and context.may_write(each)}
         silent |= {each.id: each.name for each in listed.silent}
         disks = {id for id, each in context.peers.items() if each.has_disk and (each.is_present or id in silent)}
-        if len(silent) > 1 or (disks and disks <= silent.keys()):
+        answering = len(disks - silent.keys()) if disks else sum(each.is_present for each in context.peers.values())
+        if silent and (not answering or len(silent) >= max(COPIES, answering)):
             raise ListIncomplete(sorted(silent.values()))
+        if len(silent) > 1:
+            log.warning("%s", ListIncomplete(sorted(silent.values())))
 
     async def events(self, id: str, after: int = 0) -> AsyncGenerator[Event, None]:
         async with aclosing((await self.task(id)).events(after)) as events:

@@ -126,7 +126,7 @@ def test_clients_get_only_the_end_that_lasts(
 
 
 @pytest.mark.parametrize("silent", [1, 2, 3])
-def test_a_list_has_all_tasks_or_is_an_error(world: World, silent: int) -> None:
+def test_a_list_has_all_tasks_or_is_an_error(world: World, silent: int, caplog) -> None:
     here, *others = start(world, 4, lambda _: None)
     ids = {submit(world, here).id for _ in range(8)}
 
@@ -136,8 +136,8 @@ def test_a_list_has_all_tasks_or_is_an_error(world: World, silent: int) -> None:
 
     with world.partition(others[:silent]):
         world.run_for(15.0)
-        if silent == 1:
-            assert ids_listed() == ids
+        if silent < 3:
+            assert ids_listed() == ids and ("may be incomplete" in caplog.text) == (silent == 2)
         else:
             with pytest.raises(InternalError, match="incomplete: no answer of n2, n3"):
                 ids_listed()
