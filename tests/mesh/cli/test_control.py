@@ -72,17 +72,17 @@ async def test_a_shared_folder_that_holds_no_sockets_is_a_data_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_links: bool
 ) -> None:
     """SMB, and some that virtual machines share. Some hold no links either."""
-    listen = asyncio.start_unix_server
+    bind = socket.socket.bind
 
-    async def refuse(accept: Any, *, path: Path, backlog: int) -> Any:
-        if path.is_relative_to(tmp_path):
+    def refuse(self: socket.socket, path: str) -> None:
+        if Path(path).is_relative_to(tmp_path):
             raise OSError(errno.EOPNOTSUPP, "Operation not supported")
-        return await listen(accept, path=path, backlog=backlog)
+        bind(self, path)
 
     def no_link(*_: object) -> None:
         raise OSError(errno.EPERM, "Operation not permitted")
 
-    monkeypatch.setattr(asyncio, "start_unix_server", refuse)
+    monkeypatch.setattr(socket.socket, "bind", refuse)
     if not has_links:
         monkeypatch.setattr(Path, "symlink_to", no_link)
     async with served(tmp_path):
