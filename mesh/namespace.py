@@ -54,11 +54,21 @@ class Namespace:
 
     def publish(self, topic: str, body: Any, **options: Any) -> Awaitable[None]:
         """Like ``Node.publish``, for a topic of this namespace."""
-        return self._node.publish(f"{self.name}.{topic}", body, **options)
+        return self._node.publish(self._topic(topic), body, **options)
 
     def subscribe(self, pattern: str) -> Subscription:
         """Like ``Node.subscribe``, for the topics of this namespace. ``message.topic`` begins with its name."""
-        return self._node.subscribe(f"{self.name}.{pattern}")
+        return self._node.subscribe(self._topic(pattern))
+
+    def _topic(self, name: str) -> str:
+        """The full name. Rights go by its first part, which must not be the name of another namespace."""
+        topic, (first, dot, _) = f"{self.name}.{name}", self.name.partition(".")
+        if dot and (trust := QuotaExtension.of(self._node).context.trust) is not None and not trust.is_mixed:
+            raise ValueError(
+                f"the namespace {self.name!r} has no topics in a mesh by invitation, since {topic!r:.200} has the "
+                f"rights of the namespace {first!r}. Use a name without dots, such as {self.name.replace('.', '-')!r}"
+            )
+        return topic
 
     @property
     def blobs(self) -> Blobs:

@@ -611,3 +611,26 @@ def test_a_task_from_before_privacy_takes_no_answer(world: World) -> None:
     with pytest.raises(MeshError, match="submit it again"):
         team.on(team.ann, lambda _: task.answer(mark("answer", 1)))
     assert not team.tap.kinds("out")
+
+
+def test_a_namespace_with_a_dot_does_not_use_the_topics_of_another(team: Team) -> None:
+    for node in (team.ann, team.out):
+        team.on(node, lambda it: it.namespace("hr.eu").space().counter("n").increment())
+        for act in (lambda it: it.namespace("hr.eu").publish("a", 1), lambda it: it.namespace("hr.eu").subscribe("a")):
+            with pytest.raises(ValueError, match="hr-eu"):
+                team.on(node, act)
+
+
+@pytest.mark.parametrize("is_invited", [False, True])
+def test_a_namespace_with_a_dot_has_topics_while_a_secret_admits(is_invited: bool) -> None:
+    with World(seed=1, invited=is_invited) as world:
+        (only,) = world.spawn()
+        if is_invited:
+            only.inside.trust.had_secret = True
+
+        async def echo() -> str:
+            async with only.node.namespace("hr.eu").subscribe("a") as messages:
+                await only.node.namespace("hr.eu").publish("a", 1)
+                return (await anext(messages)).topic
+
+        assert world.run_in(only, echo()) == "hr.eu.a"
