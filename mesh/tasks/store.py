@@ -188,28 +188,34 @@ class TaskStore:
         await source.poll()
         if not source.reader.header.head:
             raise UnknownRecord(id)  # its submitter has not sent all of it
+        if not self._may_see(decode_head(source.reader.header.head)):
+            raise UnknownRecord(id)
         return source
+
+    def _may_see(self, head: Head) -> bool:
+        """A task from before its namespace became private is still in the public store."""
+        context = self._context
+        return context.may_see(head.namespace) and context.may_see(head.namespace, context.id)
 
     async def _find_old(self, id: str) -> Format2Source | None:
         with suppress(UnknownRecord, KeepersUnreachable):
             record = await self.old().read(id)
-            if format_2.head_of(record) is not None:
+            if (head := format_2.head_of(record)) is not None and self._may_see(head):
                 return Format2Source(self._node, self.old(), record)
         return None
 
     async def list(self, query: Query) -> tuple[builtins.list[tuple[str, Head]], builtins.list[NodeId], bool]:
         """The id and the summary of the newest tasks for ``query``, the members that did not answer, and whether its
         limit may have cut the list. Some may not match it: the caller filters them."""
-        stores = self._private(query.namespace)
-        if stores and query.namespace is None:
-            query = replace(query, name=None)  # it may be the name of a private task
-        if query.namespace is None or self._context.within(query.namespace) is self._context:
-            stores.append(self)
-        lists = [await each._list(query) for each in stores]
+        if query.namespace is not None:
+            self._context.within(query.namespace)  # raises outside
+        lists = [await each._list(query) for each in self._private(query.namespace)]
+        # All members see this query, and the name may be that of a private task.
+        lists.append(await self._list(replace(query, name=None) if lists else query))
         oldest_ms = max((min(head.at_ms for _, head in found) for found, _, is_cut in lists if is_cut), default=-inf)
         heads = (each for found, _, _ in lists for each in found)
         return (
-            [(id, head) for id, head in heads if head.at_ms >= oldest_ms and self._context.may_see(head.namespace)],
+            [(id, head) for id, head in heads if head.at_ms >= oldest_ms and self._may_see(head)],
             [each for _, silent, _ in lists for each in silent],
             oldest_ms > -inf,
         )

@@ -634,3 +634,15 @@ def test_a_namespace_with_a_dot_has_topics_while_a_secret_admits(is_invited: boo
                 return (await anext(messages)).topic
 
         assert world.run_in(only, echo()) == "hr.eu.a"
+
+
+def test_an_earlier_task_is_known_only_inside(world: World) -> None:
+    team = Team(world, is_private=False)
+    id, _ = team.work()
+    team.sign(Privacy(HR, *team.on(team.ann, Cut(namespace=HR).answer)))
+    for each in (team.out, team.client("guest", team.ann)):
+        with pytest.raises(UnknownTask):
+            team.on(each, lambda it: it.task(id).result())
+    assert team.on(team.ben, lambda it: it.task(id).result()) == mark("result", 1)
+    later = team.on(team.ben, lambda it: it.submit(TASK, ORDER, namespace=HR))
+    assert [each.id for each in team.on(team.ben, lambda it: it.tasks(namespace=HR, name=TASK))] == [later.id, id]
