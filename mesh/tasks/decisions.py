@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Literal, TypeAlias
 
 from mesh.tasks.entries import Ended
+from mesh.tasks.errors import NOW_PRIVATE
 from mesh.tasks.status import ENDED, FAILED_KEEP_MS, Head, was_computing
 
 DEATHS_MAX = 3  # owners that may die while they run a task, without any progress in between
@@ -72,7 +73,7 @@ def decide(head: Head, known: Situation) -> Decision:
     if owner == "alive":
         return Wait()
     if known.is_exposed:
-        return Finish(Ended("failed", now_ms, error="its namespace has become private: submit it again"))
+        return Finish(Ended("failed", now_ms, error=NOW_PRIVATE))
     has_died = owner in ("closed", "lost", "timeout") and was_computing(head)
     is_deadly = has_died and (
         head.deaths + known.still_silent + 1 >= DEATHS_MAX or head.deaths + len(head.silent) + 1 >= SILENCES_MAX

@@ -8,6 +8,7 @@ from mesh.base.errors import MeshError
 from mesh.transport.errors import ValueRefused
 
 NO_RETRY = "A retry of its parent does not run it again"  # in the error of a child
+NOW_PRIVATE = "its namespace has become private: submit it again"
 
 
 class Fatal(Exception):
@@ -100,7 +101,8 @@ class TaskFailed(MeshError):
         again = "; `await task.retry()` sends it again"
         if once is not None:
             again = f"; a `once` runs again only after `await task.resolve({once!r:.200}, run_again=True)`"
-        if not can_retry or state != "failed" or any(each in error for each in ("task resolve", NO_RETRY, again)):
+        has_remedy = any(each in error for each in ("task resolve", NO_RETRY, NOW_PRIVATE, again))
+        if not can_retry or state != "failed" or has_remedy:
             again = ""
         super().__init__(f"the task {task} ({name}) was {state}: {error}{again}".replace("was failed", "has failed"))
         self.task, self.name, self.state, self.error = task, name, state, error

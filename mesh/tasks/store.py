@@ -334,7 +334,8 @@ class TaskStore:
             await self._store_of(self._context.within(source.namespace)).command(source, status, command, what)
             return
         self._context.require(Need("task", status.task.name, status.task.namespace))
-        if not isinstance(command, Requested) and self._context.within(status.task.namespace) is not self._context:
+        needs_run = not isinstance(command, Requested) or command.do == "retry"
+        if needs_run and self._context.within(status.task.namespace) is not self._context:
             raise MeshError(f"the namespace of the task {status.id} has become private: submit it again")
         if not self._context.allows(self._context.id, WRITE_RECORDS):
             await forward(self._context, Steer(status.id, command, what))

@@ -426,8 +426,10 @@ def test_a_namespace_in_use_becomes_private(world: World) -> None:
     running = team.on(team.ann, lambda it: it.submit(TASK, {"number": 2, "text": ""}, namespace=HR), then_s=0.1)
     team.sign(Privacy(HR, *team.on(team.ann, Cut(namespace=HR).answer, then_s=0.0)))
     for task in (waiting, running):
-        with pytest.raises(TaskFailed, match="has become private"):
+        with pytest.raises(TaskFailed, match=r"has become private: submit it again$"):
             team.on(team.ann, lambda _, task=task: task.result())
+        with pytest.raises(MeshError, match="submit it again"):
+            team.on(team.ann, lambda _, task=task: task.retry())
     team.on(team.ann, lambda it: it.space("hr/main").register("new").set(mark("value", 1)))
     team.work()
     assert team.ben.node.space("hr/main").value == {"old": 1, "new": mark("value", 1)}
