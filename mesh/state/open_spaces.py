@@ -51,6 +51,8 @@ class OpenSpaces:
         self._closing: set[str] = set()  # names whose ``close`` waits to learn whether they are partial
         self._asked: dict[str, int] = {}  # the ``replicas`` with which the program has opened a name
         self._awaited: list[Space] = []  # their ``ready`` waits for the first news of the mesh
+        if services.trust is not None:
+            services.trust.on_shut_out.add(self._end_denied_watches)
 
     def __contains__(self, name: str) -> bool:
         return name in self._spaces
@@ -85,6 +87,12 @@ class OpenSpaces:
                 self._asked[name] = max(replicas, self._asked.get(name, 1))
             space = self._spaces.setdefault(name, Space(replica, self))
         return space
+
+    def _end_denied_watches(self) -> None:
+        """End the watches of the spaces that this node may not read any more."""
+        for replica in self._replicas.values():
+            if denial := replica.read_denial():
+                replica.watches.fail(denial)
 
     def _check_replicas(self, name: str, stream: str, replicas: int) -> None:
         if not isinstance(replicas, int) or isinstance(replicas, bool):

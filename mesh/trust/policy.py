@@ -23,6 +23,8 @@ OPEN_TO_READERS = frozenset({
     "mesh/records/3", "mesh/records", "mesh/blobs", "mesh/voters", "mesh/voters/request", "mesh/tasks/forward",
 })  # fmt: skip
 
+SHUT_OUT = "Members refuse it as revoked: ask for a new invitation, and use a new data directory"
+
 
 class Need(NamedTuple):
     """The right to the thing ``name``. Without a ``kind``, ``name`` is an action for which only ``role`` will do."""

@@ -82,6 +82,7 @@ class Trust:
         self.id, self.charter, self.suite, self.had_secret = root.id, root.statement, suite, had_secret
         self.version = 0
         self.on_change = Callbacks[Callable[[list[Signed]], object]]()
+        self.on_shut_out = Callbacks[Callable[[], object]]()  # members begin or cease to refuse this node as revoked
         self._clear()
 
     def _clear(self) -> None:

@@ -12,12 +12,11 @@ from contextvars import ContextVar
 from functools import lru_cache
 from typing import TypeAlias
 
-from mesh.base.callbacks import Callbacks
 from mesh.base.errors import AccessDenied
 from mesh.protocol.facts import Fact, RightDenied
 from mesh.transport.base import SECOND, Env, Timer
 from mesh.transport.identity import NodeId
-from mesh.trust.policy import Need, topic_need
+from mesh.trust.policy import SHUT_OUT, Need, topic_need
 from mesh.trust.principal import Principal
 from mesh.trust.statements import ROLES
 from mesh.trust.trust import Standing, Trust
@@ -45,7 +44,7 @@ class Guard:
         self._repeats: dict[tuple[str, str], int] = {}
         self._timer: Timer | None = None
         self._is_shut_out = False
-        self.on_shut_out = Callbacks[Callable[[], object]]()  # when ``is_shut_out`` changes
+        self.on_shut_out = trust.on_shut_out  # when ``is_shut_out`` changes
 
     @property
     def is_shut_out(self) -> bool:
@@ -63,11 +62,14 @@ class Guard:
         """Whether this node holds its own revocation, or is shut out."""
         return self._is_shut_out or self._trust.is_revoked(self.me)
 
+    def member_denial(self, action: str) -> AccessDenied | None:
+        """The error for ``action`` if this node is out."""
+        return AccessDenied(self._trust.standings[self.me].name, action, SHUT_OUT) if self.is_out else None
+
     def require_member(self, action: str) -> None:
         """Raise ``AccessDenied`` if this node is out."""
-        if self.is_out:
-            remedy = "Members refuse it as revoked: ask for a new invitation, and use a new data directory"
-            raise AccessDenied(self._trust.standings[self.me].name, action, remedy)
+        if denial := self.member_denial(action):
+            raise denial
 
     def allows(self, who: Who, need: Need) -> bool:
         """Whether ``who`` has this right now. Nothing is reported."""

@@ -79,7 +79,9 @@ class Readers:
         self._is_over = False
         self._guard, self._envelopes = guard, envelopes
         if envelopes is not None:
-            envelopes.on_change.add(lambda _: self._on_statements())
+            envelopes.on_change.add(lambda _: self._on_rights())
+        if guard is not None:
+            guard.on_shut_out.add(self._on_rights)
 
     @property
     def is_any(self) -> bool:
@@ -117,9 +119,10 @@ class Readers:
         guard, pattern = self._guard, reader.pattern.text
         if guard is None or self._envelopes is None or not self._envelopes.cover(pattern):
             return None
-        return guard.denial(guard.me, guard.topic(pattern)._replace(access="read"))
+        need = guard.topic(pattern)._replace(access="read")
+        return guard.denial(guard.me, need) or guard.member_denial(need.action)
 
-    def _on_statements(self) -> None:
+    def _on_rights(self) -> None:
         for reader in tuple(self._readers):
             if denial := self._denial(reader):
                 self._on_closed(reader)

@@ -36,6 +36,8 @@ from mesh.state.replica.writer import Writer
 from mesh.transport.base import MILLISECOND, SECOND, Storage, StorageFault
 from mesh.transport.frame import SignedFrame, is_marked, parse, span_of
 from mesh.transport.identity import NodeId, Origin
+from mesh.trust.policy import SHUT_OUT, space_need
+from mesh.trust.privacy import of_space
 
 FOLD_EVERY_NS = SECOND  # at most one attempt
 
@@ -138,8 +140,12 @@ class Replica:
 
     def read_denial(self) -> AccessDenied | None:
         """The error if this node has no right to this space any more, and so gets no changes."""
-        rights = self.services.rights
-        return None if rights is None else rights.read_denial(self.services.identity.id, self.title)
+        rights, me = self.services.rights, self.services.identity.id
+        if rights is None:
+            return None
+        if self.services.is_shut_out() and of_space(rights.trust, self.title):
+            return AccessDenied(rights.trust.standings[me].name, space_need(self.title, "read").action, SHUT_OUT)
+        return rights.read_denial(me, self.title)
 
     def load_document(self, snapshot: Snapshot) -> Document:
         """What ``snapshot`` says, as a document of this space."""

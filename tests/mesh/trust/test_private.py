@@ -648,3 +648,26 @@ def test_an_earlier_task_is_known_only_inside(world: World) -> None:
     assert team.on(team.ben, lambda it: it.task(id).result()) == mark("result", 1)
     later = team.on(team.ben, lambda it: it.submit(TASK, ORDER, namespace=HR))
     assert [each.id for each in team.on(team.ben, lambda it: it.tasks(namespace=HR, name=TASK))] == [later.id, id]
+
+
+def test_a_node_that_is_refused_as_revoked_stops_waiting_for_private_data(team: Team) -> None:
+    world, ended = team.world, []
+    opens = (lambda it: nullcontext(it.space("hr/main").watch()), lambda it: it.subscribe("hr.*"))
+
+    async def wait(open: Callable[[Any], Any]) -> None:
+        with pytest.raises(AccessDenied, match="revoked"):
+            async with open(team.ben.node) as items:
+                await anext(items)
+        ended.append(open)
+
+    for each in opens:
+        world.start_in(team.ben, wait(each))
+    with world.partition([team.ben], [team.ann, team.out]):
+        world.run_for(60.0)
+        world.revoke("ben", at=team.ann)
+        world.run_for(1.0)
+        assert not ended
+    world.run_for(120.0)
+    assert len(ended) == 2
+    for each in opens:
+        world.run_in(team.ben, wait(each))
