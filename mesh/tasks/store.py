@@ -160,7 +160,7 @@ class TaskStore:
         return [self._store_of(each) for name, each in inside if namespace in (None, name) and context.may_see(name)]
 
     async def find(self, id: str) -> Source:
-        """The journal of a task. Raises ``UnknownRecord`` and ``KeepersUnreachable``.
+        """The journal of a task. Raises ``UnknownRecord``, ``KeepersUnreachable`` and ``AccessDenied``.
 
         Private namespaces come first, so that an outsider cannot hide a task behind another one with its id.
         """
@@ -172,6 +172,8 @@ class TaskStore:
                 continue
             except KeepersUnreachable as unreached:
                 failure = unreached
+        if self._context.guard is not None:
+            self._context.guard.require_member("look for a task")  # no keeper would have answered
         raise failure
 
     async def _find(self, id: str) -> Source:

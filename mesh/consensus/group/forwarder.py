@@ -9,7 +9,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from mesh.base.errors import Closed
+from mesh.base.errors import AccessDenied, Closed
 from mesh.consensus.base.errors import ConsensusFull, NoQuorum, no_quorum
 from mesh.consensus.group.directory import Directory
 from mesh.consensus.group.machine import VALUE_BYTES_MAX
@@ -256,12 +256,21 @@ class Forwarder:
                 self._requeue(number, call, is_in_doubt=True)
         self._flush_soon()
 
+    def denial(self) -> AccessDenied | None:
+        """The error if this node is revoked, so that no voter answers it."""
+        guard = self._context.guard
+        return None if guard is None else guard.member_denial("use locks or keys")
+
     def no_quorum(
         self, what: str, began: float, why: str = "", remedy: str = "", may_take_effect: bool = False
-    ) -> NoQuorum:
+    ) -> NoQuorum | AccessDenied:
         """The error for a call that has waited since ``began``. It names the voters that have not answered of late."""
         directory, missing, words = self._directory, [], []
-        if not self._group:
+        if denial := self.denial():
+            if not may_take_effect:
+                return denial
+            why, remedy = "this node was revoked", "Ask another member"
+        elif not self._group:
             why, remedy = directory.obstacle()
         elif not why:
             since = max(began, self._context.clock() - 2 * PATIENCE_S)

@@ -116,6 +116,8 @@ class Group:
     def _check(self, what: str) -> None:
         if self._is_closed:
             raise Closed(what)
+        if denial := self.forwarder.denial():
+            raise denial
 
     async def hand_over(self) -> None:
         """If this node leads, let another voter take over. Members that stop at the same time release their locks
@@ -198,7 +200,8 @@ class Group:
 
     async def _ask(self, node: NodeId, request: wire.Request, kind: type[T], timeout: float) -> T | None:
         """The answer of a member, or None if there is none in time."""
-        self._check("a request to the voters")
+        if self._is_closed:
+            raise Closed("a request to the voters")
         with suppress(MeshError, TimeoutError, DecodeError):
             if node == self._context.id:
                 async with asyncio.timeout(timeout):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 
 import pytest
 
@@ -118,3 +118,33 @@ def test_a_revocation_in_the_simulator_breaks_no_callback(caplog: pytest.LogCapt
         world.run_in(a, revoke())
         assert a.inside.trust.is_revoked(b.node.id) and a.inside.trust.is_revoked(c.node.id)
     assert "no running event loop" not in caplog.text
+
+
+@pytest.mark.parametrize("is_offline", [False, True])
+def test_a_revoked_node_does_not_blame_voters_or_keepers(world: World, is_offline: bool) -> None:
+    a, *_ = world.spawn(3)
+    world.run_for(2.0)
+    world.run_in(a, a.node.voters.found("n1"))
+    task = world.run_in(a, a.node.submit("job"))
+    world.run_in(a, a.node.lock("door").acquire())
+    (out,) = world.spawn()
+    world.run_for(2.0)
+    if is_offline:
+        out.crash()
+        world.revoke(out.name, at=a)
+        out.restart()
+    else:
+        waiting = world.start_in(out, _denied(out.node.lock("door").acquire))
+        world.run_for(1.0)
+        world.revoke(out.name, at=a)
+    world.run_for(30.0)
+    assert is_offline or waiting.result()
+    world.run_in(out, _denied(lambda: out.node.kv("keys").get("key")))
+    world.run_in(out, _denied(lambda: anext(out.node.kv("keys").watch())))
+    world.run_in(out, _denied(lambda: out.node.task(task.id).result()))
+
+
+async def _denied(call: Callable[[], Awaitable[object]]) -> bool:
+    with pytest.raises(AccessDenied, match="revoked"):
+        await call()
+    return True
