@@ -20,7 +20,7 @@ from mesh.protocol.facts import CertificateExpiring, InvitationReused, MemberRev
 from mesh.protocol.record import MemberRecord
 from mesh.state.replica.secret_change import META
 from mesh.transport.base import MILLISECOND, Timer
-from mesh.transport.errors import Expired, HandshakeError
+from mesh.transport.errors import Expired, HandshakeError, Revoked
 from mesh.transport.identity import KEY_BYTES, Identity, NodeId
 from mesh.transport.link import EstablishedLink
 from mesh.trust.cut import Position
@@ -109,6 +109,8 @@ class Admission:
         if not self._is_confirmed.is_set() and isinstance(self._failure, NotAdmitted):
             why = f"a member refused this node with its new invitation: {self._failure.reason}"
             remedy = "start the node with its former invitation, or ask for a new one: gossamer invite"
+            if self._failure.reason == Revoked.reason:  # the refusal does not say which of the two
+                remedy = f"if this node was revoked, use a new data directory. If only the invitation was, {remedy}"
             raise NotAdmitted(self._failure.reason, why, remedy)
 
     def close(self) -> None:

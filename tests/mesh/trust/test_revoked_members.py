@@ -148,3 +148,17 @@ async def _denied(call: Callable[[], Awaitable[object]]) -> bool:
     with pytest.raises(AccessDenied, match="revoked"):
         await call()
     return True
+
+
+@pytest.mark.parametrize("is_offline", [False, True])
+def test_a_revoked_node_with_a_new_invitation_is_advised_to_use_a_new_directory(world: World, is_offline: bool) -> None:
+    a, out = world.spawn(2)
+    world.run_for(2.0)
+    if is_offline:
+        out.crash()
+    world.revoke("n2", at=a)
+    world.run_for(2.0)
+    if not is_offline:
+        out.crash()
+    with pytest.raises(NotAdmitted, match="new data directory"):
+        out.restart(invite=world.invite("n2", "writer"))
