@@ -160,7 +160,7 @@ class TaskStore:
         return [self._store_of(each) for name, each in inside if namespace in (None, name) and context.may_see(name)]
 
     async def find(self, id: str) -> Source:
-        """The journal of a task. Raises ``UnknownRecord`` and ``KeepersUnreachable``.
+        """The journal of a task. Raises ``UnknownRecord``, ``KeepersUnreachable`` and ``AccessDenied``.
 
         Private namespaces come first, so that an outsider cannot hide a task behind another one with its id.
         """
@@ -172,6 +172,8 @@ class TaskStore:
                 continue
             except KeepersUnreachable as unreached:
                 failure = unreached
+        if self._context.guard is not None:
+            self._context.guard.require_member("look for a task")  # no keeper would have answered
         raise failure
 
     async def _find(self, id: str) -> Source:
@@ -188,28 +190,34 @@ class TaskStore:
         await source.poll()
         if not source.reader.header.head:
             raise UnknownRecord(id)  # its submitter has not sent all of it
+        if not self._may_see(decode_head(source.reader.header.head)):
+            raise UnknownRecord(id)
         return source
+
+    def _may_see(self, head: Head) -> bool:
+        """A task from before its namespace became private is still in the public store."""
+        context = self._context
+        return context.may_see(head.namespace) and context.may_see(head.namespace, context.id)
 
     async def _find_old(self, id: str) -> Format2Source | None:
         with suppress(UnknownRecord, KeepersUnreachable):
             record = await self.old().read(id)
-            if format_2.head_of(record) is not None:
+            if (head := format_2.head_of(record)) is not None and self._may_see(head):
                 return Format2Source(self._node, self.old(), record)
         return None
 
     async def list(self, query: Query) -> tuple[builtins.list[tuple[str, Head]], builtins.list[NodeId], bool]:
         """The id and the summary of the newest tasks for ``query``, the members that did not answer, and whether its
         limit may have cut the list. Some may not match it: the caller filters them."""
-        stores = self._private(query.namespace)
-        if stores and query.namespace is None:
-            query = replace(query, name=None)  # it may be the name of a private task
-        if query.namespace is None or self._context.within(query.namespace) is self._context:
-            stores.append(self)
-        lists = [await each._list(query) for each in stores]
+        if query.namespace is not None:
+            self._context.within(query.namespace)  # raises outside
+        lists = [await each._list(query) for each in self._private(query.namespace)]
+        # All members see this query, and the name may be that of a private task.
+        lists.append(await self._list(replace(query, name=None) if lists else query))
         oldest_ms = max((min(head.at_ms for _, head in found) for found, _, is_cut in lists if is_cut), default=-inf)
         heads = (each for found, _, _ in lists for each in found)
         return (
-            [(id, head) for id, head in heads if head.at_ms >= oldest_ms and self._context.may_see(head.namespace)],
+            [(id, head) for id, head in heads if head.at_ms >= oldest_ms and self._may_see(head)],
             [each for _, silent, _ in lists for each in silent],
             oldest_ms > -inf,
         )
@@ -328,7 +336,8 @@ class TaskStore:
             await self._store_of(self._context.within(source.namespace)).command(source, status, command, what)
             return
         self._context.require(Need("task", status.task.name, status.task.namespace))
-        if not isinstance(command, Requested) and self._context.within(status.task.namespace) is not self._context:
+        needs_run = not isinstance(command, Requested) or command.do == "retry"
+        if needs_run and self._context.within(status.task.namespace) is not self._context:
             raise MeshError(f"the namespace of the task {status.id} has become private: submit it again")
         if not self._context.allows(self._context.id, WRITE_RECORDS):
             await forward(self._context, Steer(status.id, command, what))

@@ -426,8 +426,10 @@ def test_a_namespace_in_use_becomes_private(world: World) -> None:
     running = team.on(team.ann, lambda it: it.submit(TASK, {"number": 2, "text": ""}, namespace=HR), then_s=0.1)
     team.sign(Privacy(HR, *team.on(team.ann, Cut(namespace=HR).answer, then_s=0.0)))
     for task in (waiting, running):
-        with pytest.raises(TaskFailed, match="has become private"):
+        with pytest.raises(TaskFailed, match=r"has become private: submit it again$"):
             team.on(team.ann, lambda _, task=task: task.result())
+        with pytest.raises(MeshError, match="submit it again"):
+            team.on(team.ann, lambda _, task=task: task.retry())
     team.on(team.ann, lambda it: it.space("hr/main").register("new").set(mark("value", 1)))
     team.work()
     assert team.ben.node.space("hr/main").value == {"old": 1, "new": mark("value", 1)}
@@ -611,3 +613,61 @@ def test_a_task_from_before_privacy_takes_no_answer(world: World) -> None:
     with pytest.raises(MeshError, match="submit it again"):
         team.on(team.ann, lambda _: task.answer(mark("answer", 1)))
     assert not team.tap.kinds("out")
+
+
+def test_a_namespace_with_a_dot_does_not_use_the_topics_of_another(team: Team) -> None:
+    for node in (team.ann, team.out):
+        team.on(node, lambda it: it.namespace("hr.eu").space().counter("n").increment())
+        for act in (lambda it: it.namespace("hr.eu").publish("a", 1), lambda it: it.namespace("hr.eu").subscribe("a")):
+            with pytest.raises(ValueError, match="hr-eu"):
+                team.on(node, act)
+
+
+@pytest.mark.parametrize("is_invited", [False, True])
+def test_a_namespace_with_a_dot_has_topics_while_a_secret_admits(is_invited: bool) -> None:
+    with World(seed=1, invited=is_invited) as world:
+        (only,) = world.spawn()
+        if is_invited:
+            only.inside.trust.had_secret = True
+
+        async def echo() -> str:
+            async with only.node.namespace("hr.eu").subscribe("a") as messages:
+                await only.node.namespace("hr.eu").publish("a", 1)
+                return (await anext(messages)).topic
+
+        assert world.run_in(only, echo()) == "hr.eu.a"
+
+
+def test_an_earlier_task_is_known_only_inside(world: World) -> None:
+    team = Team(world, is_private=False)
+    id, _ = team.work()
+    team.sign(Privacy(HR, *team.on(team.ann, Cut(namespace=HR).answer)))
+    for each in (team.out, team.client("guest", team.ann)):
+        with pytest.raises(UnknownTask):
+            team.on(each, lambda it: it.task(id).result())
+    assert team.on(team.ben, lambda it: it.task(id).result()) == mark("result", 1)
+    later = team.on(team.ben, lambda it: it.submit(TASK, ORDER, namespace=HR))
+    assert [each.id for each in team.on(team.ben, lambda it: it.tasks(namespace=HR, name=TASK))] == [later.id, id]
+
+
+def test_a_node_that_is_refused_as_revoked_stops_waiting_for_private_data(team: Team) -> None:
+    world, ended = team.world, []
+    opens = (lambda it: nullcontext(it.space("hr/main").watch()), lambda it: it.subscribe("hr.*"))
+
+    async def wait(open: Callable[[Any], Any]) -> None:
+        with pytest.raises(AccessDenied, match="revoked"):
+            async with open(team.ben.node) as items:
+                await anext(items)
+        ended.append(open)
+
+    for each in opens:
+        world.start_in(team.ben, wait(each))
+    with world.partition([team.ben], [team.ann, team.out]):
+        world.run_for(60.0)
+        world.revoke("ben", at=team.ann)
+        world.run_for(1.0)
+        assert not ended
+    world.run_for(120.0)
+    assert len(ended) == 2
+    for each in opens:
+        world.run_in(team.ben, wait(each))
