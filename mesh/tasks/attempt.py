@@ -34,6 +34,7 @@ SLOW_WRITE_S = 1.0  # a write that takes longer counts as a wait
 CATCH_UP_S = 60.0  # a canceled task is replayed up to its last recorded operation, for at most this long,
 REPLAY_S = 1.0  # and from there until it has called nothing for this long,
 STANDING_S = 0.1  # or for this long once a branch has come to new work
+CANCEL_TURNS = 64  # of the loop, for a cancel to reach a branch: each ``TaskGroup`` or ``wait_for`` around it takes one
 
 T = TypeVar("T")
 
@@ -61,6 +62,7 @@ class Attempt:
         self.error: Exception | None = None  # what the function raised
         self.unfit = ""  # why the code here cannot continue the task
         self.left_out: list[str] = []  # steps that were refused after a cancel
+        self.cut_short = ""  # the last call of the clean-up that the function has cancelled
         self.unsure = {*self.status.begun} - self.status.outcomes.keys()  # each ``once`` without an outcome
         self.backoffs = 0  # steps that pause before their next try, or as a ``once`` until there is a majority
         self.is_closed = False
@@ -361,7 +363,7 @@ class Attempt:
         """One call of the context. Raises ``CancelledError`` if the attempt takes no more."""
         operation, task = Operation(name, STEP.get(), is_cleanup), asyncio.current_task()
         assert task is not None
-        self.check(operation)
+        self._check(operation)
         self.errors.begin(operation)
         self._branches[operation] = task
         self.activity.change(operation, is_open=True)
@@ -403,8 +405,15 @@ class Attempt:
                 step.inner_order.release_all()
         return step.inner_order
 
-    def check(self, operation: Operation) -> None:
-        """Raises ``CancelledError`` unless ``operation`` may begin."""
+    async def check(self, operation: Operation) -> None:
+        """Raises ``CancelledError`` unless ``operation`` may begin. The cancel of an interruption may be on its way to
+        this branch. It has to arrive here, since it would end the ``finally`` block that a refusal begins."""
+        if self.why is not None and not self.is_closed and not operation.is_cleanup:
+            for _ in range(CANCEL_TURNS):
+                await asyncio.sleep(0)
+        self._check(operation)
+
+    def _check(self, operation: Operation) -> None:
         if operation.is_in_ended_try:
             raise asyncio.CancelledError("the step that makes this call was cut short")
         if self.why is None and (not self.is_closed or operation.is_in_once):
@@ -491,9 +500,9 @@ class Attempt:
             operation.was_paused |= self._is_held(operation)
             await self.wait(operation, lambda: not self._is_held(operation))
             await self.resume(operation)
-            self.check(operation)
+            await self.check(operation)
         self._unpause()
-        self.check(operation)
+        await self.check(operation)
         self.errors.unused_cancels.clear()
 
     async def write(
@@ -617,6 +626,8 @@ class Attempt:
                     self._replay_soon()
                     await self._stand_still(operation)
                 raise
+            if self.why is not None and operation.parent is None and operation.name[:1] != TIMER:
+                self.cut_short = operation.name
             self.errors.add(operation, error, "cancel")
             order.pace.fired(self._loop.time())
             if operation.name not in self.status.cancelled:

@@ -116,7 +116,7 @@ class Children:
                     submission.namespace, submission.version, submission.agent,
                 )  # fmt: skip
                 await attempt.write(operation, started, decision=True)
-                attempt.check(operation)
+                await attempt.check(operation)
                 creating = start_later(self._store(submission, keepers, is_first), "child task", context=Variables())
                 self._creating.add(creating)
                 creating.add_done_callback(self._creating.discard)

@@ -413,10 +413,10 @@ class TaskContext(BaseTaskContext):
     ) -> Any:
         attempt = self._attempt
         await attempt.admit(is_named=name is not _unnamed)
+        await attempt.check(Operation(name if isinstance(name, str) else "", STEP.get(), is_cleanup))
         if name is _unnamed:
             with attempt.operation("", is_cleanup=is_cleanup) as operation:
                 return await work(operation)
-        attempt.check(Operation(name if isinstance(name, str) else "", STEP.get(), is_cleanup))
         if callable(name):
             key = name()
         elif digest is not None and STEP.get() is None:

@@ -195,7 +195,7 @@ class Step:
             entry = None
         if attempt.status.request.do == "cancel" and not operation.is_cleanup:
             await attempt.stop_here("canceled")
-        attempt.check(operation)
+        await attempt.check(operation)
 
     async def _try(self) -> None:
         attempt, operation, task = self._attempt, self._operation, asyncio.current_task()

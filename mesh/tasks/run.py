@@ -400,7 +400,9 @@ def _cleanup_note(attempt: Attempt) -> str:
         return f"its clean-up failed: {failures.describe(attempt.error).text}"
     if attempt.unreached:
         return f"its clean-up may not have run: a replay did not reach where it stood in {CATCH_UP_S:g} s"
-    return f"its clean-up did not end within {CLEANUP_S:g} s" if attempt.is_out_of_time else ""
+    if attempt.is_out_of_time:
+        return f"its clean-up did not end within {CLEANUP_S:g} s"
+    return f"its clean-up was cut short in {attempt.cut_short!r:.200}" if attempt.cut_short else ""
 
 
 def _place(error: BaseException) -> str:

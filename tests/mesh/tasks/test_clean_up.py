@@ -111,3 +111,56 @@ def test_a_replay_that_is_too_short_is_reported_also_if_an_outer_block_cleans_up
     bookings.owner.crash()
     world.run(bookings.task.cancel())
     assert "clean-up may not have run" in bookings.error()
+
+
+async def in_group(branch) -> None:
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(branch)
+
+
+async def in_gather(branch) -> None:
+    await asyncio.gather(branch)
+
+
+@settings(max_examples=5, deadline=None)
+@given(layers=st.lists(st.sampled_from([in_group, in_gather]), max_size=4), seed=st.integers(0, 99))
+@example([in_group, in_gather, in_group], 0)
+def test_a_branch_that_wakes_with_the_cancel_is_cancelled_once(layers: list, seed: int) -> None:
+    effects = []
+
+    async def job(ctx: TaskContext) -> None:
+        async def book() -> None:
+            try:
+                await ctx.step("first", work, None, 2.0)
+                await ctx.step("second", work, None, 999.0)
+            finally:
+                await ctx.step("look", work, None, 0.5)
+                await ctx.once("refund", effects.append, "refund")
+
+        branch = book()
+        for layer in layers:
+            branch = layer(branch)
+        await branch
+
+    with World(seed) as world:
+        bookings = Bookings(world, job)
+        world.run_for(1.0)
+        world.run(bookings.task.pause())
+        world.run_for(2.0)
+        world.run(bookings.task.cancel())
+        assert "clean-up" not in bookings.error()
+    assert effects == ["refund"]
+
+
+def test_a_clean_up_that_the_function_cancels_is_reported(world: World) -> None:
+    async def job(ctx: TaskContext) -> None:
+        try:
+            await ctx.sleep(999.0)
+        finally:
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(ctx.step("refund", work, None, 5.0), 1.0)
+
+    bookings = Bookings(world, job)
+    world.run_for(1.0)
+    world.run(bookings.task.cancel())
+    assert "its clean-up was cut short in 'refund'" in bookings.error()

@@ -277,6 +277,8 @@ class Run:
             unwinding = (Exception,)
             raise
         finally:
+            if unwinding and cleanup and not scope.parallel and not scope.bounded:
+                self.note("unwind", cleanup[-1].name + scope.suffix)
             with suppress(*unwinding):
                 await self.block(cleanup, replace(scope, cleanup=True))
 

@@ -230,6 +230,17 @@ def cancel_stops_onces(task: Task) -> Iterator[str]:
                 yield f"{each.name} began {each.at - canceled.at:.3f} s after the cancel was acknowledged"
 
 
+def cancel_runs_cleanup(task: Task) -> Iterator[str]:
+    """Judged without faults, and outside of steps, branches and time limits, which have cancels of their own."""
+    if task.history.all("fault") or not task.ends or task.ends[0].state != "canceled":
+        return
+    inner = [each for step in walk(task.job.program) if isinstance(step, Step) for each in walk(step.body)]
+    done = {each.name for each in task.of("outcome")}
+    for each in task.of("unwind"):
+        if each.run == task.of("start")[-1].run and each.name not in done and task.operation(each.name) not in inner:
+            yield f"the clean-up that began at {each.at:.3f} did not finish {each.name}"
+
+
 def end_stays(task: Task) -> Iterator[str]:
     """Until it is forgotten; and a forgotten task does not come back."""
     last = None
@@ -422,6 +433,7 @@ LAWS: dict[str, Callable[[Task], Iterator[str]]] = {
     "one answer": one_answer_counts,
     "a branch stays": committed_paths_agree,
     "cancel": cancel_stops_onces,
+    "clean-up": cancel_runs_cleanup,
     "an end stays": end_stays,
     "no revival": finished_task_rests,
     "no task lost": accepted_task_is_kept,

@@ -8,6 +8,7 @@ Entries of task functions (``run`` identifies one call of the function):
     finish     and ends                            token (None after an error)
     outcome    the call returns or raises          outcome, text
     interrupt  the call is cancelled
+    unwind     a cancel of the whole function begins the clean-up that ends with ``name``
     emit       ``ctx.emit`` has accepted values    count
     exit       the function ends                   how ("return", "raise", "cancel"), errors, path
     restored   it resumes at a checkpoint          done

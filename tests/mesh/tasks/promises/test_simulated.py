@@ -9,7 +9,7 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from tests.mesh.tasks.promises.case import HOUR, Cancel, Case, Cut, Freeze, Job, Kill, Restore, Stop, WrongClock
+from tests.mesh.tasks.promises.case import HOUR, Cancel, Case, Cut, Freeze, Job, Kill, Pause, Restore, Stop, WrongClock
 from tests.mesh.tasks.promises.generator import Cases, case_of
 from tests.mesh.tasks.promises.laws import report, violations
 from tests.mesh.tasks.promises.program import (
@@ -60,6 +60,10 @@ EXAMPLES = {
     ),
     "a cancel while the owner is cut off": Case(
         (Job(ORDER, actions=(Cancel(mark=3, after=4.0, via=1),)),), faults=(Cut(mark=3, after=0.3, seconds=70.0),)
+    ),
+    "a cancel in a pause": Case(
+        4
+        * (Job((Try(ORDER, cleanup=(Once("c4", 0.5),)),), actions=(Pause(after=1.0, seconds=9.0), Cancel(after=4.0))),)
     ),
     "a stop during a once": Case((Job((Once("o1", 2.0),)),), faults=(Stop(mark=3),)),
     "a sleep that began under a wrong clock": Case(
