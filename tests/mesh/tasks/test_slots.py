@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from mesh import Agent
+from mesh import Agent, TaskContext
 from sim import World
 
 LENGTHS = [1.0, 1.1, 1.2] * 3
@@ -38,3 +38,22 @@ def test_two_agents_are_busy_as_long_as_tasks_wait(seed: int) -> None:
         began = world.now
         world.run(run())
         assert world.now - began < (sum(LENGTHS) + max(LENGTHS)) / 2 + 0.2  # both end at about the same time
+
+
+@pytest.mark.parametrize("is_shared", [True, False])
+def test_a_lock_that_is_held_without_a_slot_is_reported_once(world: World, caplog, is_shared: bool) -> None:
+    """A long line that moves is not reported."""
+    agent, lock = Agent("worker", max_concurrency=1), asyncio.Lock()
+
+    @agent.task("work")
+    async def work(ctx: TaskContext) -> None:
+        async with lock if is_shared else asyncio.Lock():
+            await ctx.sleep(2.0)
+        await ctx.step("work", asyncio.sleep, 20.0)
+
+    (node,) = world.spawn(1)
+    node.node.add(agent)
+    for _ in range(4):
+        world.run_in(node, node.node.submit("work"))
+    world.run_for(100.0)
+    assert caplog.text.count("lock or semaphore") == is_shared
