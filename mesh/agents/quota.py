@@ -14,7 +14,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import AsyncIterator, Iterable
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
 from datetime import timedelta
 from math import inf
 
@@ -25,6 +25,7 @@ from mesh.agents.quota_hand_over import HandOver
 from mesh.agents.quota_ledger import UNITS_MAX, Ledger
 from mesh.agents.quota_reclaim import Reclaimer
 from mesh.agents.quota_service import LEDGERS, SHARE, SPACE, keys_in, node_of, period_of
+from mesh.agents.quota_waiters import Waiters
 from mesh.agents.usage import Usage
 from mesh.agents.waiting import without_slot
 from mesh.base.errors import Closed, MeshError
@@ -62,6 +63,7 @@ class Quota:
         self._usage = Usage(FOREVER_NS if per is None else int(per * SECOND))
         self._returning = 0  # units that were given back before this node knew what is taken
         self._empty: dict[NodeId, float] = {}  # holders that had nothing to give lately, and when
+        self._waiters = Waiters()
         self._overdraft = 0  # as last seen
         if per is not None and (rights := self.ledger.counter.rights):
             self._usage.use(rights, int(self._context.began * SECOND))  # its usage before the start is not known
@@ -144,28 +146,36 @@ class Quota:
     # -- getting rights ----------------------------------------------------------------------------------------------
 
     async def _wait_for(self, units: int, wait: float | timedelta) -> None:
-        """``_need``, repeated for ``wait`` seconds. Callers that wait are served in no particular order."""
+        """``_need``, repeated for ``wait`` seconds. Until its last try, the caller yields to starving ones."""
         seconds = wait.total_seconds() if isinstance(wait, timedelta) else wait
         if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not seconds >= 0:
             raise ValueError(f"wait is a number of seconds from 0 or a timedelta, not {wait!r:.80}")
-        deadline, pause = self._context.clock() + seconds, AGAIN_S
-        while True:
-            try:
-                self._require_current()
-                await self._need(units)
-                return self._require_current()
-            except QuotaExceeded:
-                if (left := deadline - self._context.clock()) <= 0:
-                    raise
-            await without_slot(asyncio.sleep(min(pause, max(left, AGAIN_S))))
-            if self._quotas.is_closed:
-                raise Closed("the wait for a quota", "the node stopped")
-            pause = min(2 * pause, AGAIN_MAX_S)
+        if not isinstance(units, int) or units < 0:
+            raise ValueError(f"a quota counts whole units from 0, not {units!r}")
+        clock, pause = self._context.clock, AGAIN_S
+        began = clock()
+        deadline = began + seconds
+        with self._waiters.waiting(units, began) if seconds else nullcontext():
+            while True:
+                try:
+                    self._require_current()
+                    if clock() >= deadline or not self._must_yield(units, began):
+                        await self._need(units)
+                        return self._require_current()
+                except QuotaExceeded:
+                    if clock() >= deadline:
+                        raise
+                await without_slot(asyncio.sleep(min(pause, max(deadline - clock(), AGAIN_S))))
+                if self._quotas.is_closed:
+                    raise Closed("the wait for a quota", "the node stopped")
+                pause = min(2 * pause, AGAIN_MAX_S)
+
+    def _must_yield(self, units: int, since: float) -> bool:
+        free, now = self.free, self._context.clock()
+        return 0 < units <= free and self._waiters.must_yield(free - units, self.ledger.usable, since, now)
 
     async def _need(self, units: int) -> None:
         """Return when this node has ``units`` free. There is no await between that and their use."""
-        if not isinstance(units, int) or units < 0:
-            raise ValueError(f"a quota counts whole units from 0, not {units!r}")
         if self.free >= units and not self._returning:  # those must not undo a later take
             return
         await self._catch_up()
@@ -229,7 +239,7 @@ class Quota:
         if self.ledger.balance > max(0, balance):  # the caller can reclaim those of a former log, once it has seen this
             with suppress(MeshError):
                 await self._quotas.space.confirm("all", timeout=ASK_S / 2)
-        units = max(0, min(self.free, wanted))
+        units = self._waiters.share(actor, wanted, self.free, self._context.clock())
         if units:
             self.ledger.counter.transfer(units, to=actor)
         return units

@@ -572,3 +572,29 @@ def test_repeated_refusals_ask_few_holders_and_each_in_turn(world: World, monkey
     monkeypatch.setattr(Quota, "share", refuse)
     assert [available(world, taker) for _ in range(3)] == [0, 0, 0]
     assert [asked.count(quota(each)) for each in holders] == [2] * 6
+
+
+@settings(max_examples=4, deadline=None)
+@given(limit=st.integers(1, 4), busy=st.lists(st.integers(0, 2), min_size=4, max_size=8), seed=st.integers(0, 99))
+@example(4, [0, 0, 0, 0, 1], 0)
+@example(1, [0, 0, 0, 0], 0)
+def test_callers_that_hold_again_and_again_leave_a_turn_to_each(limit: int, busy: list[int], seed: int) -> None:
+    served, holding, counts = set(), set(), set()
+
+    async def work(number: int, node: SimNode) -> None:
+        while len(served) < len(busy):
+            async with quota(node).hold(wait=600):
+                served.add(number)
+                holding.add(number)
+                counts.add(len(holding))
+                await asyncio.sleep(1.0)
+                holding.remove(number)
+
+    with World(seed) as world:
+        nodes = world.spawn(3)
+        world.run_for(2.0)
+        give(world, nodes[0], limit)
+        for number, at in enumerate(busy):
+            world.start_in(nodes[at], work(number, nodes[at]))
+        world.run_until(lambda: len(served) == len(busy), within=300.0)
+    assert max(counts) <= limit
