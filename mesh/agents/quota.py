@@ -18,7 +18,8 @@ from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
 from datetime import timedelta
 from math import inf
 
-from crdt.types.counter import whole
+from crdt.core.errors import InvalidValue
+from crdt.types.counter import AMOUNT_MAX, whole
 from mesh.agents.errors import QuotaExceeded
 from mesh.agents.events import QuotaOverdrawn, QuotaRevoked
 from mesh.agents.quota_hand_over import HandOver
@@ -85,7 +86,7 @@ class Quota:
     def grant(self, units: int) -> None:
         """Raise the limit by ``units``. This node holds them at first, and other nodes request what they need."""
         self._require_current()
-        self.ledger.grant(units)
+        self.ledger.grant(self._amount(units))
 
     async def take(self, units: int = 1, *, wait: float | timedelta = 0.0) -> None:
         """Use ``units``, and request them from other nodes if this node has too few.
@@ -108,7 +109,7 @@ class Quota:
         """
         if self.per is not None:
             return
-        returned = self.ledger.give_back(whole(units))
+        returned = self.ledger.give_back(self._amount(units))
         if returned < units and self._context.is_new(SPACE):
             if not self._returning:
                 self._context.spawn(self._catch_up(), "quotas")
@@ -136,6 +137,12 @@ class Quota:
             self._usage.held -= units
             if self.per is not None:
                 self._usage.use(units, began)
+
+    def _amount(self, units: int) -> int:
+        if type(units) is int and not 0 <= units <= AMOUNT_MAX:
+            remedy = "a rate limit cannot be lowered: use a new name" if self.per else "take() lowers the limit"
+            raise InvalidValue(f"quota {self.key!r}: an amount is 0 to 2^63-1 units, not {units}; {remedy}")
+        return whole(units)
 
     def _require_current(self) -> None:
         require_current(self._context, self.key.partition("/")[0])

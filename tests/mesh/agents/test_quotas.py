@@ -13,6 +13,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from crdt.core.errors import InvalidValue
 from mesh import Fact, Node, QuotaExceeded, QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
 from mesh.agents.quota import Quota
 from mesh.agents.quota_hand_over import HAND_OVER_S, HOLDS_S
@@ -598,3 +599,12 @@ def test_callers_that_hold_again_and_again_leave_a_turn_to_each(limit: int, busy
             world.start_in(nodes[at], work(number, nodes[at]))
         world.run_until(lambda: len(served) == len(busy), within=300.0)
     assert max(counts) <= limit
+
+
+def test_a_negative_amount_is_refused_with_what_to_do(world: World) -> None:
+    (node,) = world.spawn(1)
+    for call in (quota(node).grant, quota(node).give_back):
+        with pytest.raises(InvalidValue, match=r"take\(\) lowers"):
+            call(-2)
+    with pytest.raises(InvalidValue, match="cannot be lowered"):
+        quota(node, 60).grant(-2)
