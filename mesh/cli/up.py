@@ -386,3 +386,7 @@ def main(options: UpOptions, work: Callable[[UpOptions, EventLines], Coroutine[A
             run_loop(_then_exit(work(options, lines), lines))
         except KeyboardInterrupt:
             pass  # before the handler was set, or where the platform has none
+        except SystemExit as ended:
+            text = "sys.exit(%r) has ended the node. To end only a call or a task, raise an exception instead"
+            logging.getLogger("gossamer").exception(text, ended.code)
+            raise

@@ -174,3 +174,24 @@ def test_a_second_signal_kills_a_crew(crew: Popen[str]) -> None:
     read_until(crew, "shop  waiting")
     crew.terminate()
     assert crew.wait() == 0
+
+
+EXITING = """
+import asyncio, sys
+from gossamer import Agent
+agent = Agent("worker")
+
+async def give_up():
+    sys.exit(3)
+
+@agent.on_start
+async def start():
+    await asyncio.gather(give_up())
+"""
+
+
+def test_a_sys_exit_that_ends_the_node_is_logged_with_its_place(nodes: Nodes, capfd) -> None:
+    (program := nodes.folder / "exiting.py").write_text(EXITING)
+    node = nodes.spawn("run", str(program), "--no-discovery", "--listen", "127.0.0.1:0")
+    assert node.wait() == 3
+    assert "in give_up" in capfd.readouterr().err.partition("sys.exit(3) has ended the node")[2]
