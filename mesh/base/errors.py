@@ -188,7 +188,8 @@ class AnotherThread(MeshError):
 
     def __init__(self, what: str) -> None:
         super().__init__(
-            f"{what} was called from a thread other than the node's; nothing was done. Make the handler `async def`. "
+            f"{what} was called from a thread other than the node's; nothing was done. "
+            "Call it in an `async def`, outside of `asyncio.to_thread` and executors. "
             "Without asyncio, use the object that `with Node(…) as node:` returns; for a transaction, its `run(work)`"
         )
         self.what = what
