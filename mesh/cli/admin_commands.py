@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
@@ -59,6 +59,29 @@ def administer(key: AdminKey, data: Path | None) -> Iterator[tuple[Any, Trust, d
             yield client, trust, held
         except ValueError as wrong:
             raise ControlError(f"nothing was changed: {wrong}") from None
+
+
+class Ending:
+    """The two steps that end a right: ask for a cut, and publish the statements that have it."""
+
+    def __init__(self, client: Any, key: AdminKey, trust: Trust, force: bool) -> None:
+        self._client, self._key, self._trust, self._force = client, key, trust, force
+        self._notice = b""
+
+    def cut(
+        self, keys: Sequence[NodeId] | None = None, grants: Sequence[bytes] = (), namespace: str | None = None
+    ) -> Any:
+        from mesh.trust.notice import Notice
+
+        authors = None if keys is None else tuple(map(bytes, keys))
+        self._notice = Notice(_entropy(16), authors, tuple(grants), namespace).sign(self._key, self._trust)
+        if self._key.chain[1:]:  # the node may not know this key yet
+            self._client.ask("trust.publish", statements=self._key.chain)
+        return self._client.ask("trust.cut", keys=authors, namespace=namespace, force=self._force, notice=self._notice)
+
+    def publish(self, signed: bytes) -> None:
+        notice = b"" if self._force else self._notice
+        self._client.ask("trust.publish", statements=[*self._key.chain, signed], notice=notice)
 
 
 def report_absent(names: list[str]) -> None:
@@ -144,8 +167,8 @@ def close(key_file: Path, force: bool, data: Path | None, mesh: str | None, as_j
             if (late := sorted({*others, *held["absent"]})) and not force:
                 why = f"not invited yet, or unreachable: {', '.join(late)}"
                 raise ControlError(why, "start each with --invite and --secret-file, or add --force")
-            cut = client.ask("trust.cut", force=force)
-            client.ask("trust.publish", statements=[*key.chain, key.sign(Closure(cut))])
+            ending = Ending(client, key, trust, force)
+            ending.publish(key.sign(Closure(ending.cut())))
     Output(json=as_json).value(True, "only invited nodes and clients are admitted")
 
 
@@ -222,14 +245,13 @@ def revoke(
         meant = _unused_name(member, trust) if unused else _resolve(member, trust)
         behind_ms = held["now_ms"] - now_ms()
         until_ms = held["now_ms"] if behind_ms < -SKEW_MS_MAX else now_ms()  # a future date would block the name
+        ending = Ending(client, key, trust, force)
         if unused:
             revocation = key.revoke_unused(member, trust, until_ms)
         else:
-            revocation = key.revoke(
-                meant, trust, until_ms, lambda of: client.ask("trust.cut", keys=[*map(bytes, of)], force=force)
-            )
+            revocation = key.revoke(meant, trust, until_ms, ending.cut)
         spaces = client.ask("status").get("spaces", [])
-        client.ask("trust.publish", statements=[*key.chain, revocation])
+        ending.publish(revocation)
     Output(json=as_json).value(True, f"revoked {'the unused invitations for ' if unused else ''}{escape(member)}")
     if unused and (users := [each.short for each in trust.keys(member) if not trust.is_revoked(each)]):
         complain(

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.cli.admin_commands import administer, force_option, key_option, report_absent
+from mesh.cli.admin_commands import Ending, administer, force_option, key_option, report_absent
 from mesh.cli.group import Command
 from mesh.cli.options import F, client_of, join_options, node_options
 from mesh.cli.output import Output, complain
@@ -188,11 +188,12 @@ def withdraw(
                 remedy += f". These members are unreachable, and may know of other grants: {', '.join(absent)}"
             raise ControlError(f"{name} has no grant{what}; nothing was withdrawn", remedy)
         ends_writes = is_all or any(each.grant.kind in ("space", "namespace") for each in meant)
-        cut = client.ask("trust.cut", keys=[*map(bytes, trust.keys(name))], force=force or not ends_writes)
+        ending = Ending(client, key, trust, force or not ends_writes)
+        cut = ending.cut(trust.keys(name), [each.id for each in meant])
         before_ms = trust.next_grant_ms(name, now_ms())
         for right in meant:  # one at a time, since a cut may be large
             signed = key.sign(Withdrawal(right.id, cut, before_ms, is_all))
-            client.ask("trust.publish", statements=[*key.chain, signed])
+            ending.publish(signed)
             trust.add([signed])
     _show(trust, [name], as_json)
     report_absent(answer["absent"])

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from mesh.cli.admin_commands import administer, key_option
+from mesh.cli.admin_commands import Ending, administer, key_option
 from mesh.cli.group import Command
 from mesh.cli.options import client_of, join_options, node_options
 from mesh.cli.output import Output, complain
@@ -67,8 +67,9 @@ def private(name: str, key_file: Path, force: bool, data: Path | None, mesh: str
                 raise ControlError(why, "reconnect them, or add --force")
             if not force and client.ask("task-list", namespace=name, is_open=True, limit=1)["tasks"]:
                 raise ControlError(f"{name} has open tasks, which would fail", "wait for their end, or add --force")
-            signed = key.sign(Privacy(name, *client.ask("trust.cut", namespace=name, force=force)))
-            client.ask("trust.publish", statements=[*key.chain, signed])
+            ending = Ending(client, key, trust, force)
+            signed = key.sign(Privacy(name, *ending.cut(namespace=name)))
+            ending.publish(signed)
             trust.add([signed])
     _show(trust, [name], as_json)
     if not any(trust.allows(each, "namespace", name) for each in trust.standings.keys() - trust.issuers):

@@ -2,12 +2,15 @@
 
 This node alone would not do: it may have just started, or not hold a space, and all that it lacks would be undone.
 Law: unless it is forced, no cut is made while a member is silent that may hold confirmed writes beyond it.
+
+The authors may still be writing, so there are two rounds. The first decides whether a cut can be made. The second
+carries the administrator's notice: each member takes no more of these logs from its answer on.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Annotated, Any, NamedTuple
 
@@ -18,16 +21,19 @@ from mesh.control.meetings import PUBLIC, Meetings, is_inside
 from mesh.core.control_request import NotSo
 from mesh.core.extension import Context
 from mesh.messaging.content.received import Request
+from mesh.transport.base import SECOND
 from mesh.transport.identity import NodeId, Origin
 from mesh.trust.cut import Position
+from mesh.trust.notice import Notice
 from mesh.trust.privacy import of_space
 
 POSITIONS = "mesh/trust/positions"
 ASK_S = 2.0  # for the answers, and again for the frames that they name. Guess: a removal should not wait long
 LOOK_S = 0.05
+SPREAD_NS = 5 * SECOND  # guess: for a statement to reach the members while they still hold back
 ASKED_MAX = 64  # members at a time
 
-_Question = tuple[list[bytes] | None, list[bytes]]  # the authors, and the members that are offline
+_Question = tuple[list[bytes] | None, list[bytes], bytes]  # the authors, the offline members, a notice or b""
 _Answer = tuple[list[tuple[str, bytes, Annotated[int, msgspec.Meta(ge=0, lt=1 << 42)]]], dict[str, list[bytes]]]
 
 
@@ -47,27 +53,68 @@ class LogPositions:
         self._meetings = Meetings(context, self._trust)
         context.serve(POSITIONS, self._answer)
 
-    async def cut(self, keys: Sequence[NodeId] | None, *, force: bool) -> bytes:
+    async def cut(self, keys: Sequence[NodeId] | None, notice: bytes, *, force: bool) -> bytes:
         """The cut of ``keys``; without any, that of all authors that are not invited to write."""
-        heard, standings = await self._catch_up(keys), self._trust.standings
-        if keys is None:
-            authors = {origin.node for each in heard.positions.values() for _, origin, _ in each}
-            ended = {each for each in authors if each not in standings or standings[each].role == "reader"}
-        else:
-            ended = set(keys)
-        if not force:
-            self._check({each for each in ended if each not in standings or not standings[each].is_client}, heard)
-        return self._context.node._cuts().of_keys(ended, heard.positions)
+        trust = self._trust
 
-    async def cut_of_namespace(self, namespace: str, *, force: bool) -> tuple[bytes, list[tuple[str, int]]]:
+        def ended(heard: _Heard) -> set[NodeId]:
+            if keys is not None:
+                return set(keys)
+            authors = {origin.node for each in heard.positions.values() for _, origin, _ in each}
+            return {each for each in authors if each not in trust.standings or trust.standings[each].role == "reader"}
+
+        def check(heard: _Heard) -> None:
+            if not force:
+                self._check(ended(heard) - {key for key, each in trust.standings.items() if each.is_client}, heard)
+
+        heard = await self._collect(keys, notice, check)
+        return self._context.node._cuts().of_keys(ended(heard), heard.positions)
+
+    async def cut_of_namespace(
+        self, namespace: str, notice: bytes, *, force: bool
+    ) -> tuple[bytes, list[tuple[str, int]]]:
         """See ``Cuts.of_namespace``."""
-        heard = await self._catch_up([*self._trust.standings])
-        if not force:
-            self._refuse(self._unmet(PUBLIC, (), heard), f" in the namespace {namespace!r}")
-        try:
-            return self._admission.cut_of_namespace(namespace, heard.positions)
-        except LookupError as wrong:
-            raise NotSo(str(wrong)) from None
+
+        def make(heard: _Heard) -> tuple[bytes, list[tuple[str, int]]]:
+            try:
+                return self._admission.cut_of_namespace(namespace, heard.positions)
+            except LookupError as wrong:
+                raise NotSo(str(wrong)) from None
+
+        def check(heard: _Heard) -> None:
+            if not force:
+                self._refuse(self._unmet(PUBLIC, (), heard), f" in the namespace {namespace!r}")
+            make(heard)
+
+        return make(await self._collect([*self._trust.standings], notice, check))
+
+    def check_in_time(self, notice: bytes) -> None:
+        """Refuse unless members hold back for long enough that the announced statement reaches them."""
+        if self._context.node._cuts().time_left_ns(self._read(notice)) < SPREAD_NS:
+            raise NotSo(
+                "the command took so long that it might undo confirmed writes, and was stopped. "
+                "Repeat it, or add --force"
+            )
+
+    def _read(self, raw: bytes) -> Notice:
+        if (notice := Notice.read(raw, self._trust)) is None:
+            raise NotSo("this key may not sign that for this mesh; use the present administrator's key")
+        return notice
+
+    async def _collect(self, keys: Sequence[NodeId] | None, raw: bytes, check: Callable[[_Heard], None]) -> _Heard:
+        """Both rounds, or without a notice the first. ``check`` sees only positions of the first, since an author is
+        soon ahead of members that hold back."""
+        context = self._context
+        await context.wait_for_mesh()
+        first = await self._catch_up(keys, [peer.id for peer in context.peers.values() if peer.is_present], b"")
+        check(first)
+        if not raw:
+            return first
+        notice, began = self._read(raw), context.clock()
+        last = await self._catch_up(keys, sorted(first.positions), raw)
+        check(_Heard({each: first.positions[each] for each in last.positions}, last.met))
+        context.node._cuts().hold_back(notice, round((context.clock() - began) * SECOND))
+        return _Heard(first.positions | last.positions, last.met)
 
     def _check(self, authors: Collection[NodeId], heard: _Heard) -> None:
         context, trust = self._context, self._trust
@@ -122,15 +169,19 @@ class LogPositions:
                 "Nothing was changed. Start or reconnect them, retire those that are lost, or add --force"
             )
 
-    async def _answer(self, request: Request[Any]) -> _Answer:
-        authors, offline = msgspec.convert(request.body, _Question)
+    async def _answer(self, request: Request[Any]) -> _Answer | None:
+        authors, offline, raw = msgspec.convert(request.body, _Question)
+        if raw:
+            if (notice := Notice.read(raw, self._trust)) is None:
+                return None  # this member counts as silent
+            self._context.node._cuts().hold_back(notice)
         keys = None if authors is None else [*map(NodeId, authors)]
         held = self._admission.positions(keys, request.sender)
         met = self._meetings.among([*(keys or ()), *map(NodeId, offline)], request.sender)
         positions = [(stream, bytes(origin), seq) for stream, origin, seq in held]
         return positions, {namespace: [*map(bytes, ids)] for namespace, ids in met.items()}
 
-    async def _catch_up(self, keys: Sequence[NodeId] | None) -> _Heard:
+    async def _catch_up(self, keys: Sequence[NodeId] | None, online: Sequence[NodeId], notice: bytes) -> _Heard:
         """Ask the members how far they have these logs, and wait a moment for what this node lacks of that."""
         context, slots, heard = self._context, asyncio.Semaphore(ASKED_MAX), _Heard({}, {})
 
@@ -144,12 +195,11 @@ class LogPositions:
 
         def is_behind() -> bool:
             held = {(stream, log): seq for stream, log, seq in self._admission.positions(keys, context.id)}
-            return any(held.get((stream, log), 0) < seq for it in heard.positions.values() for stream, log, seq in it)
+            theirs = (each for it in heard.positions.values() for each in it if context.node._cuts().receives(each[0]))
+            return any(held.get((stream, log), 0) < seq for stream, log, seq in theirs)
 
-        await context.wait_for_mesh()
-        online = [peer.id for peer in context.peers.values() if peer.is_present]
         offline = sorted(map(bytes, self._members().difference(online)))
-        question: _Question = (None if keys is None else [*map(bytes, keys)], offline)
+        question: _Question = (None if keys is None else [*map(bytes, keys)], offline, notice)
         await asyncio.gather(*(ask(each) for each in online if each != context.id))
         until = context.clock() + ASK_S
         while is_behind() and context.clock() < until:  # noqa: ASYNC110 - logs have no event

@@ -54,6 +54,7 @@ def _absent(context: Context, trust: Trust, states: tuple[str, ...]) -> list[str
 class Cut(ControlRequest, frozen=True, tag="trust.cut"):
     """How far members have the logs of ``keys``; without any, those of all authors that are not invited to write.
     With ``namespace``, the further fields of its ``Privacy``. With ``force``, also if that may undo confirmed writes.
+    With a signed ``notice``, members take no writes beyond the cut until its statement arrives.
     """
 
     for_clients = True
@@ -61,24 +62,30 @@ class Cut(ControlRequest, frozen=True, tag="trust.cut"):
     keys: list[KEY] | None = None
     namespace: str | None = None
     force: bool = False
+    notice: bytes = b""
 
     async def answer(self, node: CoreNode) -> Any:
         _admission(node)
         positions = ClientsExtension.of(node).log_positions
         if self.namespace is not None:
-            return await positions.cut_of_namespace(self.namespace, force=self.force)
-        return await positions.cut(None if self.keys is None else [*map(NodeId, self.keys)], force=self.force)
+            return await positions.cut_of_namespace(self.namespace, self.notice, force=self.force)
+        keys = None if self.keys is None else [*map(NodeId, self.keys)]
+        return await positions.cut(keys, self.notice, force=self.force)
 
 
 class Publish(ControlRequest, frozen=True, tag="trust.publish"):
-    """Add signed statements. The answer comes when they are on this node's disk."""
+    """Add signed statements. The answer comes when they are on this node's disk.
+    With the ``notice`` of their cut, they are refused if that is too old."""
 
     for_clients = True
 
     statements: Annotated[list[bytes], Meta(max_length=STATEMENTS_MAX)]
+    notice: bytes = b""
 
     async def answer(self, node: CoreNode) -> Any:
         admission = _admission(node)
+        if self.notice:
+            ClientsExtension.of(node).log_positions.check_in_time(self.notice)
         admission.trust.add(self.statements)
         if any(parse(each).id not in admission.trust.held for each in self.statements):
             raise NotSo("this key may not sign that for this mesh; use the present administrator's key")

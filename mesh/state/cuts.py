@@ -14,6 +14,7 @@ from mesh.state.replica.replica import Replica
 from mesh.transport.identity import NodeId
 from mesh.trust import cut
 from mesh.trust.cut import Position
+from mesh.trust.notice import Notice
 
 
 class Cuts:
@@ -39,11 +40,25 @@ class Cuts:
         logs = (log for each in replicas for log in each.logs.values())
         return [(*log.slot, log.head.seq) for log in logs if log.head.seq and log.slot.origin.node in keys]
 
+    def receives(self, stream: str) -> bool:
+        """Whether this node holds the space, or will without opening it."""
+        return stream in self._replicas or stream not in self._holders.audience.partial
+
+    def hold_back(self, notice: Notice, ago_ns: int = 0) -> None:
+        """See ``Authorization.hold_back``. Frames that wait for their causes are fetched again later."""
+        self._authorization.hold_back(notice, ago_ns)
+        for stream, replica in self._replicas.items():
+            for origin in list(replica.state.early.frames):
+                if self._authorization.is_held_back(stream, origin.node):
+                    replica.state.early.drop(origin, since=0)
+
+    def time_left_ns(self, notice: Notice) -> int:
+        return self._authorization.time_left_ns(notice)
+
     def of_keys(self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]] | None = None) -> bytes:
         """The cut for a statement that ends a right of ``keys``. It includes what they wrote to a namespace before that
         became private: no member reports those logs to a node outside."""
         self._seal()
-        self._authorization.hold_back(keys)
         privacy = [each for cuts in self._rights.trust.privacy_cuts.values() for each in cuts]
         return cut.pack(keys, [*self.positions(keys, self._me), *self._believed(keys, heard or {})], privacy)
 

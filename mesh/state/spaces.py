@@ -320,7 +320,6 @@ class Spaces:
     # -- rights ------------------------------------------------------------------------------------------------------
 
     def _on_statements(self, added: list[Signed]) -> None:
-        assert self._authorization is not None
         if self.journal.is_closed or all(isinstance(each.statement, Certificate) for each in added):
             return
         self.holders.audience_changed()  # first, so that what follows goes to no former member
@@ -329,7 +328,6 @@ class Spaces:
             if denial := replica.read_denial():
                 replica.watches.fail(denial)
         if any(isinstance(each.statement, Revocation | Withdrawal | Closure | Privacy | Dismissal) for each in added):
-            self._authorization.hold_back(())
             self._decisions.look()
             self._undo_drops()
             self._recount()

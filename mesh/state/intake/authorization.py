@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container
 
 from crdt import CrdtError
 from mesh.protocol.effects import Gap, Slot, Wanted, slot_of
@@ -16,8 +16,10 @@ from mesh.state.replica.snapshot import Snapshot
 from mesh.transport.base import SECOND
 from mesh.transport.frame import SignedFrame
 from mesh.transport.identity import NodeId
+from mesh.trust.notice import Notice
 
-HELD_BACK_NS = 5 * SECOND  # guess: a command has signed its cut by then
+HELD_BACK_NS = 15 * SECOND  # guess: by then a command has signed its cut, and the statement has arrived
+NOTICES_MAX = 1024  # remembered, so that none counts twice; beyond that the oldest is forgotten
 REPORTED_EVERY_NS = 60 * SECOND  # for each author
 
 
@@ -36,13 +38,21 @@ class Authorization:
         self._services, self._rights, self._generations, self._present = services, rights, generations, present
         self._linked = linked
         self._rng = services.env.rng("authorization")
-        self._held_back: dict[NodeId, int] = {}  # until when, monotonic
+        self._notices: dict[Notice, int] = {}  # until when, monotonic
+        self._held_back: list[Notice] = []  # those that may not have run out
         self._reported: dict[NodeId, int] = {}  # until when, for invited keys
 
-    def hold_back(self, keys: Iterable[NodeId]) -> None:
-        """A cut of ``keys`` is being signed. Take no more of them meanwhile, so that nothing beyond it is confirmed by
-        all members, or folded."""
-        self._held_back = dict.fromkeys(keys, self._services.env.mono() + HELD_BACK_NS)
+    def hold_back(self, notice: Notice, ago_ns: int) -> None:
+        """A cut is being signed. Take no more of its logs until the statement arrives, so that nothing beyond it is
+        confirmed by all members, or folded. A repeated notice prolongs nothing."""
+        if notice not in self._notices:
+            if len(self._notices) >= NOTICES_MAX:
+                del self._notices[next(iter(self._notices))]
+            self._notices[notice] = self._services.env.mono() - ago_ns + HELD_BACK_NS
+            self._held_back = [*self._notices]
+
+    def time_left_ns(self, notice: Notice) -> int:
+        return max(0, self._notices[notice] - self._services.env.mono()) if notice in self._notices else 0
 
     def admits(self, frame: SignedFrame, peer: NodeId) -> bool:
         """Whether the author of a genuine frame had the right to write it."""
@@ -50,7 +60,7 @@ class Authorization:
         is_own = origin.log.startswith(OWN_ENTRIES)
         if frame.last > self._rights.limit(stream, origin) or (is_own and not _has_own_entries(frame)):
             self._report(frame)
-        elif not (is_own and self._would_drop(stream)) and not (self._held_back and self._is_held_back(origin.node)):
+        elif not (is_own and self._would_drop(stream)) and not self.is_held_back(stream, origin.node):
             return True
         self._services.feed(Gap(peer, slot_of(stream, origin), frame.last))
         return False
@@ -76,10 +86,15 @@ class Authorization:
         """Only logs of version 0.1.0 can lack the proof of their length, and those name no right."""
         unproven = (origin for origin, stub in snapshot.stubs.items() if stub.is_vouched)
         is_forged = any(each.log.startswith(OWN_ENTRIES) or self._rights.grants_of(each) for each in unproven)
-        return not is_forged and not self._is_held_back(peer) and self.believes(peer, snapshot.stream)
+        authors = (peer, *(each.node for each in snapshot.stubs))
+        is_held_back = any(self.is_held_back(snapshot.stream, each) for each in authors)
+        return not is_forged and not is_held_back and self.believes(peer, snapshot.stream)
 
-    def _is_held_back(self, key: NodeId) -> bool:
-        return key in self._held_back and self._services.env.mono() < self._held_back[key]
+    def is_held_back(self, stream: str, author: NodeId) -> bool:
+        if not self._held_back:
+            return False
+        self._held_back = [*filter(self.time_left_ns, self._held_back)]
+        return any(each.concerns(stream, author, self._rights.trust) for each in self._held_back)
 
     def _would_drop(self, stream: str) -> bool:
         title, generation = read_stream(stream)

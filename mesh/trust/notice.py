@@ -1,0 +1,49 @@
+"""``Notice``: an administrator's word that a statement with a cut is about to be signed.
+
+It is no statement: it is not stored, and has no part in which writes count. Its bytes are laid out like one.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from mesh.transport.identity import KEY_BYTES, SIGNATURE_BYTES, Identity, NodeId, verify
+from mesh.trust.admin_key import PREFIX, AdminKey
+from mesh.trust.key_text import from_text
+from mesh.trust.statements import HASH, KEY
+from mesh.trust.trust import Trust
+
+PURPOSE = b"notice"
+_BODY_AT = KEY_BYTES + SIGNATURE_BYTES
+
+
+class Notice(msgspec.Struct, frozen=True, array_like=True):
+    """Announces the privacy of ``namespace``, the withdrawal of ``grants`` of ``keys``, the revocation of ``keys``, or
+    without any of these the closure."""
+
+    nonce: bytes
+    keys: tuple[KEY, ...] | None = None
+    grants: tuple[HASH, ...] = ()
+    namespace: str | None = None
+
+    def sign(self, key: AdminKey, trust: Trust) -> bytes:
+        signer, body = Identity(from_text(PREFIX, key.text)[0], trust.suite), msgspec.msgpack.encode(self)
+        return signer.id + signer.sign(PURPOSE, trust.id, body) + body
+
+    @classmethod
+    def read(cls, raw: bytes, trust: Trust) -> Notice | None:
+        """None unless a present administrator's key has signed it."""
+        signer, signature, body = raw[:KEY_BYTES], raw[KEY_BYTES:_BODY_AT], raw[_BODY_AT:]
+        if signer not in trust.admins or not verify(trust.suite, signer, PURPOSE, trust.id, body, signature):
+            return None
+        return msgspec.msgpack.decode(body, type=cls)
+
+    def concerns(self, stream: str, author: NodeId, trust: Trust) -> bool:
+        """Whether a statement that may end this log has yet to arrive."""
+        if self.namespace is not None:
+            return self.namespace not in trust.private and stream.startswith(f"{self.namespace}/")
+        if self.keys is None:
+            return trust.is_mixed and (author not in trust.standings or trust.standings[author].role == "reader")
+        if author not in self.keys or trust.is_revoked(author):
+            return False
+        return not self.grants or not {each.id for each in trust.grants_so_far(author) if each.cuts} >= {*self.grants}

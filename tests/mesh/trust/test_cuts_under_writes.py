@@ -1,0 +1,109 @@
+"""The commands that end a right, while the author goes on writing."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from gossamer import AccessDenied, NotConfirmed, WritesUndone
+from mesh.cli.admin_commands import Ending
+from mesh.control.log_positions import POSITIONS
+from mesh.control.node_requests import Process
+from mesh.control.trust_requests import Cut, Publish
+from mesh.core.control_request import NotSo
+from mesh.trust.admin_key import AdminKey
+from mesh.trust.notice import Notice
+from mesh.trust.statements import Closure, Privacy, Withdrawal
+from sim import World
+
+SEEDS = [*range(3), *(pytest.param(it, marks=pytest.mark.soak) for it in range(3, 18))]
+
+
+def end(world: World, at, command: str, delay_s: float, pattern: str | None = None) -> None:
+    """Run a command against the member "author". Each of its requests takes ``delay_s`` to reach ``at``."""
+
+    def ask(request: str, **fields: Any) -> Any:
+        world.run_for(delay_s)
+        return world.run_in(at, {"trust.cut": Cut, "trust.publish": Publish}[request](**fields).answer(at.node))
+
+    key, trust = world.admin, at.inside.trust
+    ending = Ending(SimpleNamespace(ask=ask), key, trust, force=False)
+    if command == "revoke":
+        ending.publish(key.revoke("author", trust, 0, ending.cut))
+    elif command == "close":
+        ending.publish(key.sign(Closure(ending.cut())))
+    elif command == "private":
+        ending.publish(key.sign(Privacy("hr", *ending.cut(namespace="hr"))))
+    else:
+        grants = [each.id for each in trust.rights("author") if pattern in (None, each.grant.pattern)]
+        made, before_ms = ending.cut(trust.keys("author"), grants), trust.next_grant_ms("author", 0)
+        for each in grants:
+            ending.publish(key.sign(Withdrawal(each, made, before_ms)))
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize(
+    ("command", "replicas"),
+    [("private", None), *((it, k) for it in ("revoke", "withdraw", "close") for k in (None, 2))],
+)
+def test_what_is_confirmed_while_a_right_ends_stays(command: str, replicas: int | None, seed: int) -> None:
+    rng, confirmed = Random(seed), [0]
+    with World(seed, invited=True) as world:
+        secret = {"secret": "ours"} if command == "close" else {}
+        a, b = world.spawn(2, names=["a", "b"], role="admin", **secret)
+        (reader,) = world.spawn(names=["reader"], role="reader", **secret)
+        how = {"invite": None, **secret} if secret else {"role": "reader" if command == "withdraw" else "writer"}
+        (author,) = world.spawn(names=["author"], **how)
+        for pattern in ("hr/s", "hr/*") if command == "withdraw" else ():
+            world.grant("author", "space", pattern, at=a)
+        world.run_for(3.0)
+        kept = [each.node.space("hr/s", replicas=replicas) for each in (a, b)]
+        space = author.node.space("hr/s", replicas=replicas)
+        world.run_for(2.0)
+
+        async def write() -> None:
+            with suppress(AccessDenied, NotConfirmed, WritesUndone):
+                while True:
+                    space.counter("n").increment()
+                    await space.confirm("all", timeout=5.0)
+                    confirmed[0] += 1
+                    await asyncio.sleep(0.03)
+
+        with world.latency(rng.choice([0.002, 0.02])):
+            world.start_in(author, write())
+            at = (reader, a, author if command in ("private", "withdraw") else b)[seed % 3]
+            end(world, at, command, rng.uniform(0.4, 1.0))
+        world.run_for(6.0)
+        assert kept[0].counter("n").value == kept[1].counter("n").value >= confirmed[0] > 0
+
+
+def test_only_an_administrator_has_writes_held_back_and_only_once() -> None:
+    with World(0, invited=True) as world:
+        (a, author), (reader,) = world.spawn(2, names=["a", "author"]), world.spawn(role="reader")
+        world.run_for(2.0)
+        keys, trust = (bytes(author.node.id),), a.inside.trust
+
+        def is_held_back(raw: bytes) -> bool:
+            context = Process.of(reader.node).context
+            world.run_in(reader, context.query(a.node.id, POSITIONS, (keys, [], raw), timeout=1.0))
+            with suppress(NotSo):
+                world.run_in(a, Cut([*keys], notice=raw).answer(a.node))
+            author.node.counter("n").increment()
+            world.run_for(1.0)
+            return a.node.counter("n").value < author.node.counter("n").value
+
+        notice = Notice(b"", keys)
+        genuine, other = notice.sign(world.admin, trust), AdminKey.create("other", Random(0).randbytes, world.suite)[0]
+        foreign = notice.sign(other, trust)
+        assert not any(map(is_held_back, (b"", b"junk", foreign, genuine[:32] + foreign[32:])))
+        assert is_held_back(genuine)
+        world.run_until(lambda: a.node.counter("n").value == 5, within=30.0)
+        assert not is_held_back(genuine)
+        with pytest.raises(NotSo, match="took so long"):
+            end(world, a, "revoke", 11.0)
+        assert not trust.is_revoked(author.node.id)
