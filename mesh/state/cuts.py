@@ -119,6 +119,6 @@ class Cuts:
         self._seal()
         heads = self.positions(self.authors(), self._me)
         heads += [each for member, theirs in heard.items() if self._rights.vouches(member, prefix) for each in theirs]
-        heads = [each for each in heads if each[0].startswith(prefix)]
+        heads = [each for each in heads if each[0].startswith(prefix)] + self._rights.marks(namespace)
         dropped = sorted((each, generations[each]) for each in generations if each.startswith(prefix))
         return cut.pack({origin.node for _, origin, _ in heads}, heads), dropped

@@ -4,7 +4,8 @@ A log is written under one right, which the first bytes of its id name: a grant,
 entries, or else the role. When a right ends, its logs end at the cut, unless another grant covers the space that is
 dated before the withdrawal: then they end with that one. A right that is given again is dated later and has other logs,
 so it revives no write. In a private namespace a grant for spaces counts only together with one for the namespace, so
-such a log names both, and ends with either.
+such a log names both, and ends with either. A log from before privacy ends at its cut, unless the author was inside
+then: the cut marks those grants, and the log ends with them.
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ from crdt.types.map import Delete
 from crdt.types.register import Write
 from mesh.base.errors import AccessDenied
 from mesh.protocol.generations import read_stream
-from mesh.transport.identity import LOG_BEGINS, NodeId, Origin, fingerprint
-from mesh.trust.cut import position
+from mesh.transport.identity import LOG_BEGINS, LOG_BYTES, NodeId, Origin, fingerprint
+from mesh.trust.cut import Position, position
 from mesh.trust.policy import space_need
 from mesh.trust.trust import Right, Trust
 
@@ -70,19 +71,42 @@ class WriteRights:
         trust, key, (title, _) = self.trust, origin.node, read_stream(stream)
         if origin.log.startswith(OWN_ENTRIES):
             return UNLIMITED if title in _IS_OWN and key in trust.standings else 0
+        privacy = trust.privacy_cuts.get(_namespace(title) or "", [])
         if rights := self.grants_of(origin):
-            return self._limit_of_grants(rights, stream, origin) if _covers(rights, title) else 0
-        if self._has_role(key, title):
+            if not _covers(rights, title):
+                return 0
+            public, private = (self._limit_of_grants(rights, stream, origin, cuts) for cuts in ([], privacy))
+        elif self._has_role(key, title):
             return UNLIMITED
-        is_writer = trust.is_mixed or self._role(key) == "writer"
-        limit = UNLIMITED if is_writer else position(trust.closures, stream, origin)
-        cuts = trust.privacy_cuts.get(_namespace(title) or "")
-        return min(limit, position(cuts, stream, origin)) if cuts else limit
+        else:
+            is_writer = trust.is_mixed or self._role(key) == "writer"
+            public = UNLIMITED if is_writer else position(trust.closures, stream, origin)
+            private = position(privacy, stream, origin)
+        if not privacy:
+            return public
+        return min(public, max(private, self._limit_inside(trust.grants_so_far(key), stream, origin)))
 
-    def _limit_of_grants(self, rights: Sequence[Right], stream: str, origin: Origin) -> int:
+    def _limit_inside(self, rights: Sequence[Right], stream: str, origin: Origin) -> int:
+        """How far those of ``rights`` continue a log that were valid when its namespace became private."""
+        title, _ = read_stream(stream)
+        namespace = _namespace(title) or ""
+        privacy = self.trust.privacy_cuts.get(namespace, [])
+        marked = [each for each in rights if position(privacy, *_mark(namespace, origin.node, each))]
+        inside = (each for each in _choices(marked) if _is_inside(each) and _covers(each, title))
+        return max((self._limit_of_grants(each, stream, origin, privacy) for each in inside), default=0)
+
+    def marks(self, namespace: str) -> list[Position]:
+        """For the cut of ``Privacy``, which has no date: the present grants of the nodes that will be inside."""
+        marks = []
+        for key, standing in self.trust.standings.items():
+            valid = [it for it in self.trust.grants(key) if not it.cuts and it.grant.kind in ("space", "namespace")]
+            if not standing.is_client and any(each.grant.covers("namespace", namespace, "read") for each in valid):
+                marks += [(*_mark(namespace, key, each), 1) for each in valid]
+        return marks
+
+    def _limit_of_grants(self, rights: Sequence[Right], stream: str, origin: Origin, privacy: Sequence[bytes]) -> int:
         """The highest limit among ``rights`` and the grants that have covered the space since, without a gap."""
         title, _ = read_stream(stream)
-        privacy = self.trust.privacy_cuts.get(_namespace(title) or "")
         outside = position(privacy, stream, origin) if privacy else UNLIMITED
         limit, until_ms = _end(rights, stream, origin), _until_ms(rights)
         others = (each for each in _choices(self.trust.rights(rights[0].grant.name)) if _covers(each, title))
@@ -113,6 +137,23 @@ class WriteRights:
         choices = _choices([each for each in self.trust.grants(key) if not each.cuts])
         granted = [_prefix(each) for each in choices if _covers(each, title) and (_is_inside(each) or not is_private)]
         return granted or ([OWN_ENTRIES] if title in _IS_OWN else [])
+
+    def is_current(self, stream: str, origin: Origin) -> bool:
+        """Whether a log lasts as long as a right that its author has now, so that it need not begin another."""
+        key, (title, _), rights = origin.node, read_stream(stream), self.grants_of(origin)
+        prefixes = self.log_prefixes(key, title)
+        if origin.log.startswith(OWN_ENTRIES) or prefixes in ([], [OWN_ENTRIES]):
+            return origin.log.startswith(tuple(prefixes))
+        if prefixes == [LOG_BEGINS]:
+            return not rights
+        present = self.trust.grants(key)
+        is_granted = rights[0] in present if rights else self._limit_inside(present, stream, origin) == UNLIMITED
+        return is_granted and self.limit(stream, origin) == UNLIMITED
+
+    def outlasts(self, stream: str, origin: Origin, end: int) -> bool:
+        """Whether a withdrawal would end a log at ``end``, were it not for another grant."""
+        is_cut = any(_end([each], stream, origin) == end for each in self.trust.grants_so_far(origin.node))
+        return is_cut and self.limit(stream, origin) > end
 
     def writes(self, key: NodeId, title: str) -> bool:
         """Whether the node ``key`` writes to all of a space, and so takes part in its garbage collection."""
@@ -172,6 +213,11 @@ def _choices(rights: Sequence[Right]) -> Iterator[tuple[Right, ...]]:
 
 def _prefix(rights: Sequence[Right]) -> bytes:
     return (rights[0].id if len(rights) == 1 else fingerprint(*(each.id for each in rights)))[:GRANT_BYTES]
+
+
+def _mark(namespace: str, key: NodeId, right: Right) -> tuple[str, Origin]:
+    """What stands for a grant in a cut. No stream in the namespace has this name, since it lacks the slash."""
+    return namespace, Origin.of(key, right.id[:LOG_BYTES])
 
 
 def _end(rights: Sequence[Right], stream: str, origin: Origin) -> int:

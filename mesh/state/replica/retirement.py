@@ -122,7 +122,9 @@ def look(state: SpaceState) -> Actions:
         return
     yield Seal()  # so that all of it is in frames
     taken: list[Log] = []
-    for log in list(state.logs.values()):
+    # A member that has not heard of another grant closes the log at a withdrawal. These writes count all the same.
+    is_early = state.rights is not None and state.rights.outlasts(*state.own.slot, end)
+    for log in [] if is_early else list(state.logs.values()):
         last = state.doc.end_of(log.actor)
         if last is not None and log.head.seq > last:
             taken.append(log)
@@ -130,7 +132,7 @@ def look(state: SpaceState) -> Actions:
     yield from own_log.closed(state, f"it was retired at {end}")
     for log in taken:
         yield Feed(Held(log.slot, 0, log.head, None, 0))  # if others have it all the same, they bring it
-    if beyond := state.doc.overtaken:  # folded here before the closing came, so it cannot be taken back
+    if beyond := state.doc.overtaken:  # kept, or folded here before the closing came
         with contextlib.suppress(AccessDenied, BacklogFull, Closed, SpaceReadOnly):  # then ``tend`` does
             state.doc.retire(*beyond)
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from crdt.core.causal import Op
 from mesh.protocol.effects import Held
 from mesh.state.base import records
-from mesh.state.base.rights import OWN_ENTRIES, UNLIMITED, is_own_entry
+from mesh.state.base.rights import UNLIMITED, is_own_entry
 from mesh.state.replica import base, own_log, retirement
 from mesh.state.replica.actions import (
     Actions,
@@ -30,7 +30,7 @@ from mesh.state.replica.log import BOTTOM, Log
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import SpaceState
 from mesh.transport.base import SECOND, StorageFault
-from mesh.transport.identity import LOG_BEGINS, Origin
+from mesh.transport.identity import Origin
 
 PATIENCE_NS = 2 * SECOND  # guess: by then a peer has sent the statements that it knew when it sent a frame
 ENDED = "the right to write it has ended"
@@ -129,12 +129,10 @@ def _record(state: SpaceState, log: Log, end: int) -> Actions:
 
 
 def _choose_own_log(state: SpaceState) -> Actions:
-    """Write under a right that this node has now."""
+    """Write under a right that this node has now. A new log is the last resort: bounded counters give it no units."""
     assert state.rights is not None
     rights, origin = state.rights, state.own.slot.origin
-    prefixes = rights.log_prefixes(state.node, state.title)
-    is_of_role = not origin.log.startswith(OWN_ENTRIES) and not rights.grants_of(origin)
-    if prefixes and not (LOG_BEGINS if is_of_role else origin.log).startswith(tuple(prefixes)):
+    if rights.log_prefixes(state.node, state.title) and not rights.is_current(state.name, origin):
         if state.own.head.seq:
             yield from own_log.renew(state, "this node writes under another right now")
         else:

@@ -16,9 +16,12 @@ from mesh.control.log_positions import POSITIONS
 from mesh.control.node_requests import Process
 from mesh.control.trust_requests import Cut, Publish
 from mesh.core.control_request import NotSo
+from mesh.state.base.rights import WriteRights
+from mesh.transport.identity import Origin
 from mesh.trust.admin_key import AdminKey
 from mesh.trust.notice import Notice
-from mesh.trust.statements import Closure, Privacy, Withdrawal
+from mesh.trust.statements import Closure, Grant, Privacy, Withdrawal, parse
+from mesh.trust.trust import Trust
 from sim import World
 
 SEEDS = [*range(3), *(pytest.param(it, marks=pytest.mark.soak) for it in range(3, 18))]
@@ -107,3 +110,53 @@ def test_only_an_administrator_has_writes_held_back_and_only_once() -> None:
         with pytest.raises(NotSo, match="took so long"):
             end(world, a, "revoke", 11.0)
         assert not trust.is_revoked(author.node.id)
+
+
+@pytest.mark.parametrize(
+    ("role", "grants", "commands"),
+    [
+        ("writer", ["hr"], ["private"]),
+        ("reader", ["hr/s", "hr"], ["private", "withdraw"]),
+        ("reader", ["hr/s", "hr"], ["withdraw", "private"]),
+        ("reader", ["hr/s", "hr/*"], ["withdraw"]),
+    ],
+)
+def test_a_member_that_keeps_the_right_keeps_its_writes_and_units(role, grants, commands) -> None:
+    with World(0, invited=True) as world:
+        (a,), (author,) = world.spawn(names=["a"], role="admin"), world.spawn(names=["author"], role=role)
+
+        def stock(member) -> Any:
+            return member.node.space("hr/s").bounded_counter("stock")
+
+        async def write() -> None:
+            for _ in range(30):
+                stock(author).increment()
+                await asyncio.sleep(0.1)
+
+        for pattern in grants:
+            world.grant("author", "space" if "/" in pattern else "namespace", pattern, at=a)
+            world.run_for(2.0)
+            stock(author).increment()
+        world.start_in(author, write())
+        for command in commands:
+            end(world, a, command, 0.5, "hr/s")
+        world.run_for(3.0)
+        author.stop()
+        author.restart()
+        stock(author).decrement(29 + len(grants))
+        world.run_until(lambda: stock(a).value == 1, within=10.0)
+
+        # The log ends with the last grant, in any order of arrival, and a new grant does not revive it.
+        space = author.node.space("hr/s")
+        log, seq = Origin.parse(space.actor), space.clock[space.actor]
+        end(world, a, "withdraw", 0.5, grants[-1])
+        world.grant("author", "namespace", "hr", at=a)
+        held = a.inside.trust.statements()
+        late = [each for each in held if isinstance(parse(each).statement, Grant | Withdrawal | Privacy)]
+        for seed in range(10):
+            (trust := Trust(held[0], world.suite)).add(each for each in held if each not in late)
+            rights = WriteRights(trust)
+            for each in Random(seed).sample(late, len(late)):
+                trust.add([each])
+                limit = rights.limit("hr/s", log)
+            assert limit == seq
