@@ -14,6 +14,7 @@ from mesh.agents.conversation import Conversation
 from mesh.agents.extension import AgentsExtension
 from mesh.agents.records import AgentRecord
 from mesh.core.control_request import ControlRequest, ControlStream
+from mesh.core.extension import Context
 from mesh.core.membership import Member
 from mesh.core.node import CoreNode
 from mesh.messaging.content.spans import Parent
@@ -24,10 +25,14 @@ GATHER_S = 0.05  # changes within this time are one message
 
 
 class Changes(msgspec.Struct):
-    """The members and agents that are new or different, by a key; None for those that are no longer listed."""
+    """The members and agents that are new or different, by a key; None for those that are no longer listed.
+
+    ``stronger``: the keys of all members at which the client could use more of its rights than at this one.
+    """
 
     members: dict[str, Member | None]
     agents: dict[str, AgentRecord | None]
+    stronger: list[str] = []
 
 
 def to_plain(value: Any) -> Any:
@@ -48,19 +53,40 @@ class WatchMesh(ControlStream, frozen=True, tag="watch-mesh"):
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         extension, changed = AgentsExtension.of(node), asyncio.Event()
         directory, known = extension.host.directory, Changes({}, {})
-        ends = extension.context.on_members(changed.set), directory.watchers.add(changed.set)
+        ends = [extension.context.on_members(changed.set), directory.watchers.add(changed.set)]
+        if (guard := extension.context.guard) is not None:
+            ends.append(guard.on_change.add(lambda *_: changed.set()))
         try:
             while True:
                 changed.clear()
                 agents = {f"{each.namespace}/{each.name}/{each.node.id}": each for each in extension.list()}
                 now = Changes({str(each.id): each for each in node.members()}, {**agents})
-                yield to_plain(Changes(_changes(known.members, now.members), _changes(known.agents, now.agents)))
+                changes = _changes(known.members, now.members), _changes(known.agents, now.agents)
+                yield to_plain(Changes(*changes, _stronger(extension.context)))
                 known = now
                 await changed.wait()
                 await asyncio.sleep(GATHER_S)
         finally:
             for end in ends:
                 end()
+
+
+def _stronger(context: Context) -> list[str]:
+    """See ``Changes``. A reader as client needs a writer too, which passes on its name and what its grants allow."""
+    guard, trust = context.guard, context.trust
+    if guard is None or trust is None or guard.actor == context.id:
+        return []
+    special = [Need(None, "serve clients", role="admin")]
+    for name in trust.private:
+        special += Need("namespace", name), Need("namespace", name, access="read")
+    needs = [Need(None, "serve clients"), *(each for each in special if guard.allows(guard.actor, each))]
+
+    def rights(member: NodeId) -> set[Need]:
+        return {each for each in needs if guard.allows(member, each)}
+
+    if len(own := rights(context.id)) == len(needs):
+        return []
+    return [str(each.id) for each in context.node.members() if rights(each.id) > own]
 
 
 def _changes(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 
-from mesh.base.errors import ValueRefused
+from mesh.base.errors import AccessDenied, ValueRefused
 from mesh.control.session import Channel, Lost
 from mesh.core.control_request import ControlRequest
 from mesh.remote.errors import MeshUnreachable
@@ -43,10 +43,17 @@ class Connection(Failover):
         except (OverflowError, TypeError, RecursionError) as wrong:
             raise ValueRefused(f"this value cannot be sent: {wrong}") from None
         channel = (await self.session(patience_s)).open(raw)
+        member, stronger = self.members.get(str(channel.session.link.peer)), self._stronger
         try:
             yield channel
+        except AccessDenied as denied:
+            if not stronger or member is None or denied.caller != member.name:
+                raise
+            why = f"the member {member.name} may not {denied.action}, and no member with more rights was reached"
+            raise MeshUnreachable(why) from denied
         finally:
             channel.close()
+            self._release(channel.session)
 
     async def ask(self, request: Request, patience_s: float = 0.0) -> Any:
         """The answer to a request that is safe to repeat. Raises the member's error, and ``MeshUnreachable``."""

@@ -1,9 +1,9 @@
-"""Chooses the member that a client uses, and takes another when that one fails, stops or is cut off."""
+"""Chooses the member that a client uses, and takes another when that one fails, stops, is cut off or lacks rights."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from itertools import islice
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 TIMEOUT_S = 10.0  # how long a request waits for a member, by default
 SILENT_S = 5.0  # a member that sends nothing for this long has failed
 AGAIN_S, AGAIN_MAX_S = 0.05, 1.0  # between rounds over all addresses, doubled
-LOOK_S, LOOK_MAX_S = 2.0, 60.0  # between looks for a better member while its own is in a minority, doubled
+LOOK_S, LOOK_MAX_S = 2.0, 60.0  # between looks for a better member, doubled while none answers
 MEMBERS_TRIED_MAX = 8  # in one round, beside the addresses that were given
 FAILURES_SHOWN = 4
 
@@ -93,7 +93,8 @@ class Failover:
         self._session: Session | None = None  # the one for new requests, once it has listed the members
         self._sessions: dict[Session, None] = {}  # also those whose member is stopping, and finishes requests
         self._last: NodeId | None = None
-        self._better: list[str] = []  # the address of a member that reaches more others than the last one
+        self._better: list[str] = []  # the address of a member that reaches more others, or has more rights
+        self._stronger: list[str] = []  # see ``Changes``
         self._used: dict[str, int] = {}  # in which round an address took this client, and sent it away at once
         self._trouble, self._is_hopeless, self._rounds = "no member has answered", False, 0
         self._failures: dict[str, Failure] = {}  # of the latest round, by address
@@ -221,7 +222,12 @@ class Failover:
             session.on_close = lambda: self._sessions.pop(session, None)
 
         assert self._memory.mesh is not None
-        await dial_any(self.env, self._memory.mesh, addresses, failures, on_link)
+        try:
+            await dial_any(self.env, self._memory.mesh, addresses, failures, on_link)
+        except asyncio.CancelledError:
+            for each in found:
+                each.close()
+            raise
         return found[0] if found else None
 
     def _addresses(self) -> list[str]:
@@ -234,18 +240,25 @@ class Failover:
         given = [each for each in self._given if isinstance(each, str)]
         found = [*given, *known] if last is None else [*known, *given, *last.addresses]
         better, self._better = self._better, []
-        return sorted(dict.fromkeys([*better, *found]), key=lambda each: self._used.get(each, 0))
+        return [*dict.fromkeys([*better, *sorted(found, key=lambda each: self._used.get(each, 0))])]
 
     async def _watch(self, session: Session) -> bool:
-        """Use ``session`` until it ends, or its member is stopping. Returns whether it was ever usable."""
+        """Use ``session`` until it ends, or new requests go elsewhere. Returns whether it was ever usable."""
         channel, self._last = session.open(msgspec.msgpack.encode(WatchMesh())), session.link.peer
         session.on_leaving = lambda: channel.fail(Lost())
-        looking = start_later(self._leave_minority(session), "client looks for a majority")
+        looking = start_later(self._look_for_better(session), "client looks for a better member")
+        is_chosen = self._given == (session.link.remote,)  # the program has named only this member
         try:
             async for plain in channel:
                 changes: Changes = from_plain(plain, Changes)
+                stronger = [] if is_chosen else changes.stronger
                 if self._session is not session:
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(min(LOOK_S, self._timeout_s / 2)):
+                            if await self._find_stronger(session, changes.members, stronger):
+                                break
                     self._session, self.members, self.agents = session, {}, {}
+                self._stronger = stronger
                 _apply(self.members, changes.members)
                 _apply(self.agents, changes.agents)
                 if changes.members:
@@ -263,38 +276,71 @@ class Failover:
         channel.close()
         if self._session is session:
             self._used.clear()
+            self._release(session)
         else:
             self._used[session.link.remote] = self._rounds + 1
             session.close()
         return self._session is session
 
-    async def _leave_minority(self, session: Session) -> None:
-        """A member that has lost half of the others may be the one that is cut off. Ask one of those, and change to it
-        if it reaches more."""
+    def _release(self, session: Session) -> None:
+        """Close a session that takes no new requests, once its last one has ended."""
+        if session.is_leaving and not session.channels and not self._loop.is_closed():
+            session.close()
+
+    async def _look_for_better(self, session: Session) -> None:
+        """Change to a member that has more rights, or that reaches more others.
+
+        A member that has lost half of the others may be the one that is cut off, so one of those is asked.
+        """
         pause = LOOK_S
         while True:
             await asyncio.sleep(pause)
+            if self._session is not session:
+                continue
+            if await self._find_stronger(session, self.members, self._stronger):
+                session.is_leaving = True  # requests under way end there
+                session.on_leaving()
+                return
             down = [each for each in self.members.values() if each.state == "down"]
             alive = _alive(self.members.values())
-            if len(down) < alive:
-                pause = LOOK_S
-                continue
-            pause = min(2 * pause, LOOK_MAX_S)
-            some = self.env.rng("client").sample(down, min(len(down), MEMBERS_TRIED_MAX))
-            if (other := await self._dial([address for each in some for address in each.addresses], {})) is not None:
-                with suppress(Lost, MeshError, ValueError, msgspec.DecodeError), closing(other):
-                    theirs: Changes = from_plain(await anext(other.open(msgspec.msgpack.encode(WatchMesh()))), Changes)
-                    if _alive(filter(None, theirs.members.values())) > alive:
-                        self._better = [other.link.remote]
-                        session.close()
+            is_minority = len(down) >= alive
+            pause = min(2 * pause, LOOK_MAX_S) if is_minority or _online(self.members, self._stronger) else LOOK_S
+            if is_minority and (found := await self._ask_any(down)) and _alive(found[1].members.values()) > alive:
+                self._better = [found[0]]
+                session.close()
+
+    async def _find_stronger(self, session: Session, members: Mapping[str, Member | None], keys: list[str]) -> bool:
+        """Whether one of the members with these ``keys`` serves this client. It is then the next one to be dialed."""
+        if (found := await self._ask_any(_online(members, keys))) is None:
+            return False
+        address, theirs = found
+        if str(session.link.peer) in theirs.stronger or 2 * _alive(theirs.members.values()) <= _alive(members.values()):
+            return False  # the client would come back: the two disagree about rights, or that one is cut off
+        self._better = [address]
+        return True
+
+    async def _ask_any(self, members: list[Member]) -> tuple[str, Changes] | None:
+        """The address of one of ``members``, and what it knows."""
+        if not members:
+            return None
+        some = self.env.rng("client").sample(members, min(len(members), MEMBERS_TRIED_MAX))
+        if (other := await self._dial([address for each in some for address in each.addresses], {})) is not None:
+            with suppress(Lost, MeshError, ValueError, msgspec.DecodeError), closing(other):
+                plain = await anext(other.open(msgspec.msgpack.encode(WatchMesh())))
+                return other.link.remote, from_plain(plain, Changes)
+        return None
 
     def _notify(self) -> None:
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
 
 
-def _alive(members: Iterable[Member]) -> int:
-    return sum(each.state in ("alive", "suspect") for each in members)
+def _alive(members: Iterable[Member | None]) -> int:
+    return sum(each.state in ("alive", "suspect") for each in members if each)
+
+
+def _online(members: Mapping[str, Member | None], keys: list[str]) -> list[Member]:
+    return [each for key in keys if (each := members.get(key)) and each.state == "alive"]
 
 
 def _apply(known: dict[str, Any], changes: dict[str, Any]) -> None:

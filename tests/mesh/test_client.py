@@ -447,3 +447,47 @@ def test_a_loop_over_a_blob_does_not_end_as_if_it_was_complete() -> None:
             next(parts)
         with pytest.raises(gossamer.Closed):
             next(parts)
+
+
+@pytest.mark.parametrize(("seed", "lacking"), [*enumerate(["role", "grant", "namespace"])])
+def test_a_client_keeps_its_rights_over_restarts(lacking: str, seed: int) -> None:
+    with World(seed, invited=True) as world:
+        able, namespace = world.spawn(2), "hr" if lacking == "namespace" else "default"
+        for name in "xyz":
+            world.spawn(names=[name], invite=world.invite(name, "writer" if lacking == "namespace" else "reader"))
+        world.run_for(3.0)
+        for name in ("n1", "n2", "web"):
+            world.grant(name, "namespace", namespace, at=able[0])
+        if lacking == "namespace":
+            world.make_private(namespace, at=able[0])
+
+        def program(name, env, data, invite):
+            return Client([each.node.addresses[0] for each in able], invite=invite, env=env)
+
+        def serve(member) -> None:
+            define(member.node.add(Agent("worker", namespace=namespace)))
+            world.run_for(10.0)
+
+        def call() -> object:
+            return world.run_in(web, web.node.call("point", {"x": 1}, namespace=namespace, retries=1))
+
+        world.run_for(2.0)
+        for each in able:
+            serve(each)
+        invite = world.invite("web", "reader" if lacking == "grant" else "writer")
+        [web] = world.spawn(names=["web"], program=program, invite=invite)
+        for down in (able[:1], able[1:], able):
+            assert call() == {"x": 1}
+            for each in down:
+                each.kill()
+            world.run_for(1.0)
+            if down is able:
+                with pytest.raises(MeshUnreachable, match="no member with more rights"):
+                    call()
+            else:
+                assert call() == {"x": 1}
+            for each in down:
+                each.restart()
+                world.run_for(2.0)
+                serve(each)
+        assert call() == {"x": 1}
