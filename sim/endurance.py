@@ -77,10 +77,12 @@ def survives(
     if unknown := [each for each in faults if each not in FAULTS]:
         raise ValueError(f"faults is a list of {', '.join(map(repr, FAULTS))}; {unknown[0]!r} is none of them")
     others = tuple(each for each in agents if each is not agent)
-    trial = _Trial(agent, made, arguments, answers or {}, nodes, seed, within, others, caller)
+    trial = _Trial(task, agent, made, arguments, answers or {}, nodes, seed, within, others, caller)
     wanted = trial.run()
     if wanted.state == "rejected":
         raise Violated(f"{made.name!r} does not take these arguments: {wanted.result}")
+    if not wanted.points:
+        raise Violated(f"this function of {made.name!r} did not run, so no fault was tested: {wanted.result!r}")
     if wanted.state == "failed":
         if NEEDS_THREAD in wanted.result:
             raise TypeError(
@@ -217,6 +219,7 @@ class _Observer:
 class _Trial:
     """What is run again and again."""
 
+    function: Callable[..., Any]
     agent: Agent
     made: TaskFunction
     arguments: Any
@@ -230,6 +233,7 @@ class _Trial:
     def run(self, fault: Fault | None = None, point: int = -1) -> _Outcome:
         """One run, in which the owner has ``fault`` at the point of that number."""
         from mesh import MeshError
+        from mesh.tasks.errors import UnfitValue
 
         victim: list[SimNode] = []
         reached = asyncio.Event()
@@ -250,10 +254,12 @@ class _Trial:
                 self._add_agents(each)
             world.run_for(SETTLE_S)
             injecting = world.start(inject())
-            submit = asker.node.submit(
-                self.made.name, self.arguments, namespace=self.agent.namespace, version=self.made.version
-            )
-            task = world.run(submit)
+            submit = asker.node.submit(self.function, self.arguments, returns=Any)
+            try:
+                task = world.run(submit)
+            except UnfitValue as wrong:
+                injecting.cancel()
+                return _Outcome("rejected", str(wrong), [], False, [])
             following = world.start(self._follow(asker, task, observer, is_disturbed=fault is not None))
             world.run(self._until_done(task, following), within=self.within + UNANSWERED_S)
             try:

@@ -128,3 +128,18 @@ def test_the_nodes_have_the_rights_that_the_agent_needs(is_private: bool, caller
 
     survived = survives(pay, caller=caller, nodes=nodes, faults=["kill"])
     assert survived.result == (caller or "n1") and survived.kills >= 2
+
+
+@pytest.mark.parametrize("version", [None, 2, 3])
+def test_the_given_version_is_the_one_that_runs(version: int | None) -> None:
+    versions = Agent("versions")
+
+    def define(number: int | None):
+        @versions.task("report", version=number)
+        async def report(ctx: TaskContext) -> str:
+            return str(number)
+
+        return report
+
+    found = survives({each: define(each) for each in (None, 2, 3)}[version], faults=["kill"])
+    assert (found.result, found.kills) == (str(version), 1)
