@@ -27,6 +27,7 @@ class Stopping:
     def __init__(self) -> None:
         self._open: dict[asyncio.Timeout, float] = {}  # each with its ``grace_s``
         self._since: float | None = None
+        self.background: set[asyncio.Task[None]] = set()  # work that outlives its request, inside ``limit``
 
     @property
     def has_begun(self) -> bool:

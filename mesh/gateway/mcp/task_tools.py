@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
@@ -19,7 +19,7 @@ from mesh.base.loggers import escaping_logger
 from mesh.gateway.base.mesh_access import Event, Offer, is_answer, value_of
 from mesh.gateway.base.numbers import with_integers
 from mesh.gateway.base.schemas import Schema, for_clients
-from mesh.gateway.base.stopping import Stopping
+from mesh.gateway.base.stopping import Stopped, Stopping
 from mesh.gateway.base.values import check_size, is_file, is_raw, parts_in, result_refusal
 from mesh.gateway.mcp.content import (
     MESSAGE_CHARS_MAX,
@@ -35,8 +35,12 @@ from mesh.gateway.mcp.forms import FIELD, Form, form_for
 from mesh.gateway.mcp.names import ANSWER, ToolNames
 from mesh.gateway.mcp.tool_access import Question, ToolAccess
 from mesh.messaging.content.part import Part
+from mesh.transport.tasks import start_later
 
 CANCEL_S = 15.0  # longer than a cancel waits for a majority
+CANCEL_AGAIN_S, CANCEL_MAX_S = 1.0, 3600.0  # between attempts, and for all; a longer outage has an operator
+CANCELS_MAX = 1000  # that are repeated at a time; further ones are given up after ``CANCEL_S``
+REFUSALS = frozenset({"TaskOver", "UnknownTask", "AccessDenied"})  # by name, as the control socket reports them
 ENDED = frozenset({"completed", "failed", "canceled", "rejected"})
 RISE = 1e-6  # progress has to rise with each report, also where only the text is new
 ROUNDS_MAX = 8  # forms in one call of a client that repeats it for each; the official ones give up after 10
@@ -248,11 +252,13 @@ class TaskCall:
             await self.ctx.session.report_progress(self._progress, 1.0, text[:MESSAGE_CHARS_MAX] or None)
 
     async def _cancel(self) -> None:
+        """Cancel the task. After ``CANCEL_S`` the request ends, and the attempts continue in the background."""
+        background = self.stopping.background
+        limit_s = CANCEL_MAX_S if len(background) < CANCELS_MAX else CANCEL_S
+        background.add(work := start_later(_cancel(self.access, self._id, self.stopping, limit_s), "cancel a task"))
+        work.add_done_callback(background.discard)
         with anyio.move_on_after(CANCEL_S, shield=True):  # the SDK cancels whatever is awaited from now on
-            try:
-                await self.access.cancel(self._id)
-            except Exception as failed:  # noqa: BLE001 - the client no longer listens
-                log.warning("a client canceled its call, and the task %s could not be canceled: %s", self._id, failed)
+            await asyncio.wait([work])
 
     def _interrupted(self, why: str) -> types.CallToolResult:
         how = json.dumps({"task": self._id, "answer": None, "wait": True})
@@ -315,6 +321,28 @@ class TaskCall:
             texts.append(f"The JSON schema of the answer: {as_text(for_clients(first.schema))}")
         content = [*(types.TextContent(text=each) for each in texts), *map(to_content, files)]
         return types.CallToolResult(content=content, is_error=bool(trouble))
+
+
+async def _cancel(access: ToolAccess, id: str, stopping: Stopping, limit_s: float) -> None:
+    """Repeat the cancel of a task until it is stored or refused, since the client cannot. Logs it if that fails."""
+    trouble = "no answer"
+    try:
+        with suppress(TimeoutError, Stopped):
+            async with stopping.limit(CANCEL_S), asyncio.timeout(limit_s):
+                while True:
+                    try:
+                        await access.cancel(id)
+                    except Exception as failed:  # noqa: BLE001 - the client no longer listens
+                        trouble = reason(failed)
+                        if stopping.has_begun or getattr(failed, "kind", type(failed).__name__) in REFUSALS:
+                            return
+                    else:
+                        trouble = ""
+                        return
+                    await asyncio.sleep(CANCEL_AGAIN_S)
+    finally:
+        if trouble:
+            log.warning("a client canceled its call, and the task %s could not be canceled: %s", id, trouble)
 
 
 def _emitted(event: Event) -> Any:

@@ -163,3 +163,28 @@ async def test_a_provisional_end_from_the_control_socket_is_no_result() -> None:
 @pytest.mark.parametrize("words", ["failed", "was canceled", "was rejected"])
 async def test_an_end_without_a_result_is_named(words: str) -> None:
     assert (await ended_with(state=words.split()[-1])).content[0].text.startswith(f"the task {words}: why")
+
+
+@pytest.mark.parametrize("outage_s", [18.0, 100.0])
+def test_a_cancelled_call_cancels_its_task_when_the_keepers_are_back(world: World, outage_s: float) -> None:
+    def define(agent: Agent) -> None:
+        @agent.task("buy")
+        async def buy(ctx: TaskContext) -> None:
+            await asyncio.sleep(1000.0)
+
+    here, one, other = start(world, 3, define, workers=["n1"])
+    task, stopping = submit(world, here, "buy"), Stopping()
+
+    async def begin() -> list[asyncio.Task[Any]]:
+        call = TaskCall(AsyncMock(), NodeToolAccess(here.node), stopping)
+        return [asyncio.create_task(call.answer({"task": task.id, "wait": True}))]
+
+    [calling] = world.run_in(here, begin())
+    world.run_for(1.0)
+    with one.pause(), other.pause():
+        world.run_for(1.0)
+        calling.cancel()
+        world.run_for(outage_s)
+        assert calling.done()
+    world.run_for(30.0)
+    assert world.run(task.refresh()).state == "canceled" and not stopping.background
