@@ -275,6 +275,7 @@ def connect(
     """Connect to the node with this data directory or name, or else to the only running one. Raises ``NoNode``.
 
     ``is_any``: if several run here and all are members of one mesh, the first one that is not revoked will do.
+    Readers come last.
     ``warn`` receives a text and a remedy if the chosen node is revoked.
     """
     client = _choose(node, mesh, is_any=is_any)
@@ -302,7 +303,7 @@ def _choose(node: Path | None, mesh: str | None, *, is_any: bool) -> Client:
         served = {each.get("charter") for each in found if not each.get("revoked")}
         found = [each for each in found if not (each.get("revoked") and each["charter"] in served)]
     if is_any and len(found) > 1 and len({each["mesh"] for each in found}) == 1:
-        return _any(found)
+        return _any(sorted(found, key=lambda each: each.get("role") == "reader"))
     return _only(found)
 
 
