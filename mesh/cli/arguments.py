@@ -97,6 +97,8 @@ class Input:
         elif isinstance(value, dict):
             warnings += _problems(value, expected, what)  # the agent decides: it may be newer than its listed schema
         if not isinstance(value, dict):
+            if doubt := _base64(word, value, bare or Expected()):
+                warnings.append(doubt)
             value = _as_expected(value, bare or Expected(), warnings)
             parts = [(only or "", value, bare or Expected())]
         elif _is_wrapped(value, expected):
@@ -117,7 +119,7 @@ class Input:
         value, pairs = self._split(expected, expected)
         warnings: list[Complaint] = []
         value = _with_pairs(value, pairs, expected, what) if pairs else value
-        if doubt := _python_constant(word, value, expected):
+        if doubt := _python_constant(word, value, expected) or _base64(word, value, expected):
             warnings.append(doubt)
         return Reading(_as_expected(value, expected, warnings), warnings)
 
@@ -175,10 +177,10 @@ def read_result(text: str, schema: Any, step: str) -> Reading:
 
     expected, warnings = Expected.of(schema), list[Complaint]()
     value = _as_expected(_read_value(text, "--result", expected), expected, warnings)
-    if doubt := _python_constant(text, value, expected):
+    if doubt := _python_constant(text, value, expected) or _base64(text, value, expected):
         raise Misused(*doubt)
     try:
-        check_answer(schema, value)
+        check_answer(schema, value, remedy="give a value of the type that the step returns")
     except ValueUnfit as wrong:
         raise Misused(f"this is no result of the step {step!r}: {wrong}", "nothing was sent") from None
     if schema is None and isinstance(value, float) and repr(value) != text and not warnings:
@@ -192,6 +194,13 @@ def _python_constant(word: str | None, value: Any, expected: Expected) -> Compla
     if meant is None or value != word or not expected.fits(parse(meant)):
         return None
     return f"{word} is no JSON, so it is a text", f"""write {meant}, or '"{word}"' for the text"""
+
+
+def _base64(word: str | None, value: Any, expected: Expected) -> Complaint | None:
+    """The complaint if a node would decode ``word``, which may mean its own bytes: "paid" is valid Base64."""
+    if not word or value != word or not expected.is_bytes:
+        return None
+    return f"{word!r:.80} is a text, which counts as Base64 for bytes", """write '{"$bytes": "BASE64"}'"""
 
 
 def _as_expected(value: Any, expected: Expected, warnings: list[Complaint], depth: int = 0) -> Any:

@@ -350,7 +350,9 @@ def answer_schema(returns: Any) -> dict[str, Any]:
         raise _unfit(reason, remedy="use plain types, dataclasses or models") from None
 
 
-def check_answer(schema: dict[str, Any] | None, value: Any) -> None:
+def check_answer(
+    schema: dict[str, Any] | None, value: Any, *, remedy: str = "give an answer of the type that the question asks for"
+) -> None:
     """Raise ``ValueUnfit`` unless ``value`` fits ``schema``. An object may have only the fields that its type declares.
 
     Code of the application, such as a model's validators, is not in the schema: ``decode`` may still refuse the value.
@@ -373,7 +375,7 @@ def check_answer(schema: dict[str, Any] | None, value: Any) -> None:
             error = best_match([error])
         reason = " and ".join(dict.fromkeys(each.message for each in error.context or ())) or error.message
         path = "".join(f".{each}" if isinstance(each, str) else f"[{each!r}]" for each in error.absolute_path)
-        raise _unfit(reason, path, "give an answer of the type that the question asks for")
+        raise _unfit(reason, path, remedy)
 
 
 def _with_definitions_at_top(schema: dict[str, Any]) -> dict[str, Any]:

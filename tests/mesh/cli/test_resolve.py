@@ -32,3 +32,12 @@ def test_a_wrong_or_doubtful_result_is_refused(text: str, returns: Any) -> None:
 def test_a_doubtful_answer_stays_a_text_with_a_warning() -> None:
     reading = Input(["False"]).as_answer(Expected(), "the question")
     assert reading.value == "False" and "write false" in reading.warnings[0][1]
+
+
+@pytest.mark.parametrize("returns", [bytes, bytes | None])
+def test_a_word_is_not_silently_read_as_base64(returns: Any) -> None:
+    assert read('{"$bytes": "cGFpZA=="}', returns) == read('"cGFpZA=="', returns) == b"paid"
+    with pytest.raises(Misused, match="Base64"):
+        read("paid", returns)
+    reading = Input(["paid"]).as_answer(Expected.of(values.answer_schema(returns)), "the question")
+    assert "$bytes" in reading.warnings[0][1]
