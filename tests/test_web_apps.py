@@ -7,16 +7,19 @@ import http.client
 import json
 import os
 import re
+import runpy
 import signal
 import socket
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from gossamer import TaskEvent
 from tests.test_docs import blocks
 
 pytestmark = pytest.mark.slow
@@ -220,6 +223,18 @@ def test_the_fastapi_code_of_the_page(site: Site, tmp_path: Path) -> None:
     assert events[-1]["value"]["paragraphs"] == PARAGRAPHS
     assert site.events(id, after=2, until="waiting_input") == events[2:]
     assert site.request("/documents/unknown/events")[0] == 404
+
+
+async def test_the_fastapi_code_of_the_page_sends_bytes(tmp_path: Path) -> None:
+    from fastapi.encoders import jsonable_encoder
+
+    async def events(after: int) -> Any:
+        yield TaskEvent(1, "completed", 1.0, 1, "", value={"image": b"\x89PNG"})
+
+    save_code_of_the_page(tmp_path)
+    view = runpy.run_path(str(tmp_path / "api.py"))["events"]
+    [sent] = [each async for each in view(SimpleNamespace(events=events))]
+    assert jsonable_encoder(sent.data)["value"] == {"image": "iVBORw=="}
 
 
 def test_the_django_code_of_the_page(site: Site, tmp_path: Path) -> None:
