@@ -263,7 +263,7 @@ class _Trial:
             following = world.start(self._follow(asker, task, observer, is_disturbed=fault is not None))
             world.run(self._until_done(task, following), within=self.within + UNANSWERED_S)
             try:
-                result = world.run(task.result())
+                result: object = world.run(task.result())
             except MeshError as failed:
                 result = f"{type(failed).__name__}: {task.known.error}"
             injecting.cancel()
