@@ -74,7 +74,7 @@ class Ending:
         from mesh.trust.notice import Notice
 
         authors = None if keys is None else tuple(map(bytes, keys))
-        self._notice = Notice(_entropy(16), authors, tuple(grants), namespace).sign(self._key, self._trust)
+        self._notice = self._key.announce(Notice(_entropy(16), authors, tuple(grants), namespace), self._trust)
         if self._key.chain[1:]:  # the node may not know this key yet
             self._client.ask("trust.publish", statements=self._key.chain)
         return self._client.ask("trust.cut", keys=authors, namespace=namespace, force=self._force, notice=self._notice)

@@ -8,6 +8,7 @@ from typing import TypeAlias
 from mesh.transport.identity import ED25519, KEY_BYTES, Identity, NodeId, Suite
 from mesh.trust.invite import Invite
 from mesh.trust.key_text import from_text, to_text
+from mesh.trust.notice import Notice
 from mesh.trust.statements import Appointment, Charter, Dismissal, Invitation, Revocation, Role, Statement, sign
 from mesh.trust.trust import Trust
 
@@ -45,6 +46,9 @@ class AdminKey:
 
     def sign(self, statement: Statement) -> bytes:
         return sign(self._identity, self.charter_id, statement)
+
+    def announce(self, notice: Notice, trust: Trust) -> bytes:
+        return notice.sign(self._identity, trust)
 
     def invite(self, name: str, role: Role, now_ms: int, entropy: Entropy, valid_ms: int = WEEK_MS) -> Invite:
         """An invitation that has to be used within ``valid_ms``."""

@@ -8,8 +8,6 @@ from __future__ import annotations
 import msgspec
 
 from mesh.transport.identity import KEY_BYTES, SIGNATURE_BYTES, Identity, NodeId, verify
-from mesh.trust.admin_key import PREFIX, AdminKey
-from mesh.trust.key_text import from_text
 from mesh.trust.statements import HASH, KEY
 from mesh.trust.trust import Trust
 
@@ -26,8 +24,8 @@ class Notice(msgspec.Struct, frozen=True, array_like=True):
     grants: tuple[HASH, ...] = ()
     namespace: str | None = None
 
-    def sign(self, key: AdminKey, trust: Trust) -> bytes:
-        signer, body = Identity(from_text(PREFIX, key.text)[0], trust.suite), msgspec.msgpack.encode(self)
+    def sign(self, signer: Identity, trust: Trust) -> bytes:
+        body = msgspec.msgpack.encode(self)
         return signer.id + signer.sign(PURPOSE, trust.id, body) + body
 
     @classmethod

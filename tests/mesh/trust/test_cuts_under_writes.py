@@ -101,8 +101,9 @@ def test_only_an_administrator_has_writes_held_back_and_only_once() -> None:
             return a.node.counter("n").value < author.node.counter("n").value
 
         notice = Notice(b"", keys)
-        genuine, other = notice.sign(world.admin, trust), AdminKey.create("other", Random(0).randbytes, world.suite)[0]
-        foreign = notice.sign(other, trust)
+        genuine = world.admin.announce(notice, trust)
+        other = AdminKey.create("other", Random(0).randbytes, world.suite)[0]
+        foreign = other.announce(notice, trust)
         assert not any(map(is_held_back, (b"", b"junk", foreign, genuine[:32] + foreign[32:])))
         assert is_held_back(genuine)
         world.run_until(lambda: a.node.counter("n").value == 5, within=30.0)
