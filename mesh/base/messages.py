@@ -459,6 +459,7 @@ class Relayed(LinkMessage, frozen=True, tag=51):
     ``box``: nonce (24 bytes) and XChaCha20-Poly1305 of the encoded message; (sender, number) tells repeats. The rest is
     for those on the way: before what it goes, behind what, and how long it may wait with each of them (0: for ever).
     ``flood``: it goes to all neighbours, since no path to ``to`` was known, or the known one has failed.
+    ``run``: an incarnation of ``to``, which ignores the message if it has restarted since (0: any).
     """
 
     lane = Lane.DIRECT
@@ -473,24 +474,29 @@ class Relayed(LinkMessage, frozen=True, tag=51):
     low: bool = False
     ttl_ms: NUMBER = 0
     flood: bool = False
+    run: NUMBER = 0
 
 
 class ArrivalsAsk(ApplicationMessage, frozen=True, tag=53):
-    """Which of my ``Relayed`` with these numbers have you received? Refuse the others from now on."""
+    """Which of my ``Relayed`` with these numbers have you received? I wait for your replies to ``awaited``, and work
+    on your requests ``served``: end those that you do not know."""
 
     purpose = "upkeep"
 
     numbers: Annotated[list[NUMBER], Meta(max_length=ENTRIES_MAX)]
+    awaited: Annotated[list[NUMBER], Meta(max_length=ENTRIES_MAX)]
+    served: Annotated[list[NUMBER], Meta(max_length=ENTRIES_MAX)]
 
 
 class Arrivals(ApplicationMessage, frozen=True, tag=54):
-    """Answer to ``ArrivalsAsk``. ``missing``: they did not arrive in the last ``memory_ms``; I know no more."""
+    """Answer to ``ArrivalsAsk``. ``missing``: they did not arrive in the last ``memory_ms`` of my ``run``."""
 
     purpose = "upkeep"
 
     arrived: Annotated[list[NUMBER], Meta(max_length=ENTRIES_MAX)]
     missing: Annotated[list[NUMBER], Meta(max_length=ENTRIES_MAX)]
     memory_ms: NUMBER
+    run: NUMBER
 
 
 class Note(ApplicationMessage, frozen=True, tag=52):

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 
 from mesh.base.dispatch import Handler, join
-from mesh.base.messages import Note, Reply, Request
+from mesh.base.messages import Note
 from mesh.messaging.calls.answers import Answers
 from mesh.messaging.calls.handlers import BYTES_LEAST, BYTES_MAX, Handlers
 from mesh.messaging.calls.registry import Registry
@@ -47,7 +47,7 @@ class Delivery:
     def __init__(
         self, env: Env, identity: Identity, mesh: Mesh, storage: Storage, config: MessagingConfig, *, durable: bool,
         dialer: Dialer, neighbours: Mapping[NodeId, EstablishedLink], spaces: Spaces, registry: Registry,
-        is_current: Callable[[NodeId], bool],
+        is_current: Callable[[NodeId], bool], run: int, incarnation_of: Callable[[NodeId], int],
         is_present: Callable[[NodeId], bool], called: Callable[[str], list[NodeId]], dial: Callable[[NodeId], bool],
         deliver: Handler, tell: Callable[[Fact], None], on_fault: Callable[[NodeId, str], None], drop: Drops,
     ) -> None:  # fmt: skip
@@ -55,7 +55,7 @@ class Delivery:
         self.causes = TraceContexts(env.rng("causes"))
         self.out = Outgoing(
             env, identity, mesh, dialer=dialer, neighbours=neighbours, is_present=is_present, is_current=is_current,
-            dial=dial, deliver=deliver, on_space=self._has_space, drop=drop,
+            dial=dial, deliver=deliver, on_space=self._has_space, drop=drop, run=run, incarnation_of=incarnation_of,
         )  # fmt: skip
         self.relay = self.out.relay
         self.direct = Direct(self.out, first=first)
@@ -79,12 +79,12 @@ class Delivery:
         self.inbox = Inbox(env, storage, self.out, take=self.handlers.take, commit=spaces.commit)
         users = (self.handlers, self.direct, self.streams, self.feeds, self.outbox)
         self.out.link_soon.users += [each.peers for each in users]
-        self.out.retransmission.on_lost = self._on_given_up
+        self.out.retransmission.awaited, self.out.retransmission.served = self.direct, self.handlers
         self._resequencer = Resequencer(env, self.handlers.on_send_of, drop)
         parts = (*users, self.inbox, self._resequencer, self.out.link_soon, self.out.retransmission)
         self.handles = join(*(each.handles for each in parts), {Note: self._on_note})
         self.listeners: dict[str, Callable[[NodeId, bytes], object]] = {}  # of extensions, by the name of a ``Note``
-        self._drop, self._guard = drop, registry.guard
+        self._drop, self._guard, self._is_current = drop, registry.guard, is_current
 
     def _on_note(self, sender: NodeId, note: Note) -> None:
         if self._guard is not None and self._guard.denial(sender, request_need(note.name)):
@@ -93,12 +93,6 @@ class Delivery:
             listener(sender, note.body)
         elif self.begun.is_set():
             self._drop(DropReason.NO_HANDLER)
-
-    def _on_given_up(self, peer: NodeId, message: Request | Reply) -> None:
-        if isinstance(message, Request):
-            self.direct.fail(message.number)
-        else:
-            self._drop(DropReason.ANSWER_LOST)
 
     def load(self) -> None:
         """Take up what the disk holds. Raises ``StorageFault``."""
@@ -134,6 +128,8 @@ class Delivery:
         if not self.out.is_near(peer):
             self.out.link_soon.forget(peer)
             self.direct.lost(peer)
+            if self._is_current(peer):  # an older caller that returns would not learn of it
+                self.handlers.lost(peer)
 
     def writable(self, peer: NodeId, lane: Lane) -> None:
         """There is room again for what goes to ``peer``."""

@@ -187,7 +187,8 @@ class Runtime:
             services.rights.on_denied, services.is_shut_out = guard.report, lambda: guard.is_shut_out
         self.delivery = Delivery(
             env, identity, mesh, storage, config.messaging, durable=durable, dialer=self.dialer,
-            neighbours=self.neighbours, is_current=self._is_current,
+            neighbours=self.neighbours, is_current=self._is_current, run=incarnation,
+            incarnation_of=self._incarnation_of,
             spaces=self.spaces, registry=registry, is_present=self.stack.is_present, called=self.stack.called,
             dial=self._dial, deliver=self._deliver, tell=self.tell, on_fault=self._on_fault, drop=drop,
         )  # fmt: skip
@@ -290,7 +291,7 @@ class Runtime:
         while self.env.mono() < began + self._drain_ns and (
             self.stack.tree.routes.is_behind
             or (self.topics.is_unheard and (self.neighbours or self.is_looking()))
-            or self.delivery.out.retransmission.has_replies(began)  # the news that it has left would overtake them
+            or self.delivery.out.retransmission.is_draining(began)  # the news that it has left would overtake them
             or any(link.queued(lane) for link in self.dialer.links.values() for lane in lanes)
         ):
             await self.env.sleep(DRAIN_LOOK_S)
@@ -459,6 +460,9 @@ class Runtime:
 
     def _is_current(self, peer: NodeId) -> bool:
         return (member := self.stack.swim.table.get(peer)) is not None and member.record.version >= PROTOCOL_VERSION
+
+    def _incarnation_of(self, peer: NodeId) -> int:
+        return 0 if (member := self.stack.swim.table.get(peer)) is None else member.incarnation
 
     def _on_lost(self, link: EstablishedLink, cause: str) -> None:
         if link.fault is not None:

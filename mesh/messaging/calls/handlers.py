@@ -32,6 +32,7 @@ from mesh.messaging.content.failures import (
     FAILED,
     INVALID,
     LATE,
+    LOST,
     MANY,
     NO_HANDLER,
     Fault,
@@ -91,7 +92,19 @@ class Handlers:
         self.on_send_of(peer, message.body, message.about)
 
     def _on_abandon(self, peer: NodeId, message: Abandon) -> None:
-        task = peer, message.number
+        self.give_up(peer, message.number)
+
+    def is_open(self, peer: NodeId, number: int) -> bool:
+        """Whether a reply to that request is still to be sent."""
+        return (peer, number) in self._running or (peer, number) in self._keyed
+
+    def disown(self, peer: NodeId, number: int) -> None:
+        """Report that no reply will follow. On a link, this stays behind a reply that is under way."""
+        self._out.send_soon(peer, Reply(number, LOST, NONE))
+
+    def give_up(self, peer: NodeId, number: int) -> None:
+        """The caller no longer waits for that request."""
+        task = peer, number
         if slot := self._keyed.pop(task, None):
             self.once.leave(slot, task)
         elif not self._cancel(task):
@@ -132,7 +145,7 @@ class Handlers:
             and not self._is_full(peer, 0)
             and (known := self.once.answer(slot, self._env.mono())) is not None
         ):
-            self._start(peer, None, partial(self._reply, peer, Reply(number, "", known)), 0)
+            self._start(peer, number, partial(self._reply, peer, Reply(number, "", known)), 0)
         elif handler is None if message.name else not self._registry.on_message:
             self._tell(peer, Reply(number, NO_HANDLER, NONE))
         elif handler is not None and handler.is_stream:
@@ -314,9 +327,9 @@ class Handlers:
         finally:
             waiting = self.once.end(slot)
         for asker, number in waiting:
-            self._keyed.pop((asker, number), None)
             if reply is not None:
                 await self._reply(asker, Reply(number, reply.error, reply.body))
+            self._keyed.pop((asker, number), None)
 
     async def _kept(self, slot: Slot, reply: Reply) -> Reply:
         """``reply`` once it is remembered; what to say instead when the disk refused it."""

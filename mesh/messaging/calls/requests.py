@@ -1,6 +1,6 @@
 """Sends a message or a request to one node, and waits for the reply until the timeout.
 
-A message is handled once or not at all; nobody repeats it. A question is answered, fails with a typed error, or its
+A message is handled once or not at all. A question is answered, fails with a typed error, or its
 time runs out; its handler is cancelled when nobody waits for it any more.
 """
 
@@ -110,7 +110,7 @@ class Direct:
         finally:
             self._out.retransmission.discard(peer, RequestMessage, number)
             if self._waiting.pop(number, None) and (answer.cancelled() or not answer.done()):
-                self._out.try_send(peer, Abandon(number))
+                self.disown(peer, number)
 
     # -- the link's side -------------------------------------------------------------------------------------------
 
@@ -120,10 +120,19 @@ class Direct:
             if asked == peer and not answer.done():
                 answer.set_exception(AnswerLost(peer, name))
 
-    def fail(self, number: int) -> None:
-        """That request may not have arrived, and cannot be sent again."""
-        if (asked := self._waiting.get(number)) is not None and not asked[2].done():
-            asked[2].set_exception(AnswerLost(asked[0], asked[1]))
+    def is_open(self, peer: NodeId, number: int) -> bool:
+        """Whether that request waits for a reply of ``peer``."""
+        return (asked := self._waiting.get(number)) is not None and asked[0] == peer and not asked[2].done()
+
+    def give_up(self, peer: NodeId, number: int) -> None:
+        """Fail that request: no reply will come."""
+        if self.is_open(peer, number):
+            _, name, answer = self._waiting[number]
+            answer.set_exception(AnswerLost(peer, name))
+
+    def disown(self, peer: NodeId, number: int) -> None:
+        """Ask ``peer`` to cancel the handler of that request."""
+        self._out.try_send(peer, Abandon(number))
 
     def peers(self) -> list[NodeId]:
         """The members whose replies are outstanding."""

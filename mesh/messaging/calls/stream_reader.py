@@ -7,7 +7,7 @@
 
 Over a link nothing gets lost but with the link, and so the stream ends with it. Without a link, over others, anything
 may get lost: then the reader says every second what it has, the maker sends again what is missing, and each gives up
-the other after ``SILENCE_S`` without a word. The question itself is never repeated: at most once, as promised.
+the other after ``SILENCE_S`` without a word. The question itself is handled at most once.
 
 The body of a question may be a stream, too: then whoever was asked opens it at the asker, and all of this is the same
 the other way round (``upload.py``).
@@ -28,7 +28,7 @@ from mesh.base.messages import Request, StreamEnd, StreamGrant, StreamItem, Stre
 from mesh.messaging.content.failures import failure
 from mesh.messaging.content.handler import Handler
 from mesh.messaging.routing.outgoing import Outgoing
-from mesh.transport.base import SECOND, Env, Timer
+from mesh.transport.base import SECOND, Env, Lane, Timer
 from mesh.transport.codec import decode_value
 from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
@@ -43,11 +43,12 @@ ItemsOf = Callable[[NodeId, Request | StreamOpen, Handler], AsyncGenerator[Any, 
 class _Reader:
     """Items that came and were not read yet."""
 
-    __slots__ = ("arrived", "beat", "end", "filled", "granted", "have", "heard", "is_far", "is_open", "items", "name",
-                 "peer", "taken")  # fmt: skip
+    __slots__ = ("arrived", "beat", "end", "filled", "granted", "have", "heard", "is_answered", "is_far", "is_open",
+                 "items", "name", "peer", "taken")  # fmt: skip
 
     def __init__(self, peer: NodeId, name: str) -> None:
         self.peer, self.name, self.is_far, self.is_open = peer, name, False, False
+        self.is_answered = False
         self.items: deque[bytes] = deque()
         self.filled = asyncio.Event()
         self.end: MeshError | StopAsyncIteration | None = None
@@ -194,6 +195,7 @@ class StreamReaders:
     def end(self, reader: _Reader, number: int) -> None:
         """It is read no more."""
         del self._reading[number]
+        self._out.retransmission.discard(reader.peer, StreamOpen, number)
         if reader.beat is not None:
             reader.beat.cancel()
         if reader.is_open and (reader.is_far or reader.end is None):
@@ -212,10 +214,15 @@ class StreamReaders:
         """Over others: say what is here, and give up who says nothing for long."""
         reader = self._reading[number]
         now = self._env.mono()
-        if now - reader.heard > SILENCE_S * SECOND:
+        is_opening = self._out.retransmission.is_under_way(reader.peer, StreamOpen, number)
+        if is_opening:
+            reader.heard = now
+        elif now - reader.heard > SILENCE_S * SECOND:
             reader.finish(AnswerLost(reader.peer, reader.name))
         if reader.end is None:
-            self._grant(number, reader)
+            if not is_opening:  # a grant that overtakes the question ends the stream
+                grant = StreamGrant(number, reader.granted, reader.have)
+                self._out.try_send(reader.peer, grant, Lane.DIRECT, reader.is_answered)
             reader.beat = self._env.call_at(now + int(BEAT_S * SECOND), lambda: self._beat(number))
 
     # -- the maker's side --------------------------------------------------------------------------------------------
@@ -227,7 +234,9 @@ class StreamReaders:
             if not self._out.is_near(peer):
                 self._out.send_soon(peer, StreamStop(number))  # our word that we want no more got lost
             return None
-        reader.heard = self._env.mono()
+        if not reader.is_answered:
+            self._out.retransmission.discard(peer, StreamOpen, number)
+        reader.heard, reader.is_answered = self._env.mono(), True
         return reader if reader.end is None else None
 
     def _on_end(self, peer: NodeId, message: StreamEnd) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter, deque
 from collections.abc import AsyncIterable, Callable, Iterator
-from contextlib import aclosing, contextmanager, nullcontext
+from contextlib import aclosing, contextmanager, nullcontext, suppress
 from math import inf
 from typing import Any
 
@@ -37,7 +37,7 @@ from mesh.messaging.content.received import Request
 from mesh.messaging.content.shares import Shares
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.protocol.reasons import DropReason
-from mesh.transport.base import SECOND, Env, Timer
+from mesh.transport.base import SECOND, Env, Lane, Timer
 from mesh.transport.codec import encode_value
 from mesh.transport.identity import NodeId
 
@@ -156,7 +156,8 @@ class StreamSenders:
             feed.room.set()
         elif is_behind:  # a beat, not an increase: what it lacks is most likely lost
             for item in feed.kept:
-                self._out.try_send(peer, item)
+                if not self._out.retransmission.is_under_way(peer, StreamItem, item.number, item.seq):
+                    self._out.try_send(peer, item)
         if feed.end is not None:
             self._out.try_send(peer, feed.end)
 
@@ -167,7 +168,7 @@ class StreamSenders:
             self._drop(DropReason.STREAM_LOST)
             self._cancel(key)
             return
-        self._out.try_send(key[0], StreamItem(key[1], b"\xc0", 0))
+        self._out.try_send(key[0], StreamItem(key[1], b"\xc0", 0), Lane.DIRECT, True)
         feed.beat = self._env.call_at(now + int(BEAT_S * SECOND), lambda: self._beat(key))
 
     # -- at work -----------------------------------------------------------------------------------------------------
@@ -212,8 +213,9 @@ class StreamSenders:
         feed.seq += 1
         item = StreamItem(key[1], body, feed.seq)
         if feed.is_far:
+            with suppress(NotReached):  # the reader's next beat asks for it
+                await self._out.send(key[0], item)
             feed.kept.append(item)
-            self._out.try_send(key[0], item)  # lost or without room: the reader's next beat asks for it
         else:
             await self._out.send(key[0], item)
 

@@ -13,14 +13,14 @@ from itertools import product
 
 from mesh.base.dispatch import Handler
 from mesh.base.errors import Closed, NotReached
-from mesh.base.messages import Abandon, Arrivals, ArrivalsAsk, LinkMessage, Reply, Request, Send
+from mesh.base.messages import Abandon, Arrivals, ArrivalsAsk, LinkMessage, Reply, Request, Send, StreamItem
 from mesh.base.wire import decode, encode
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.routing.expiry import ExpiryQueue
 from mesh.messaging.routing.link_on_demand import LinkOnDemand
 from mesh.messaging.routing.loopback import Loopback
 from mesh.messaging.routing.ordering import Numbering
-from mesh.messaging.routing.relay import Relay
+from mesh.messaging.routing.relay import Relay, Repaired
 from mesh.messaging.routing.retransmission import Retransmission
 from mesh.protocol.reasons import DropReason
 from mesh.transport.base import SECOND, Env, Lane
@@ -44,7 +44,8 @@ class Outgoing:
     def __init__(
         self, env: Env, identity: Identity, mesh: Mesh, *, dialer: Dialer, neighbours: Mapping[NodeId, EstablishedLink],
         is_present: Callable[[NodeId], bool], is_current: Callable[[NodeId], bool], dial: Callable[[NodeId], bool],
-        deliver: Handler, on_space: Callable[[NodeId], None], drop: Drops,
+        deliver: Handler, on_space: Callable[[NodeId], None], drop: Drops, run: int,
+        incarnation_of: Callable[[NodeId], int],
     ) -> None:  # fmt: skip
         self._me, self._links, self._is_current = identity.id, dialer.links, is_current
         self.link_soon = LinkOnDemand(env, dialer, dial)
@@ -54,19 +55,24 @@ class Outgoing:
         self.loopback = Loopback(env, deliver=partial(deliver, self._me), writable=partial(on_space, self._me))
         self.relay = Relay(
             env, identity, mesh, links=neighbours, is_member=is_present, deliver=self._on_opened, expiry=self._expiry,
-            drop=drop,
+            drop=drop, run=run, incarnation_of=incarnation_of,
         )  # fmt: skip
         self._deliver, self._drop = deliver, drop
         self._numbering = Numbering(env)
-        self.retransmission = Retransmission(env, self.relay, self.try_send)
+        self.retransmission = Retransmission(
+            env, self.relay, on_space=self._wake, on_reply_lost=partial(drop, DropReason.ANSWER_LOST)
+        )
         self.relay.on_sent = self._on_relayed
         self._waiting: dict[tuple[NodeId, Lane], dict[asyncio.Future[None], None]] = {}  # for space, in order
         self._soon: dict[NodeId, deque[LinkMessage]] = {}  # found no space, and go before all who wait for it
         self._is_closed = False
 
     def is_near(self, peer: NodeId) -> bool:
-        """Whether there is a queue to ``peer`` whose space one can wait for: it is linked, or this node."""
+        """Whether ``peer`` needs no relays: it is linked, or this node."""
         return peer in self._links or peer == self._me
+
+    def _has_way(self, peer: NodeId) -> bool:
+        return self.is_near(peer) or self.relay.has_way(peer)
 
     # -- sending -----------------------------------------------------------------------------------------------------
 
@@ -104,10 +110,13 @@ class Outgoing:
         if not isinstance(message, ArrivalsAsk | Arrivals):  # these are relayed even where there is a link
             self.link_soon.bypassed(sender)
         self._deliver(sender, message)
+        if isinstance(message, Request) and self._is_current(sender) and not self._is_closed:
+            self.retransmission.watch(sender, message.number)
 
-    def _on_relayed(self, peer: NodeId, message: Request | Reply, lane: Lane, urgent: bool, number: int) -> None:
-        if self._is_current(peer) and not self._is_closed:
-            self.retransmission.keep(peer, message, lane, urgent, number)
+    def _on_relayed(self, peer: NodeId, message: Repaired, lane: Lane, urgent: bool, number: int, ttl_ns: int) -> None:
+        is_heartbeat = isinstance(message, StreamItem) and not message.seq
+        if self._is_current(peer) and not self._is_closed and not is_heartbeat:
+            self.retransmission.keep(peer, message, lane, urgent, number, expires=bool(ttl_ns))
 
     def soon_fill(self) -> tuple[int, int]:
         """The most messages of ``send_soon`` that wait for one peer, and their limit."""
@@ -120,7 +129,7 @@ class Outgoing:
         if waiting is None:
             if self.try_send(peer, message, Lane.DIRECT):
                 return True
-            if not self.is_near(peer):
+            if not self._has_way(peer):
                 return False
             waiting = self._soon[peer] = deque()
         if len(waiting) >= SOON_MAX:
@@ -135,9 +144,10 @@ class Outgoing:
         """Wait for space on the way to ``peer``, then queue ``message``; it expires at ``until``, in event loop time.
         Raises ``NotReached``, and ``Closed`` when the node stops meanwhile: nothing was sent."""
         while not self._is_closed:
-            if self.try_send(peer, message, lane, urgent, _left_ns(until)):
+            has_space = self.is_near(peer) or self.retransmission.has_space(peer, lane, urgent)
+            if has_space and self.try_send(peer, message, lane, urgent, _left_ns(until)):
                 return
-            if not self.is_near(peer):
+            if not self._has_way(peer):
                 raise NotReached(peer, "there is no connection to it now")
             await self._wait_for_space(peer, lane)
         raise Closed(f"a message to {peer.short}")
@@ -169,9 +179,22 @@ class Outgoing:
     def linked(self, peer: NodeId) -> None:
         """There is a link to ``peer``."""
         self.link_soon.linked(peer)
+        self._wake(peer)
 
     def writable(self, peer: NodeId, lane: Lane) -> None:
-        """The lane to ``peer`` has space again: those who wait try again, in order."""
+        """The lane to ``peer`` has space again: those who wait try again, in order. It may be a first hop, too."""
+        self._retry(peer, lane)
+        for other in dict.fromkeys([*self._soon, *(each for each, _ in self._waiting)]):
+            if not self.is_near(other):
+                self._retry(other, lane)
+
+    def _wake(self, peer: NodeId) -> None:
+        for lane in Lane:
+            self._retry(peer, lane)
+
+    def _retry(self, peer: NodeId, lane: Lane) -> None:
+        if peer in self._soon and not self._has_way(peer):
+            del self._soon[peer]
         while lane is Lane.DIRECT and (soon := self._soon.get(peer)):
             if not self.try_send(peer, soon[0], Lane.DIRECT):
                 return
@@ -197,7 +220,9 @@ class Outgoing:
 
     def gone(self, peer: NodeId) -> None:
         """``peer`` is down or has left. Its next run knows nothing of what was relayed to it."""
-        self.retransmission.forget(peer)
+        if not self.is_near(peer):
+            self.retransmission.forget(peer)
+            self._wake(peer)
         for way in product((peer,), Lane, (False, True)):
             self._numbering.series.pop(way, None)
 
@@ -212,7 +237,7 @@ class Outgoing:
         self._is_closed = True
         self._soon.clear()
         for peer, lane in list(self._waiting):
-            self.writable(peer, lane)
+            self._retry(peer, lane)
         self.link_soon.close()
         self.retransmission.close()
 

@@ -7,18 +7,20 @@ or too long, the message is flooded: all pass it to all neighbours, a bounded nu
 The seal is XChaCha20-Poly1305 under a key that only the two ends can compute (X25519 of their node keys); header and
 mesh are bound by it, so it also proves who sent it. No forward secrecy: who learns a node's key later reads what was
 recorded. At most once: a relay whose lane is full, or that knows no way on, drops the message and counts it; relays
-never wait, so never for each other. ``retransmission`` repairs the loss of requests and replies.
+never wait, so never for each other. ``retransmission`` repairs such losses.
 """
 
 from __future__ import annotations
 
+from collections import ChainMap
 from collections.abc import Callable, Mapping, Sequence
+from typing import TypeAlias
 
 import nacl.bindings as sodium
 import nacl.exceptions
 from msgspec.structs import replace
 
-from mesh.base.messages import LinkMessage, Relayed, Reply, Request
+from mesh.base.messages import Arrivals, LinkMessage, Relayed, Reply, Request, Send, StreamItem, StreamOpen
 from mesh.base.wire import KindUnknown, decode, encode, with_hops
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.routing.expiry import ExpiryQueue
@@ -35,23 +37,31 @@ KEYS_MAX = 1024  # shared keys kept: one costs 100 us to compute
 NONCE_BYTES = 24
 EXTRA = 256  # at most what being relayed adds to a message: two keys, number, hops, nonce, tag and their heads
 PURPOSE = b"relay"
+ATTEMPT = 1 << 56  # added to the number of a message for each repeat: new to relays, the same to its receiver
+
+Repaired: TypeAlias = Send | Request | Reply | StreamOpen | StreamItem
 
 
 class Relay:
-    """One node's part in it: sender, hand on the way, receiver. ``deliver`` gets what was for this node."""
+    """One node's part in it: sender, hand on the way, receiver. ``deliver`` gets what was for this node.
+
+    ``run`` is the incarnation with which this node started, ``incarnation_of`` the last known one of a member.
+    """
 
     def __init__(
         self, env: Env, identity: Identity, mesh: Mesh, *, links: Mapping[NodeId, Link],
         is_member: Callable[[NodeId], bool], deliver: Callable[[NodeId, LinkMessage], object],
-        expiry: ExpiryQueue, drop: Drops,
+        expiry: ExpiryQueue, drop: Drops, run: int, incarnation_of: Callable[[NodeId], int],
     ) -> None:  # fmt: skip
         self._env, self._identity, self._mesh, self._links = env, identity, mesh, links
         self._is_member, self._deliver, self._expiry, self._drop = is_member, deliver, expiry, drop
         self._paths: dict[NodeId, NodeId] = {}  # member -> neighbour
-        # Whether this node has passed it on in a flood; for a message to this node, whether it is refused.
-        self._seen: dict[tuple[bytes, int], bool] = {}
-        self._noted, self._halves = 0, (env.mono(), env.mono())  # when the last two halves of ``_seen`` were begun
-        self.on_sent: Callable[[NodeId, Request | Reply, Lane, bool, int], None] = lambda *sent: None
+        self._run, self._incarnation_of = run, incarnation_of
+        self._seen: dict[tuple[bytes, int], bool] = {}  # whether this node has passed it on in a flood
+        # Messages to this node, by first number: the number that came. The older half is dropped as a whole.
+        self._arrived = ChainMap[tuple[NodeId, int], int]({}, {})
+        self._halves = env.mono(), env.mono()  # when they were begun
+        self.on_sent: Callable[[NodeId, Repaired, Lane, bool, int, int], None] = lambda *sent: None
         self._keys: dict[NodeId, bytes] = {}
 
     def heard(self, member: NodeId, neighbour: NodeId) -> None:
@@ -66,29 +76,26 @@ class Relay:
         """The way to ``member`` has failed: the next message is flooded."""
         self._paths.pop(member, None)
 
-    def fence(self, sender: NodeId, numbers: Sequence[int]) -> tuple[list[int], list[int]]:
-        """Which of these messages have arrived here, and which have not. The latter are refused from now on."""
-        arrived, missing = list[int](), list[int]()
-        for number in numbers:
-            if (sender, number) not in self._seen:
-                self._note(sender, number)
-                self._seen[sender, number] = True
-            (missing if self._seen[sender, number] else arrived).append(number)
-        return arrived, missing
+    def has_way(self, to: NodeId) -> bool:
+        """Whether ``send`` can fail only for lack of space."""
+        return bool(self._links) and self._is_member(to) and self._key(to) is not None
 
-    @property
-    def memory_ns(self) -> int:
-        """All messages that arrived within this time are remembered."""
-        return self._env.mono() - self._halves[0]
+    def arrivals(self, sender: NodeId, numbers: Sequence[int]) -> Arrivals:
+        """Which of these messages have arrived here, and which have not."""
+        arrived = [self._arrived[sender, each] for each in numbers if (sender, each) in self._arrived]
+        missing = [each for each in numbers if (sender, each) not in self._arrived]
+        return Arrivals(arrived, missing, (self._env.mono() - self._halves[0]) // MILLISECOND, self._run)
 
     # -- the two ends ------------------------------------------------------------------------------------------------
 
     def send(
-        self, to: NodeId, message: LinkMessage, lane: Lane = Lane.DIRECT, urgent: bool = False, ttl_ns: int = 0
-    ) -> bool:
+        self, to: NodeId, message: LinkMessage, lane: Lane = Lane.DIRECT, urgent: bool = False, ttl_ns: int = 0,
+        repeat: tuple[int, int] | None = None,
+    ) -> bool:  # fmt: skip
         """Seal ``message`` and hand it to who is nearer to ``to``. False: nobody took it, or nobody knows ``to``.
 
         What would be control on a link is urgent on the way. ``ttl_ns`` (0: none) is how long it may wait with each.
+        ``repeat`` is the number of a further attempt, and the run of ``to`` that lacks the message.
         """
         if not message.relayed or to == self._identity.id or not self._is_member(to):
             return False
@@ -99,17 +106,20 @@ class Relay:
         key = self._key(to)
         if key is None:
             return False
-        number = int.from_bytes(self._env.entropy(8), "big") >> 1
+        run = self._incarnation_of(to) if isinstance(message, Repaired) else 0
+        number, run = repeat or (int.from_bytes(self._env.entropy(8), "big") % ATTEMPT, run)
         nonce = self._env.entropy(NONCE_BYTES)
         header = self._header(to, self._identity.id, number)
         box = nonce + bytes(sodium.crypto_aead_xchacha20poly1305_ietf_encrypt(plain, header, nonce, key))
         self._note(self._identity.id, number)
         ttl_ms = -(-ttl_ns // MILLISECOND)
         is_urgent = urgent or lane is Lane.CONTROL
-        sealed = Relayed(to, self._identity.id, number, PATH_HOPS_MAX, box, is_urgent, lane is Lane.SYNC, ttl_ms)
+        sealed = Relayed(
+            to, self._identity.id, number, PATH_HOPS_MAX, box, is_urgent, lane is Lane.SYNC, ttl_ms, run=run
+        )
         is_sent = self._hand_on(sealed, encode(sealed), None)
-        if is_sent and isinstance(message, Request | Reply):
-            self.on_sent(to, message, lane, urgent, number)
+        if is_sent and repeat is None and isinstance(message, Repaired):
+            self.on_sent(to, message, lane, urgent, number, ttl_ns)
         return is_sent
 
     def on_message(self, peer: NodeId, message: Relayed, raw: bytes) -> None:
@@ -136,14 +146,20 @@ class Relay:
                 self._drop(DropReason.NO_ROUTE)
 
     def _open(self, sender: NodeId, peer: NodeId, message: Relayed) -> None:
+        first = sender, message.number % ATTEMPT
+        if first in self._arrived or 0 < message.run < self._run:  # an earlier run may have handled it
+            return
         header, key = self._header(self._identity.id, sender, message.number), self._key(sender)
         if key is None or not self._is_member(sender):
-            self._seen[sender, message.number] = True  # its record may follow, and it may then send this again
             self._drop(DropReason.NOT_A_MEMBER)
             return
         nonce, box = message.box[:NONCE_BYTES], message.box[NONCE_BYTES:]
         try:
-            inner = decode(sender, bytes(sodium.crypto_aead_xchacha20poly1305_ietf_decrypt(box, header, nonce, key)))
+            plain = bytes(sodium.crypto_aead_xchacha20poly1305_ietf_decrypt(box, header, nonce, key))
+            if len(newer := self._arrived.maps[0]) >= SEEN_MAX // 2:
+                self._arrived, self._halves = ChainMap({}, newer), (self._halves[1], self._env.mono())
+            self._arrived[first] = message.number
+            inner = decode(sender, plain)
             if not inner.relayed:
                 raise PeerFault(sender, "a link's own messages are not relayed")
         except KindUnknown:
@@ -181,9 +197,6 @@ class Relay:
         if len(self._seen) >= SEEN_MAX:
             del self._seen[next(iter(self._seen))]
         self._seen[bytes(sender), number] = False
-        self._noted += 1
-        if self._noted % (SEEN_MAX // 2) == 0:
-            self._halves = self._halves[1], self._env.mono()
 
     def _header(self, to: bytes, sender: bytes, number: int) -> bytes:
         """What the seal binds beside the message: purpose, mesh, both ends, number. Not the hops: they count down."""

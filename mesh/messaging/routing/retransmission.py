@@ -1,137 +1,250 @@
-"""Notices that a request or a reply was lost among relays, and sends it again.
+"""Gives a relayed pair what a link has: flow control, repair of losses, and notice when the other end has lost a call.
 
-The sender asks the receiver which messages have arrived: first along the known path, then by a flood, which renews the
-path in both directions. The receiver refuses from then on those that it has reported missing. So a message that is sent
-again is still handled at most once. A receiver that has restarted cannot tell, and the message is given up.
+The sender keeps a copy of each message, and asks the receiver which have arrived: first along the known path, then by a
+flood, which renews the path in both directions. It repeats a message that stays missing, and the receiver handles the
+attempt that comes first. A receiver that has restarted cannot tell, and the message is given up.
+
+While a request is open, each end names it to the other. An end that no longer knows it ends it.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
+from math import inf
+from typing import Protocol, TypeAlias
 
 from mesh.base.dispatch import Handled
-from mesh.base.messages import ENTRIES_MAX, Arrivals, ArrivalsAsk, Reply, Request
-from mesh.messaging.routing.relay import Relay
-from mesh.transport.base import MILLISECOND, Env, Lane, Timer
+from mesh.base.messages import ENTRIES_MAX, Arrivals, ArrivalsAsk, Reply, Request, Send, StreamItem
+from mesh.messaging.routing.relay import ATTEMPT, Relay, Repaired
+from mesh.transport.base import MILLISECOND, SECOND, Env, Lane, Timer
 from mesh.transport.identity import NodeId
 
-WAIT_NS = 250 * MILLISECOND  # before the first question; it doubles with each that brings no progress
-SUSPECT_AFTER = 4  # such questions (4 s), until the receiver is reported as silent
-GIVE_UP_AFTER = 7  # and until its messages are given up (32 s)
-BYTES_MAX = 16 << 20  # of all copies; further messages are relayed without one, and a loss ends in the caller's timeout
-COPY_EXTRA = 256  # bytes that a copy takes beside its body
+TICK_NS = 250 * MILLISECOND  # silence is counted in ticks, so a node that was frozen does not blame the other
+CALLS_TICKS = 8  # between questions about open requests, and at most between unanswered ones (2 s)
+SUSPECT_TICKS = 16  # without an answer, until the receiver is reported as silent (4 s)
+GIVE_UP_TICKS = 128  # and until its messages and requests are given up (32 s)
+BYTE_NS = SECOND // 50_000  # that a byte may take before its message counts as late (guess: two hops at 100 kB/s)
+REPEATS_MAX = 10  # of one message; the wait grows with each
+WINDOW_BYTES = 3 << 20  # under way to one member at one priority: less than a relay's queue
+BYTES_MAX = 16 << 20  # of all copies; from half of it a window holds one message, and beyond it no copy is kept
+COPY_EXTRA = WINDOW_BYTES // ENTRIES_MAX  # counted for a copy beside its body, so that one question covers a window
+
+_Key: TypeAlias = tuple[type, int, int]  # kind, number of the call (of a plain message: of its ``Relayed``), item
+
+
+class Calls(Protocol):
+    """The requests that this node waits for, or those that it handles."""
+
+    def is_open(self, peer: NodeId, number: int) -> bool: ...
+
+    def give_up(self, peer: NodeId, number: int) -> None:
+        """End it here."""
+
+    def disown(self, peer: NodeId, number: int) -> None:
+        """End it at ``peer``."""
 
 
 @dataclass(slots=True)
 class _Copy:
-    message: Request | Reply
-    lane: Lane
-    urgent: bool
-    number: int  # of its ``Relayed``
-    sent_ns: int
+    message: Repaired
+    way: tuple[Lane, bool]  # lane and urgency
+    number: int  # of its first ``Relayed``
+    expires: bool
     first_ns: int
+    sent_ns: int
+    progress_ns: int  # when it was last sent, or a message ahead of it arrived
+    repeats: int = 0
 
 
 @dataclass(slots=True)
 class _Route:
     timer: Timer
-    copies: dict[tuple[type, int], _Copy] = field(default_factory=dict)
-    tries: int = 0
-    is_answered: bool = True
+    copies: dict[_Key, _Copy] = field(default_factory=dict)
+    under_way: Counter[tuple[Lane, bool]] = field(default_factory=Counter)  # bytes
+    awaited: list[int] = field(default_factory=list)
+    served: list[int] = field(default_factory=list)
+    unasked_bytes: int = 0
+    ticks: int = 0
+    silent_ticks: int = 0
 
 
 class Retransmission:
-    """Copies of what was relayed. ``resend`` takes the best way there is now, and ``on_lost`` gets what is given up."""
+    """``on_space``: the window to a member may have space again. ``on_reply_lost``: a reply is given up."""
 
-    def __init__(self, env: Env, relay: Relay, resend: Callable[[NodeId, Request | Reply, Lane, bool], bool]) -> None:
-        self._env, self._relay, self._resend = env, relay, resend
-        self.on_lost: Callable[[NodeId, Request | Reply], None] = lambda peer, message: None
+    awaited: Calls
+    served: Calls
+
+    def __init__(
+        self, env: Env, relay: Relay, *, on_space: Callable[[NodeId], None], on_reply_lost: Callable[[], None]
+    ) -> None:
+        self._env, self._relay, self._on_space, self._on_reply_lost = env, relay, on_space, on_reply_lost
         self.on_silent: Callable[[NodeId], None] = lambda peer: None
         self._routes: dict[NodeId, _Route] = {}
         self._bytes = 0
         self.handles: Handled = {ArrivalsAsk: self._on_ask, Arrivals: self._on_arrivals}
 
-    def keep(self, peer: NodeId, message: Request | Reply, lane: Lane, urgent: bool, number: int) -> None:
-        """``message`` has left in the ``Relayed`` of that number."""
-        now, route = self._env.mono(), self._routes.get(peer)
-        earlier = route.copies.get((type(message), message.number)) if route else None
-        self.discard(peer, type(message), message.number)
-        if self._bytes + _size(message) > BYTES_MAX:
+    def has_space(self, peer: NodeId, lane: Lane, urgent: bool) -> bool:
+        """Whether the window takes a message, of any size: so small ones do not overtake a large one."""
+        used = route.under_way[lane, urgent] if (route := self._routes.get(peer)) else 0
+        return not used or (used < WINDOW_BYTES and self._bytes < BYTES_MAX // 2)
+
+    def keep(self, peer: NodeId, message: Repaired, lane: Lane, urgent: bool, number: int, *, expires: bool) -> None:
+        """``message`` has left in the ``Relayed`` of that number. One that ``expires`` is not repeated."""
+        now, route, size = self._env.mono(), self._route(peer), _size(message)
+        if isinstance(message, Request):
+            route.awaited.append(message.number)
+        item = message.seq if isinstance(message, StreamItem) else 0
+        key = type(message), number if isinstance(message, Send) else message.number, item
+        if key in route.copies or self._bytes + size > BYTES_MAX:
             return
-        if peer not in self._routes:
-            self._routes[peer] = _Route(self._ask_later(peer, 0))
-        self._bytes += _size(message)
-        copy = _Copy(message, lane, urgent, number, now, earlier.first_ns if earlier else now)
-        self._routes[peer].copies[type(message), message.number] = copy
+        route.copies[key] = _Copy(message, (lane, urgent), number, expires, now, now, now)
+        self._bytes += size
+        route.under_way[lane, urgent] += size
+        route.unasked_bytes += size
+        if route.unasked_bytes >= WINDOW_BYTES // 4 or not self.has_space(peer, lane, urgent):
+            self._ask(peer, lane, urgent)
+
+    def watch(self, peer: NodeId, number: int) -> None:
+        """That request of ``peer`` has come over relays."""
+        self._route(peer).served.append(number)
 
     def discard(self, peer: NodeId, kind: type, number: int) -> None:
-        """That request or reply needs no repair any more."""
-        if (route := self._routes.get(peer)) and (copy := route.copies.pop((kind, number), None)):
-            self._bytes -= _size(copy.message)
+        """That message needs no repair any more."""
+        if self.is_under_way(peer, kind, number):
+            self._remove(self._routes[peer], (kind, number, 0))
+            self._on_space(peer)
 
-    def has_replies(self, before_ns: int) -> bool:
-        """Whether a reply that was first sent by then is not known to have arrived."""
-        copies = (each for route in self._routes.values() for each in route.copies.values())
-        return any(isinstance(each.message, Reply) and each.first_ns <= before_ns for each in copies)
+    def is_under_way(self, peer: NodeId, kind: type, number: int, item: int = 0) -> bool:
+        """Whether that message was relayed, and is not known to have arrived."""
+        return (route := self._routes.get(peer)) is not None and (kind, number, item) in route.copies
+
+    def is_draining(self, since_ns: int) -> bool:
+        """Whether a plain message or a reply is under way. Refusals after ``since_ns`` do not count: they never end."""
+        return any(
+            isinstance(each.message, Send)
+            or (isinstance(each.message, Reply) and (each.first_ns <= since_ns or not each.message.error))
+            for route in self._routes.values()
+            for each in route.copies.values()
+        )
 
     def forget(self, peer: NodeId) -> None:
         """Drop all copies for ``peer``."""
         if (route := self._routes.pop(peer, None)) is not None:
             route.timer.cancel()
-            self._bytes -= sum(_size(each.message) for each in route.copies.values())
+            self._bytes -= route.under_way.total()
 
     def close(self) -> None:
         for peer in [*self._routes]:
             self.forget(peer)
 
-    def _ask_later(self, peer: NodeId, tries: int) -> Timer:
-        return self._env.call_at(self._env.mono() + (WAIT_NS << max(0, tries - 1)), partial(self._ask, peer))
+    def _route(self, peer: NodeId) -> _Route:
+        if peer not in self._routes:
+            self._routes[peer] = _Route(self._tick_later(peer))
+        return self._routes[peer]
 
-    def _ask(self, peer: NodeId) -> None:
-        route, before = self._routes[peer], self._env.mono() - WAIT_NS
-        if not route.copies or route.tries >= GIVE_UP_AFTER:
-            self.forget(peer)
-            for each in route.copies.values():
-                self.on_lost(peer, each.message)
+    def _remove(self, route: _Route, key: _Key) -> None:
+        copy = route.copies.pop(key)
+        self._bytes -= _size(copy.message)
+        route.under_way[copy.way] -= _size(copy.message)
+
+    # -- asking ------------------------------------------------------------------------------------------------------
+
+    def _tick_later(self, peer: NodeId) -> Timer:
+        return self._env.call_at(self._env.mono() + TICK_NS, partial(self._tick, peer))
+
+    def _tick(self, peer: NodeId) -> None:
+        route = self._routes[peer]
+        route.awaited = [each for each in route.awaited if self.awaited.is_open(peer, each)]
+        route.served = [each for each in dict.fromkeys(route.served) if self.served.is_open(peer, each)]
+        if not (route.copies or route.awaited or route.served) or route.silent_ticks >= GIVE_UP_TICKS:
+            self._end(peer, route)
             return
-        is_silent = route.tries == SUSPECT_AFTER and not route.is_answered
-        if due := [each for each in islice(route.copies.values(), ENTRIES_MAX) if each.sent_ns <= before]:
-            if not route.is_answered:
-                self._relay.forget_path(peer)
-            lane = max(each.lane for each in due)  # so that it does not overtake them
-            self._relay.send(peer, ArrivalsAsk([each.number for each in due]), lane)
-            route.tries, route.is_answered = route.tries + 1, False
-        else:
-            route.tries = 0
-        route.timer = self._ask_later(peer, route.tries)
-        if is_silent:
+        route.timer, route.ticks = self._tick_later(peer), route.ticks + 1
+        oldest, silent = next(iter(route.copies.values()), None), route.silent_ticks
+        is_due = oldest is not None and oldest.first_ns <= self._env.mono() - TICK_NS
+        if not (silent or is_due or route.ticks >= CALLS_TICKS):
+            return
+        route.silent_ticks += 1
+        overdue = silent - (_size(oldest.message) * BYTE_NS // TICK_NS if oldest else CALLS_TICKS // 2)
+        if overdue > 0 and (overdue.bit_count() == 1 or overdue % CALLS_TICKS == 0):
+            self._relay.forget_path(peer)
+        elif silent:
+            return
+        self._ask(peer, Lane.DIRECT, True)
+        if overdue == SUSPECT_TICKS:
             self.on_silent(peer)
 
+    def _end(self, peer: NodeId, route: _Route) -> None:
+        self.forget(peer)
+        for copy in route.copies.values():
+            self._give_up(peer, copy.message)
+        for calls, numbers in (self.awaited, route.awaited), (self.served, route.served):
+            for number in numbers:
+                calls.give_up(peer, number)
+        self._on_space(peer)
+
+    def _give_up(self, peer: NodeId, message: Repaired) -> None:
+        if isinstance(message, Request):
+            self.awaited.give_up(peer, message.number)
+        elif isinstance(message, Reply):
+            self._on_reply_lost()
+
+    def _ask(self, peer: NodeId, lane: Lane, urgent: bool) -> None:
+        route, awaited, served = self._routes[peer], list[int](), list[int]()
+        if route.ticks >= CALLS_TICKS:
+            awaited = [each for each in route.awaited if not self.is_under_way(peer, Request, each)]
+            served, route.ticks = route.served, 0
+        route.unasked_bytes = 0
+        numbers = [each.number for each in islice(route.copies.values(), ENTRIES_MAX)]
+        self._relay.send(peer, ArrivalsAsk(numbers, awaited[:ENTRIES_MAX], served[:ENTRIES_MAX]), lane, urgent)
+
     def _on_ask(self, peer: NodeId, ask: ArrivalsAsk) -> None:
-        arrived, missing = self._relay.fence(peer, ask.numbers)
-        self._relay.send(peer, Arrivals(arrived, missing, self._relay.memory_ns // MILLISECOND), urgent=True)
+        self._relay.send(peer, self._relay.arrivals(peer, ask.numbers), urgent=True)
+        for number in ask.awaited:
+            if not self.served.is_open(peer, number) and not self.is_under_way(peer, Reply, number):
+                self.served.disown(peer, number)
+        for number in ask.served:
+            if not self.awaited.is_open(peer, number):
+                self.awaited.disown(peer, number)
 
     def _on_arrivals(self, peer: NodeId, answer: Arrivals) -> None:
+        """A missing message may only be slow. It is repeated when all that is ahead of it has had its time, or when a
+        repeat that was sent after it has arrived."""
         if (route := self._routes.get(peer)) is None:
             return
-        route.is_answered = True
-        arrived, missing = set(answer.arrived), set(answer.missing)
-        remembers_from = self._env.mono() - answer.memory_ms * MILLISECOND
+        route.silent_ticks = 0
+        arrived, missing = {each % ATTEMPT: each // ATTEMPT for each in answer.arrived}, set(answer.missing)
+        now, ahead_bytes, has_progress, lost_before = self._env.mono(), 0, False, -inf
         for key, copy in [*route.copies.items()]:
             if copy.number in arrived:
-                route.tries = 0
-            elif copy.number not in missing:
+                has_progress = True
+                if arrived[copy.number]:
+                    lost_before = copy.sent_ns
+                self._remove(route, key)
                 continue
-            elif copy.sent_ns < remembers_from:
-                self.on_lost(peer, copy.message)
-            elif not self._resend(peer, copy.message, copy.lane, copy.urgent):
-                continue  # no space: the next answer names it again
-            if route.copies.get(key) is copy:
-                self.discard(peer, *key)
+            ahead_bytes += _size(copy.message)
+            if has_progress:
+                copy.progress_ns = now
+            if copy.number not in missing:
+                continue
+            is_forgotten = copy.first_ns < now - answer.memory_ms * MILLISECOND
+            is_late = now - copy.progress_ns >= (TICK_NS + ahead_bytes * BYTE_NS) * (copy.repeats + 1)
+            if not (is_late or copy.sent_ns < lost_before):
+                continue
+            if is_forgotten or copy.expires or copy.repeats >= REPEATS_MAX:
+                lost_before = now
+                self._remove(route, key)
+                self._give_up(peer, copy.message)
+            elif self._relay.send(
+                peer, copy.message, *copy.way, repeat=(copy.number + (copy.repeats + 1) * ATTEMPT, answer.run)
+            ):
+                copy.repeats, copy.sent_ns, copy.progress_ns = copy.repeats + 1, now, now
+        self._on_space(peer)
 
 
-def _size(message: Request | Reply) -> int:
+def _size(message: Repaired) -> int:
     return len(message.body) + COPY_EXTRA

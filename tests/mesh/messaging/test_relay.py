@@ -17,6 +17,7 @@ from mesh.protocol.stack import StackConfig
 from mesh.tasks.control import TaskList
 from mesh.tracing.control import ListTraces
 from mesh.transport.base import Lane
+from mesh.transport.codec import encode_value
 from mesh.transport.identity import ED25519, Identity, NodeId
 from sim.world import SimNode, World
 from tests import inside
@@ -172,21 +173,17 @@ def test_a_sealed_message_of_a_newer_version_is_counted_and_hurts_nobody(
 def test_what_finds_no_room_is_not_sealed(world: World, start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
     """A flood over a slow neighbour cost a seal for each refusal."""
     a, b, c = start(3)
-    there, sealed, refused = b.node.id, 0, 0
+    there, sealed = b.node.id, 0
     seal = relay.sodium.crypto_aead_xchacha20poly1305_ietf_encrypt
 
     def count(*what: Any) -> Any:
         nonlocal sealed
-        sealed += 1
+        sealed += len(what[0]) > 100_000
         return seal(*what)
 
     async def flood() -> None:
-        nonlocal refused
-        for _ in range(100):
-            try:
-                await a.node.send(there, bytes(100_000))
-            except NotReached:
-                refused += 1
+        refused = sum(not inside.relay(a.node).send(there, Send(encode_value(bytes(100_000)))) for _ in range(100))
+        assert refused > 50 and sealed == 100 - refused
 
     monkeypatch.setattr(relay.sodium, "crypto_aead_xchacha20poly1305_ietf_encrypt", count)
     with world.partition([a], [b]):
@@ -194,7 +191,6 @@ def test_what_finds_no_room_is_not_sealed(world: World, start: Start, monkeypatc
         sealed = 0
         with world.bandwidth(3_000_000, between=(a, c)):
             world.run(flood())
-            assert refused > 50 and sealed == 100 - refused
             world.run_for(5.0)
             world.run(a.node.send(there, "there is room again"))
 
