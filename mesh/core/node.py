@@ -278,6 +278,7 @@ class CoreNode(SharedState, Messenger, Membership):
         for each in reversed([*self._extensions.values()]):
             _close(each)
         self._remember(runtime)
+        runtime.delivery.out.is_draining = True
         self._runtime = self._listener = self._context = None
         self._end_readers()
 

@@ -14,7 +14,7 @@ from functools import partial
 from math import inf
 
 from mesh.base.dispatch import Handled
-from mesh.base.errors import AccessDenied, MeshError
+from mesh.base.errors import AccessDenied, Closed, MeshError
 from mesh.base.messages import Abandon, Reply, Send, StreamOpen
 from mesh.base.messages import Request as RequestMessage
 from mesh.messaging.calls.answers import Answers
@@ -288,6 +288,7 @@ class Handlers:
             except BodyRefused as wrong:
                 misfit = misfit or wrong
             except Exception as wrong:  # noqa: BLE001 - a user's handler may raise anything; it is logged, and told
+                cancel_if_stopping(wrong, self._out)
                 failed = fault_of(wrong, f"a message of {peer.short}", context, span)
                 fault = fault or failed
             else:
@@ -373,6 +374,7 @@ class Handlers:
         except OutOfTime as late:
             return None if limit >= budget and not context.key else Reply(number, FAILED, encode_value(str(late)))
         except Exception as wrong:  # noqa: BLE001 - a user's handler may raise anything; it is logged, and told
+            cancel_if_stopping(wrong, self._out)
             if isinstance(wrong, AccessDenied) and message.name.startswith(OWN):  # a program's may have done part of it
                 return Reply(number, DENIED, denial_body(wrong))
             fault = fault_of(wrong, f"the question {message.name!r} of {peer.short}", context, span)
@@ -399,6 +401,12 @@ class Handlers:
         """End every handler; nothing is answered any more."""
         for task in list(self._running):
             self._cancel(task)
+
+
+def cancel_if_stopping(wrong: Exception, out: Outgoing) -> None:
+    """A handler that finds its node closed while the queues drain has not failed: the stop has ended it."""
+    if out.is_draining and isinstance(wrong, Closed):
+        raise asyncio.CancelledError from wrong
 
 
 def size_of(question: RequestMessage | StreamOpen) -> int:

@@ -13,7 +13,7 @@ from mesh.base.dispatch import Handled
 from mesh.base.error_texts import summary
 from mesh.base.errors import AnswerLost, Closed, MeshError, NotReached
 from mesh.base.messages import StreamEnd, StreamGrant, StreamItem, StreamOpen, StreamStop
-from mesh.messaging.calls.handlers import STREAMED, size_of
+from mesh.messaging.calls.handlers import STREAMED, cancel_if_stopping, size_of
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.stream_reader import BEAT_S, ITEM_EXTRA, SILENCE_S, ItemsOf
 from mesh.messaging.calls.upload import UploadStream
@@ -188,6 +188,7 @@ class StreamSenders:
                     async for value in values:
                         await self._send_one(key, feed, encode_body(value))
         except (AnswerLost, Closed, NotReached) as wrong:  # a way is gone: tell whoever still listens
+            cancel_if_stopping(wrong, self._out)
             fault = Fault(FAILED, shortened(summary(wrong)))
         except Exception as wrong:  # noqa: BLE001 - a user's handler may raise anything; it is logged, and told
             what = f"the stream {message.name!r} of {peer.short}"

@@ -66,6 +66,7 @@ class Outgoing:
         self._waiting: dict[tuple[NodeId, Lane], dict[asyncio.Future[None], None]] = {}  # for space, in order
         self._soon: dict[NodeId, deque[LinkMessage]] = {}  # found no space, and go before all who wait for it
         self._is_closed = False
+        self.is_draining = False  # the program can no longer use the node, but replies still leave
 
     def is_near(self, peer: NodeId) -> bool:
         """Whether ``peer`` needs no relays: it is linked, or this node."""
@@ -234,7 +235,7 @@ class Outgoing:
 
     def stop(self) -> None:
         """Send nothing more; those who wait get ``Closed``."""
-        self._is_closed = True
+        self._is_closed, self.is_draining = True, False
         self._soon.clear()
         for peer, lane in list(self._waiting):
             self._retry(peer, lane)

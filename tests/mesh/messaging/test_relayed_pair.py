@@ -41,6 +41,7 @@ class Pair:
                 await asyncio.sleep(takes)
             finally:
                 self.running.discard(number)
+            node.counter("n")
             return call.body
 
         @node.on("items")
@@ -124,6 +125,15 @@ def test_messages_sent_before_a_stop_are_handled() -> None:
         pair.caller.stop()
         world.run_for(2.0)
         assert len(pair.ran) == 10
+
+
+def test_a_stop_fails_no_handler() -> None:
+    with relayed() as (world, pair):
+        calls = [pair.start(KINDS[each % 4], each, takes=each / 50) for each in range(20)]
+        world.run_for(0.1)
+        pair.receiver.stop()
+        world.run_until(lambda: all(each.done() for each in calls), within=12.0)
+        assert {each.result() for each in calls} == {"ok", "AnswerLost"} and not world.logged
 
 
 @pytest.mark.parametrize("restarts", [False, True])
