@@ -350,10 +350,12 @@ class Send(ApplicationMessage, frozen=True, tag=40):
 
 
 class NumberedSend(Send, frozen=True, tag=55):
-    """The ``seq``-th ``Send`` of a ``series``, from 0. They may take different paths, and are handled in order."""
+    """The ``seq``-th ``Send`` of a ``series``, from 0. They may take different paths, and are handled in order.
+    ``ahead_ms``: how long the messages that are under way before it may take."""
 
     series: NUMBER = 0
     seq: NUMBER = 0
+    ahead_ms: NUMBER = 0
 
 
 class Request(ApplicationMessage, frozen=True, tag=41):

@@ -1,7 +1,7 @@
 """Keeps plain messages in order while their path changes: from one relay to another, or from relays to a link.
 
-A link keeps the order by itself, so messages are numbered only from a relayed one on. Nothing is sent again: the
-receiver waits a moment for a missing number, and then goes on without it.
+A link keeps the order by itself, so messages are numbered only from a relayed one on. The receiver waits a moment
+for a missing number, longer if much was under way, and then goes on without it.
 """
 
 from __future__ import annotations
@@ -15,11 +15,12 @@ from mesh.base.dispatch import Handled
 from mesh.base.messages import NumberedSend, Send
 from mesh.messaging.content.drops import Drops
 from mesh.protocol.reasons import DropReason
-from mesh.transport.base import SECOND, Env, Lane, Timer
+from mesh.transport.base import MILLISECOND, SECOND, Env, Lane, Timer
 from mesh.transport.identity import NodeId
 
 NUMBERED_NS = 30 * SECOND  # after the last relayed message; by then it has arrived, or is lost (guess)
 GAP_NS = SECOND  # that a message waits for earlier ones, while none of them arrives (guess)
+AHEAD_MS_MAX = 9000  # that it waits longer for what was under way before it (guess)
 SERIES_MAX = 4096  # at each end; the least recently used is forgotten
 BYTES_MAX = 8 << 20  # of all messages that wait; beyond that, gaps are not waited for
 MESSAGE_EXTRA = 256  # bytes that a waiting message takes beside its body
@@ -33,7 +34,13 @@ class Numbering:
         self.series: dict[tuple[NodeId, Lane, bool], tuple[int, int, int]] = {}  # id, next number, until when
 
     def send(
-        self, way: tuple[NodeId, Lane, bool], message: Send, queue: Callable[[Send], bool], *, is_relayed: bool
+        self,
+        way: tuple[NodeId, Lane, bool],
+        message: Send,
+        queue: Callable[[Send], bool],
+        *,
+        is_relayed: bool,
+        ahead_ms: int,
     ) -> bool:
         """Pass ``message`` to ``queue``, with a number if it needs one. A refused message uses none."""
         now = self._env.mono()
@@ -42,7 +49,7 @@ class Numbering:
             if not is_relayed:
                 return queue(message)
             series, seq = int.from_bytes(self._env.entropy(7), "big"), 0
-        is_sent = queue(NumberedSend(message.body, message.about, series, seq))
+        is_sent = queue(NumberedSend(message.body, message.about, series, seq, ahead_ms))
         self.series[way] = series, seq + is_sent, now + NUMBERED_NS if is_relayed and is_sent else until
         if len(self.series) > SERIES_MAX:
             del self.series[next(iter(self.series))]
@@ -54,7 +61,7 @@ class _Series:
     sender: NodeId
     progress_at: int  # when a message last arrived ahead of all that wait
     next: int = 0
-    waiting: list[tuple[int, int, bytes, bytes]] = field(default_factory=list)  # a heap: number, arrival, body, about
+    waiting: list[tuple[int, int, bytes, bytes]] = field(default_factory=list)  # a heap: number, expected, body, about
     timer: Timer | None = None
 
 
@@ -73,7 +80,8 @@ class Resequencer:
         if len(self._series) > SERIES_MAX:
             self._flush(self._series.pop(next(iter(self._series))))
         is_first = not series.waiting or message.seq < series.waiting[0][0]
-        heappush(series.waiting, (message.seq, now, message.body, message.about))
+        expected_at = now + min(message.ahead_ms, AHEAD_MS_MAX) * MILLISECOND
+        heappush(series.waiting, (message.seq, expected_at, message.body, message.about))
         self._bytes += len(message.body) + len(message.about) + MESSAGE_EXTRA
         if is_first and message.seq >= series.next:
             series.progress_at = now
@@ -81,8 +89,8 @@ class Resequencer:
             self._release(series)
 
     def _due_at(self, series: _Series) -> int:
-        seq, arrived_at, _, _ = series.waiting[0]
-        return self._env.mono() if seq <= series.next else max(arrived_at, series.progress_at) + GAP_NS
+        seq, expected_at, _, _ = series.waiting[0]
+        return self._env.mono() if seq <= series.next else max(expected_at, series.progress_at) + GAP_NS
 
     def _is_due(self, series: _Series) -> bool:
         return self._bytes > BYTES_MAX or self._due_at(series) <= self._env.mono()

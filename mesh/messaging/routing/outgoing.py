@@ -90,7 +90,8 @@ class Outgoing:
             way, is_relayed = (peer, lane, urgent), not self.is_near(peer)
             if (is_relayed or way in self._numbering.series) and self._is_current(peer):
                 queue = partial(self._queue, peer, lane, urgent, ttl_ns)
-                return self._numbering.send(way, message, queue, is_relayed=is_relayed)
+                ahead_ms = self.retransmission.ahead_ms(*way)
+                return self._numbering.send(way, message, queue, is_relayed=is_relayed, ahead_ms=ahead_ms)
         return self._queue(peer, lane, urgent, ttl_ns, message)
 
     def _queue(self, peer: NodeId, lane: Lane, urgent: bool, ttl_ns: int, message: LinkMessage) -> bool:

@@ -92,6 +92,10 @@ class Retransmission:
         used = route.under_way[lane, urgent] if (route := self._routes.get(peer)) else 0
         return not used or (used < WINDOW_BYTES and self._bytes < BYTES_MAX // 2)
 
+    def ahead_ms(self, peer: NodeId, lane: Lane, urgent: bool) -> int:
+        """How long the messages in the window may take."""
+        return route.under_way[lane, urgent] * BYTE_NS // MILLISECOND if (route := self._routes.get(peer)) else 0
+
     def keep(self, peer: NodeId, message: Repaired, lane: Lane, urgent: bool, number: int, *, expires: bool) -> None:
         """``message`` has left in the ``Relayed`` of that number. One that ``expires`` is not repeated."""
         now, route, size = self._env.mono(), self._route(peer), _size(message)

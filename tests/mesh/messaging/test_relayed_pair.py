@@ -11,10 +11,15 @@ from typing import Any
 import pytest
 
 from mesh import AnswerLost, Busy, Closed, Node, NotReached
+from mesh.core.config import NodeConfig
+from mesh.protocol.stack import StackConfig
+from mesh.protocol.swim import SwimConfig
 from sim.world import World
 from tests import inside
 from tests.mesh.messaging.test_relay import eavesdrop
 
+# In a small mesh the pair keeps suspecting each other, and a full slow link can delay a refutation too long.
+AS_IF_LARGE = NodeConfig(stack=StackConfig(swim=SwimConfig(unlinked_members_max=2)))
 KINDS = ("request", "keyed", "stream", "send")
 FAULTS = ("freeze", "cut", "restart", "stop")
 
@@ -31,7 +36,7 @@ class Pair:
         assert self.receiver.node.id not in inside.links(self.caller.node)
 
     def _program(self, name: str, **options: Any) -> Node:
-        node = Node(name, secret="the secret of a world", **options)
+        node = Node(name, secret="the secret of a world", config=AS_IF_LARGE, **options)
 
         async def work(call: Any) -> Any:
             number, takes, _ = call.body
@@ -145,6 +150,15 @@ def test_a_handler_is_cancelled_when_its_caller_crashes(restarts: bool) -> None:
         if restarts:
             pair.caller.restart()
         world.run_until(lambda: not pair.running, within=10.0)
+
+
+def test_a_message_on_a_fast_path_waits_for_those_on_a_slow_one() -> None:
+    with relayed() as (world, pair):
+        world.bandwidth(100_000, between=(pair.relays[0], pair.receiver))
+        for number, size in enumerate((130_000, 0)):
+            inside.relay(pair.caller.node).heard(pair.receiver.node.id, pair.relays[number].node.id)
+            world.run_until(pair.start("send", number, size=size).done)
+        world.run_until(lambda: len(pair.ran) == 2, within=8.0)
 
 
 def test_a_slow_request_is_not_sent_again() -> None:
