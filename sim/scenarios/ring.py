@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 
 from mesh.base.errors import MeshError
+from mesh.base.messages import Send
 from mesh.core.config import NodeConfig
+from mesh.transport.codec import encode_value
 from mesh.transport.config import DialerConfig
 from mesh.transport.lanes import LanesConfig
 from sim.node import SimNode
@@ -39,12 +41,12 @@ def ring(world: World) -> None:
     async def flood(node: SimNode) -> None:
         nonlocal sent
         ends = world.now + FLOOD_S
+        message = Send(encode_value(bytes(BODY_BYTES)))
         while world.now < ends:
-            try:
-                await node.node.send(across[node].node.id, bytes(BODY_BYTES))
+            if node.inside.delivery.relay.send(across[node].node.id, message):  # ``node.send`` would wait
                 sent += 1
-            except MeshError:
-                await asyncio.sleep(0.02)  # full: its own messages take what room there is
+            else:
+                await asyncio.sleep(0.003)  # full: its own messages take what room there is
 
     with world.partition([a], [c]), world.partition([b], [d]):
         world.run_for(25.0)
