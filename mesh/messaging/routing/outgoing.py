@@ -30,6 +30,7 @@ from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
 
 TAKEN_OVER_MAX = 256  # frames of one link that ended are sealed for another way: 20 ms of the loop
+FLOODED_BYTES_MAX = 16 << 10  # a larger body waits for a path: on all links at once it would hold up the probes (guess)
 SOON_MAX = 4096  # messages of ``send_soon`` that wait for one peer: a correct one has a few for each stream and letter
 
 
@@ -145,6 +146,9 @@ class Outgoing:
     ) -> None:  # fmt: skip
         """Wait for space on the way to ``peer``, then queue ``message``; it expires at ``until``, in event loop time.
         Raises ``NotReached``, and ``Closed`` when the node stops meanwhile: nothing was sent."""
+        is_large = not self.is_near(peer) and isinstance(message, Repaired) and len(message.body) > FLOODED_BYTES_MAX
+        if is_large and self._is_current(peer) and not self._is_closed:
+            self.retransmission.find_path(peer)
         while not self._is_closed:
             has_space = self.is_near(peer) or self.retransmission.has_space(peer, lane, urgent)
             if has_space and self.try_send(peer, message, lane, urgent, _left_ns(until)):

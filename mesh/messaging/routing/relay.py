@@ -80,6 +80,10 @@ class Relay:
         """Whether ``send`` can fail only for lack of space."""
         return bool(self._links) and self._is_member(to) and self._key(to) is not None
 
+    def would_flood(self, to: NodeId) -> bool:
+        """Whether a message would go to all neighbours."""
+        return not self._ways(to, None) and self.has_way(to)
+
     def arrivals(self, sender: NodeId, numbers: Sequence[int]) -> Arrivals:
         """Which of these messages have arrived here, and which have not."""
         arrived = [self._arrived[sender, each] for each in numbers if (sender, each) in self._arrived]

@@ -28,6 +28,7 @@ CALLS_TICKS = 8  # between questions about open requests, and at most between un
 SUSPECT_TICKS = 16  # without an answer, until the receiver is reported as silent (4 s)
 GIVE_UP_TICKS = 128  # and until its messages and requests are given up (32 s)
 BYTE_NS = SECOND // 50_000  # that a byte may take before its message counts as late (guess: two hops at 100 kB/s)
+SEARCH_TICKS = 4  # that messages wait for a path to be found; then they are flooded
 REPEATS_MAX = 10  # of one message; the wait grows with each
 WINDOW_BYTES = 3 << 20  # under way to one member at one priority: less than a relay's queue
 BYTES_MAX = 16 << 20  # of all copies; from half of it a window holds one message, and beyond it no copy is kept
@@ -70,6 +71,7 @@ class _Route:
     unasked_bytes: int = 0
     ticks: int = 0
     silent_ticks: int = 0
+    search_ticks: int = 0  # that are left
 
 
 class Retransmission:
@@ -89,8 +91,16 @@ class Retransmission:
 
     def has_space(self, peer: NodeId, lane: Lane, urgent: bool) -> bool:
         """Whether the window takes a message, of any size: so small ones do not overtake a large one."""
-        used = route.under_way[lane, urgent] if (route := self._routes.get(peer)) else 0
-        return not used or (used < WINDOW_BYTES and self._bytes < BYTES_MAX // 2)
+        if (route := self._routes.get(peer)) is None:
+            return True
+        used = route.under_way[lane, urgent]
+        return not route.search_ticks and (not used or (used < WINDOW_BYTES and self._bytes < BYTES_MAX // 2))
+
+    def find_path(self, peer: NodeId) -> None:
+        """If no path is known, flood a question, and close the windows until its answer shows one."""
+        if self._relay.would_flood(peer) and not (route := self._route(peer)).search_ticks:
+            route.search_ticks = SEARCH_TICKS
+            self._ask(peer, Lane.DIRECT, True)
 
     def ahead_ms(self, peer: NodeId, lane: Lane, urgent: bool) -> int:
         """How long the messages in the window may take."""
@@ -164,7 +174,11 @@ class Retransmission:
         route = self._routes[peer]
         route.awaited = [each for each in route.awaited if self.awaited.is_open(peer, each)]
         route.served = [each for each in dict.fromkeys(route.served) if self.served.is_open(peer, each)]
-        if not (route.copies or route.awaited or route.served) or route.silent_ticks >= GIVE_UP_TICKS:
+        if route.search_ticks:
+            route.search_ticks -= 1
+            self._on_space(peer)
+        is_used = route.copies or route.awaited or route.served or route.search_ticks
+        if not is_used or route.silent_ticks >= GIVE_UP_TICKS:
             self._end(peer, route)
             return
         route.timer, route.ticks = self._tick_later(peer), route.ticks + 1
@@ -220,7 +234,7 @@ class Retransmission:
         repeat that was sent after it has arrived."""
         if (route := self._routes.get(peer)) is None:
             return
-        route.silent_ticks = 0
+        route.silent_ticks = route.search_ticks = 0
         arrived, missing = {each % ATTEMPT: each // ATTEMPT for each in answer.arrived}, set(answer.missing)
         now, ahead_bytes, has_progress, lost_before = self._env.mono(), 0, False, -inf
         for key, copy in [*route.copies.items()]:

@@ -161,14 +161,13 @@ def test_a_message_on_a_fast_path_waits_for_those_on_a_slow_one() -> None:
         world.run_until(lambda: len(pair.ran) == 2, within=8.0)
 
 
-def test_a_slow_request_is_not_sent_again() -> None:
+def test_a_slow_request_is_neither_flooded_nor_sent_again() -> None:
     with relayed() as (world, pair):
         heard = [eavesdrop(each) for each in pair.relays]
-        world.run_until(pair.start("request", 0).done)
         world.bandwidth(100_000)
-        calls = [pair.start("request", 1 + each, size=50_000) for each in range(6)]
+        calls = [pair.start("request", each, size=50_000) for each in range(6)]
         world.run_until(lambda: all(each.done() for each in calls), within=10.0)
-        assert len({each.number for some in heard for each in some if len(each.box) > 50_000}) == 12
+        assert sum(len(each.box) > 50_000 for some in heard for each in some) == 12
 
 
 def test_a_late_copy_does_not_run_again_after_a_restart() -> None:
