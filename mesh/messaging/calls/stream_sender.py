@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter, deque
 from collections.abc import AsyncIterable, Callable, Iterator
-from contextlib import aclosing, contextmanager, nullcontext
+from contextlib import aclosing, contextmanager, nullcontext, suppress
 from math import inf
 from typing import Any
 
@@ -13,7 +13,7 @@ from mesh.base.dispatch import Handled
 from mesh.base.error_texts import summary
 from mesh.base.errors import AnswerLost, Closed, MeshError, NotReached
 from mesh.base.messages import StreamEnd, StreamGrant, StreamItem, StreamOpen, StreamStop
-from mesh.messaging.calls.handlers import STREAMED, size_of
+from mesh.messaging.calls.handlers import STREAMED, cancel_if_stopping, size_of
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.stream_reader import BEAT_S, ITEM_EXTRA, SILENCE_S, ItemsOf
 from mesh.messaging.calls.upload import UploadStream
@@ -37,7 +37,7 @@ from mesh.messaging.content.received import Request
 from mesh.messaging.content.shares import Shares
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.protocol.reasons import DropReason
-from mesh.transport.base import SECOND, Env, Timer
+from mesh.transport.base import SECOND, Env, Lane, Timer
 from mesh.transport.codec import encode_value
 from mesh.transport.identity import NodeId
 
@@ -156,7 +156,8 @@ class StreamSenders:
             feed.room.set()
         elif is_behind:  # a beat, not an increase: what it lacks is most likely lost
             for item in feed.kept:
-                self._out.try_send(peer, item)
+                if not self._out.retransmission.is_under_way(peer, StreamItem, item.number, item.seq):
+                    self._out.try_send(peer, item)
         if feed.end is not None:
             self._out.try_send(peer, feed.end)
 
@@ -167,7 +168,7 @@ class StreamSenders:
             self._drop(DropReason.STREAM_LOST)
             self._cancel(key)
             return
-        self._out.try_send(key[0], StreamItem(key[1], b"\xc0", 0))
+        self._out.try_send(key[0], StreamItem(key[1], b"\xc0", 0), Lane.DIRECT, True)
         feed.beat = self._env.call_at(now + int(BEAT_S * SECOND), lambda: self._beat(key))
 
     # -- at work -----------------------------------------------------------------------------------------------------
@@ -187,6 +188,7 @@ class StreamSenders:
                     async for value in values:
                         await self._send_one(key, feed, encode_body(value))
         except (AnswerLost, Closed, NotReached) as wrong:  # a way is gone: tell whoever still listens
+            cancel_if_stopping(wrong, self._out)
             fault = Fault(FAILED, shortened(summary(wrong)))
         except Exception as wrong:  # noqa: BLE001 - a user's handler may raise anything; it is logged, and told
             what = f"the stream {message.name!r} of {peer.short}"
@@ -212,8 +214,9 @@ class StreamSenders:
         feed.seq += 1
         item = StreamItem(key[1], body, feed.seq)
         if feed.is_far:
+            with suppress(NotReached):  # the reader's next beat asks for it
+                await self._out.send(key[0], item)
             feed.kept.append(item)
-            self._out.try_send(key[0], item)  # lost or without room: the reader's next beat asks for it
         else:
             await self._out.send(key[0], item)
 
