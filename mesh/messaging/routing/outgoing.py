@@ -212,12 +212,12 @@ class Outgoing:
                 space.set_result(None)
 
     def take_over(self, peer: NodeId, lane: Lane, frames: Sequence[bytes], *, is_well: bool) -> None:
-        """These waited in ``lane`` for a link to ``peer`` that ended, and never left. Where ``peer`` ``is_well`` (the
-        link was let go) questions, answers and plain messages go over others, in order; letters and what follows a
-        stream are told of the loss elsewhere. Plain messages that go nowhere are counted."""
+        """These frames waited in ``lane`` of a link that has ended. If ``peer`` ``is_well`` (the link was released),
+        requests, replies and plain messages are relayed, in order. Durable messages and streams notice the loss
+        themselves. Plain messages that cannot be sent are counted."""
         for at, raw in enumerate(frames):
             if is_signed_frame(raw):
-                continue  # repaired: whoever lacks it pulls it
+                continue  # a member that lacks it fetches it
             message = decode(peer, raw)
             is_ours = is_well and at < TAKEN_OVER_MAX and isinstance(message, (Send, Request, Reply, Abandon))
             is_gone = is_ours and self.try_send(peer, message, lane, ttl_ns=self._expiry.left_ns(raw))

@@ -52,7 +52,7 @@ from mesh.messaging.topics.subscription import Subscription
 from mesh.messaging.topics.succession import Succession
 from mesh.messaging.topics.topicforks import PROOFS_TOLD_MAX, TopicForks
 from mesh.messaging.topics.topiclog import JOINING_NS, TOPICS, TopicLog, log_prefix, tell_past
-from mesh.messaging.topics.topiclogs import ENDS_TOLD_MAX, TopicLogs
+from mesh.messaging.topics.topiclogs import ENDS_SENT_MAX, TopicLogs
 from mesh.messaging.topics.window import Window
 from mesh.protocol.effects import Event, Gap, Head, Held, Repeated, Slot, Spent
 from mesh.protocol.facts import Fact, LogRenewed
@@ -65,7 +65,7 @@ from mesh.transport.frame import GENESIS, KIND_TOPIC, SignedFrame, parse
 from mesh.transport.identity import Identity, Mesh, NodeId, Origin
 
 ELDERS_NS = SECOND  # guess: who has what a neighbour lacks is heard of within so long
-AGO_MAX_NS = 1 << 60  # whatever a neighbour says, so that it can be told on
+AGO_MAX_NS = 1 << 60  # whatever a neighbour says, so that it can be passed on
 
 _item = msgspec.msgpack.Encoder().encode
 
@@ -441,7 +441,7 @@ class Topics:
         """Where a neighbour stood of late. Logs older than this node begin where that was when this node joined.
         The first neighbour may be behind, or new itself: the others count too, until a frame of the log was taken."""
         age = self._age
-        if news := [*filter(self._on_evicted, message.evicted[-ENDS_TOLD_MAX:])]:
+        if news := [*filter(self._on_evicted, message.evicted[-ENDS_SENT_MAX:])]:
             for outlet in self._outlets():  # they may have been cut off together with this node
                 if outlet.peer != peer:
                     self._send(outlet.peer, Past([], news))

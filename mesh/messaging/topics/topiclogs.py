@@ -17,7 +17,7 @@ from mesh.transport.identity import NodeId
 
 LIVES_MAX = 16  # logs of one node that are remembered: each start makes one, so nobody crowds the others out
 ENDS_MAX = 16_384  # of evicted logs, the latest; about 300 bytes each
-ENDS_TOLD_MAX = 256  # of these to a new neighbour; about 50 bytes each
+ENDS_SENT_MAX = 256  # of these to a new neighbour; about 50 bytes each
 
 
 class _End(NamedTuple):
@@ -106,7 +106,7 @@ class TopicLogs:
             del self._ends[next(iter(self._ends))]
 
     def latest_ends(self) -> list[Had]:
-        now, latest = self._env.mono(), [*islice(reversed(self._ends.items()), ENDS_TOLD_MAX)][::-1]
+        now, latest = self._env.mono(), [*islice(reversed(self._ends.items()), ENDS_SENT_MAX)][::-1]
         return [Had(slot.origin, end.shared, (now - end.since) // MILLISECOND) for slot, end in latest if end.shared]
 
     # -- frames that came before those they follow ---------------------------------------------------------------------
