@@ -180,6 +180,8 @@ class SimLoop(Border):
         if self.is_closed():
             coro.close()  # a program whose world is gone begins something while it ends
         self._check_closed()
+        if context is not None and OWNER not in context and (owner := OWNER.get()) is not None:
+            context.run(OWNER.set, owner)  # else a task with a new context would outlive its process
         self._numbers += 1
         task: SimTask[T] = SimTask(
             coro,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import math
 import os
 import subprocess
@@ -149,6 +150,19 @@ def test_a_crash_runs_no_finally_and_peers_hear_silence() -> None:
         world.run_for(3.0)
         assert a.node.failed[-1].fault is DialFault.TIMEOUT
         assert old.ended == []
+
+
+@pytest.mark.parametrize("context", [contextvars.copy_context, contextvars.Context])
+def test_a_task_ends_with_the_node_that_started_it_in_any_context(context) -> None:
+    async def start() -> asyncio.Task[None]:
+        return asyncio.create_task(asyncio.sleep(1.0), context=context())
+
+    with World(9) as world:
+        nodes = world.spawn(2, program=Toy)
+        tasks = [world.run_in(each, start()) for each in nodes]
+        nodes[0].kill()
+        world.run_for(2.0)
+        assert [each.done() for each in tasks] == [False, True]
 
 
 def test_who_writes_to_a_program_that_has_ended_is_told() -> None:
