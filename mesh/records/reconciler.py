@@ -60,7 +60,8 @@ class Reconciler:
         if not best.is_sealed and is_doubted(best.config, answers):
             if row is not None:
                 keeper.doubted.add(key)
-            return True
+            present = filter(self._members.is_present, best.config.members)  # a lost answer may be the deciding one
+            return all(each in answers and answers[each].code is not Code.REFUSED for each in present)
         if row is None or rank(best) > rank(row.header):
             for member in [member for member, each in copies.items() if rank(each) == rank(best) and member != me]:
                 if await self._fetch(key, member):

@@ -18,6 +18,7 @@ from tests.mesh.tasks.promises.program import (
     Child,
     Emit,
     Glitch,
+    Loop,
     Once,
     Parallel,
     Sleep,
@@ -71,6 +72,14 @@ EXAMPLES = {
     ),
     "a cut while a child is created": Case((Job(CHILDREN),), faults=(Cut(mark=5, after=0.004, seconds=50.0),)),
     "a kill while children are canceled": Case((Job(CHILDREN),), faults=(Kill(mark=12, after=0.004),)),
+    "a watcher that thaws after the task is forgotten": Case(
+        (
+            Job((Loop(name="l10", body=(Try((), cleanup=(Once("c12"),)),)),), at=3.0),
+            Job((Ask(name="q16", answers=(Answer(after=50.0),)),)),
+        ),
+        faults=(Freeze(mark=6, seconds=172_800.0),),
+        keep=3600.0,
+    ),
     "int keys": Case((Job((Step("s1", value="int keys"),)),)),
     "a burst of text": Case((Job((Emit("e1", 3500, text=True), Step("s2"))),)),
     "waits side by side and max_concurrency": Case(
