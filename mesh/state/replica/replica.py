@@ -38,6 +38,7 @@ from mesh.transport.frame import SignedFrame, is_marked, parse, span_of
 from mesh.transport.identity import NodeId, Origin
 from mesh.trust.policy import SHUT_OUT, space_need
 from mesh.trust.privacy import of_space
+from mesh.trust.statements import is_own_space
 
 FOLD_EVERY_NS = SECOND  # at most one attempt
 
@@ -143,7 +144,8 @@ class Replica:
         rights, me = self.services.rights, self.services.identity.id
         if rights is None:
             return None
-        if self.services.is_shut_out() and of_space(rights.trust, self.title):
+        # A refusal may end, so the extensions go on watching their own spaces.
+        if self.services.is_shut_out() and of_space(rights.trust, self.title) and not is_own_space(self.title):
             return AccessDenied(rights.trust.standings[me].name, space_need(self.title, "read").action, SHUT_OUT)
         return rights.read_denial(me, self.title)
 

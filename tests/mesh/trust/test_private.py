@@ -660,6 +660,7 @@ def test_a_node_that_is_refused_as_revoked_stops_waiting_for_private_data(team: 
                 await anext(items)
         ended.append(open)
 
+    team.ben.node.agents()  # the node's own watches must not fail
     for each in opens:
         world.start_in(team.ben, wait(each))
     with world.partition([team.ben], [team.ann, team.out]):
