@@ -175,8 +175,12 @@ class Failover:
                     each.close()
                 self._notify()
                 if self._owns_env:
-                    await asyncio.sleep(0)  # links close in the next turn
-                    await self.env.close()
+                    try:
+                        await asyncio.sleep(0)  # links close in the next turn
+                        await self.env.close()
+                    except asyncio.CancelledError:  # ``asyncio.run`` ends just after ``drop``
+                        await self.env.close()
+                        raise
 
     async def _connect(self) -> Session | None:
         """Try each known address once, and then those that the registries list."""
@@ -311,20 +315,26 @@ class Failover:
 
     async def _find_stronger(self, session: Session, members: Mapping[str, Member | None], keys: list[str]) -> bool:
         """Whether one of the members with these ``keys`` serves this client. It is then the next one to be dialed."""
-        if (found := await self._ask_any(_online(members, keys))) is None:
-            return False
-        address, theirs = found
-        if str(session.link.peer) in theirs.stronger or 2 * _alive(theirs.members.values()) <= _alive(members.values()):
-            return False  # the client would come back: the two disagree about rights, or that one is cut off
-        self._better = [address]
-        return True
+        untried, alive = _online(members, keys), _alive(members.values())
+        for _ in range(MEMBERS_TRIED_MAX):
+            count = len(untried)
+            if found := await self._ask_any(untried):
+                address, theirs = found
+                # The client would come back if the two disagree about rights, or if that one is cut off.
+                if str(session.link.peer) not in theirs.stronger and 2 * _alive(theirs.members.values()) > alive:
+                    self._better = [address]
+                    return True
+            if len(untried) == count:
+                break
+        return False
 
     async def _ask_any(self, members: list[Member]) -> tuple[str, Changes] | None:
-        """The address of one of ``members``, and what it knows."""
+        """The address of one of ``members``, and what it knows. Removes the one that it asks from the list."""
         if not members:
             return None
         some = self.env.rng("client").sample(members, min(len(members), MEMBERS_TRIED_MAX))
         if (other := await self._dial([address for each in some for address in each.addresses], {})) is not None:
+            members[:] = [each for each in members if each.id != other.link.peer]
             with suppress(Lost, MeshError, ValueError, msgspec.DecodeError), closing(other):
                 plain = await anext(other.open(msgspec.msgpack.encode(WatchMesh())))
                 return other.link.remote, from_plain(plain, Changes)
