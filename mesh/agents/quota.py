@@ -179,7 +179,11 @@ class Quota:
 
     def _must_yield(self, units: int, since: float) -> bool:
         free, now = self.free, self._context.clock()
-        return 0 < units <= free and self._waiters.must_yield(free - units, self.ledger.usable, since, now)
+        if not 0 < units <= free:
+            return False
+        spare, rights = free - units, self.ledger.usable
+        kept = self._waiters.kept_for_larger(units, rights - self._usage.held, now)
+        return spare < kept or self._waiters.must_yield(spare, rights, since, now)
 
     async def _need(self, units: int) -> None:
         """Return when this node has ``units`` free. There is no await between that and their use."""

@@ -40,7 +40,7 @@ class Waiters:
     def must_yield(self, spare: int, rights: int, since: float, now: float) -> bool:
         """Whether starving waiters need more than the ``spare`` units that a caller would leave of ``rights``.
 
-        Starving callers do not yield to each other: a long line would move only as often as its head looks.
+        Starving callers do not yield to each other here: a long line would move only as often as its head looks.
         """
         spare -= self._kept_for_askers(since, now)
         for each in self._callers.values() if now - since < STARVING_S else ():
@@ -48,6 +48,14 @@ class Waiters:
                 break
             spare -= each.units if each.units <= rights else 0
         return spare < 0
+
+    def kept_for_larger(self, units: int, reachable: int, now: float) -> int:
+        """What even a starving caller of ``units`` leaves to the first in line, if that one starves and needs more.
+
+        ``reachable`` leaves out the units of running ``hold()`` blocks, which may be waiting for this caller.
+        """
+        first = next((each for each in self._callers.values() if each.units <= reachable), None)
+        return first.units if first and first.units > units and now - first.since >= STARVING_S else 0
 
     def share(self, actor: str, wanted: int, free: int, now: float) -> int:
         """How many of the ``free`` units another node gets. If it gets none, it counts as waiting.

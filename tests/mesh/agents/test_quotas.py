@@ -608,3 +608,21 @@ def test_a_negative_amount_is_refused_with_what_to_do(world: World) -> None:
             call(-2)
     with pytest.raises(InvalidValue, match="cannot be lowered"):
         quota(node, 60).grant(-2)
+
+
+def test_small_takes_that_wait_long_leave_a_rate_limit_to_an_earlier_large_one(world: World) -> None:
+    [node] = world.spawn(1)
+    give(world, node, 1000, per=60)
+
+    async def work() -> None:
+        while True:
+            await quota(node, 60).take(50, wait=600)
+            await asyncio.sleep(3)
+
+    for _ in range(4):
+        world.start_in(node, work())
+        world.run_for(19.0)
+    world.run_for(70.0)
+    large = world.start_in(node, quota(node, 60).take(400, wait=600))
+    world.run_until(large.done, within=120.0)
+    large.result()
