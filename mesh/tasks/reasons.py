@@ -110,4 +110,6 @@ class Reasons:
         if not any(each.is_callable and not each.stale for each in fit):
             states = ", ".join(dict.fromkeys(each.state if each.ready else "not ready" for each in fit))
             return f"no agent that offers it takes tasks now: {states}"
+        if status.request.do == "cancel" and status.starts:
+            return "it was canceled, and waits for a free slot of an agent for its clean-up"
         return "the agents that offer it are full, or about to begin it"
