@@ -610,8 +610,10 @@ def test_a_negative_amount_is_refused_with_what_to_do(world: World) -> None:
         quota(node, 60).grant(-2)
 
 
-def test_small_takes_that_wait_long_leave_a_rate_limit_to_an_earlier_large_one(world: World) -> None:
+@pytest.mark.parametrize("workers", [4, 8, 16])
+def test_small_takes_leave_a_rate_limit_to_an_earlier_large_one(world: World, workers: int) -> None:
     [node] = world.spawn(1)
+    world.run_for(12.0)
     give(world, node, 1000, per=60)
 
     async def work() -> None:
@@ -619,10 +621,10 @@ def test_small_takes_that_wait_long_leave_a_rate_limit_to_an_earlier_large_one(w
             await quota(node, 60).take(50, wait=600)
             await asyncio.sleep(3)
 
-    for _ in range(4):
+    for _ in range(workers):
         world.start_in(node, work())
         world.run_for(19.0)
     world.run_for(70.0)
     large = world.start_in(node, quota(node, 60).take(400, wait=600))
-    world.run_until(large.done, within=120.0)
+    world.run_until(large.done, within=180.0)
     large.result()
