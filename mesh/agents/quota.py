@@ -182,7 +182,7 @@ class Quota:
         if not 0 < units <= free:
             return False
         spare, rights = free - units, self.ledger.usable
-        kept = self._waiters.kept_for_larger(units, rights - self._usage.held, now)
+        kept = self._waiters.kept_for_larger(units, rights - self._usage.held, since, now)
         return spare < kept or self._waiters.must_yield(spare, rights, since, now)
 
     async def _need(self, units: int) -> None:

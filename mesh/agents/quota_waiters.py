@@ -49,13 +49,13 @@ class Waiters:
             spare -= each.units if each.units <= rights else 0
         return spare < 0
 
-    def kept_for_larger(self, units: int, reachable: int, now: float) -> int:
-        """What even a starving caller of ``units`` leaves to the first in line, if that one starves and needs more.
+    def kept_for_larger(self, units: int, reachable: int, since: float, now: float) -> int:
+        """What even a starving caller of ``units`` leaves to the first larger one, if that came earlier and starves.
 
         ``reachable`` leaves out the units of running ``hold()`` blocks, which may be waiting for this caller.
         """
-        first = next((each for each in self._callers.values() if each.units <= reachable), None)
-        return first.units if first and first.units > units and now - first.since >= STARVING_S else 0
+        first = next((each for each in self._callers.values() if units < each.units <= reachable), None)
+        return first.units if first and first.since < since and now - first.since >= STARVING_S else 0
 
     def share(self, actor: str, wanted: int, free: int, now: float) -> int:
         """How many of the ``free`` units another node gets. If it gets none, it counts as waiting.
