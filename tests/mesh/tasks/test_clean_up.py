@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from gossamer import Agent, Node, TaskContext, TaskFailed
 from gossamer.sim import World
-from tests.mesh.tasks.support import SECRET
+from tests.mesh.tasks.support import SECRET, start, submit
 from tests.mesh.tasks.test_same_path import work
 
 
@@ -164,3 +164,25 @@ def test_a_clean_up_that_the_function_cancels_is_reported(world: World) -> None:
     world.run_for(1.0)
     world.run(bookings.task.cancel())
     assert "its clean-up was cut short in 'refund'" in bookings.error()
+
+
+def test_a_clean_up_that_waits_for_a_slot_says_so(world: World) -> None:
+    owners = list[str]()
+
+    def define(agent: Agent) -> None:
+        @agent.task("job", max_concurrency=1)
+        async def job(ctx: TaskContext, computes: bool) -> None:
+            owners.append(agent.node.name)
+            await (ctx.step("work", asyncio.sleep, 600.0) if computes else ctx.sleep(600.0))
+
+    here, *_ = start(world, 3, define, workers=("n2", "n3"))
+    task = submit(world, here, "job", computes=False)
+    world.run_for(2.0)
+    for _ in range(2):
+        submit(world, here, "job", computes=True)
+    world.run_for(2.0)
+    world.named(owners[0]).stop()
+    world.run_in(here, task.cancel())
+    world.run_for(5.0)
+    world.run_in(here, task.refresh())
+    assert "waits for a free slot of an agent for its clean-up" in task.reason
