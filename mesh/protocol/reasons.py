@@ -39,6 +39,7 @@ class DropReason(StrEnum):
     EXPIRED = "expired", "the message was not sent within its ttl"
     LINK_ENDED = "link_ended", "the link ended while the message waited for it", "queued when its link ended"
     OVERTAKEN = "overtaken", "a relayed message arrived after later ones of its sender were handled"
+    UNCONFIRMED = "unconfirmed", "a relayed message was given up; it may have arrived"
     ANSWER_LOST = "answer_lost", "a handler's answer could not be sent: the caller is unreachable", "answer lost"
     STREAM_LOST = "stream_lost", "the reader of a stream became unreachable", "stream lost"
     DEAD_LETTER = "dead_letter", "a durable message was given up: node.dead_letters() has it", "dead letter"

@@ -22,7 +22,7 @@ NUMBERED_NS = 30 * SECOND  # after the last relayed message; by then it has arri
 GAP_NS = SECOND  # that a message waits for earlier ones, while none of them arrives (guess)
 AHEAD_MS_MAX = 9000  # that it waits longer for what was under way before it (guess)
 SERIES_MAX = 4096  # at each end; the least recently used is forgotten
-BYTES_MAX = 8 << 20  # of all messages that wait; beyond that, gaps are not waited for
+BYTES_MAX = 32 << 20  # of all messages that wait, the windows of ten senders; beyond that, gaps are not waited for
 MESSAGE_EXTRA = 256  # bytes that a waiting message takes beside its body
 
 

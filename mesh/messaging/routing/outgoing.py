@@ -60,9 +60,7 @@ class Outgoing:
         )  # fmt: skip
         self._deliver, self._drop = deliver, drop
         self._numbering = Numbering(env)
-        self.retransmission = Retransmission(
-            env, self.relay, on_space=self._wake, on_reply_lost=partial(drop, DropReason.ANSWER_LOST)
-        )
+        self.retransmission = Retransmission(env, self.relay, on_space=self._wake, drop=drop)
         self.relay.on_sent = self._on_relayed
         self._waiting: dict[tuple[NodeId, Lane], dict[asyncio.Future[None], None]] = {}  # for space, in order
         self._soon: dict[NodeId, deque[LinkMessage]] = {}  # found no space, and go before all who wait for it

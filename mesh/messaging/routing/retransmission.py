@@ -19,7 +19,9 @@ from typing import Protocol, TypeAlias
 
 from mesh.base.dispatch import Handled
 from mesh.base.messages import ENTRIES_MAX, Arrivals, ArrivalsAsk, Reply, Request, Send, StreamItem
+from mesh.messaging.content.drops import Drops
 from mesh.messaging.routing.relay import ATTEMPT, Relay, Repaired
+from mesh.protocol.reasons import DropReason
 from mesh.transport.base import MILLISECOND, SECOND, Env, Lane, Timer
 from mesh.transport.identity import NodeId
 
@@ -59,6 +61,7 @@ class _Copy:
     sent_ns: int
     progress_ns: int  # when it was last sent, or a message ahead of it arrived
     repeats: int = 0
+    has_arrived: bool = False  # a plain message that waits behind a gap there, and so stays in the window
 
 
 @dataclass(slots=True)
@@ -75,15 +78,13 @@ class _Route:
 
 
 class Retransmission:
-    """``on_space``: the window to a member may have space again. ``on_reply_lost``: a reply is given up."""
+    """``on_space``: the window to a member may have space again."""
 
     awaited: Calls
     served: Calls
 
-    def __init__(
-        self, env: Env, relay: Relay, *, on_space: Callable[[NodeId], None], on_reply_lost: Callable[[], None]
-    ) -> None:
-        self._env, self._relay, self._on_space, self._on_reply_lost = env, relay, on_space, on_reply_lost
+    def __init__(self, env: Env, relay: Relay, *, on_space: Callable[[NodeId], None], drop: Drops) -> None:
+        self._env, self._relay, self._on_space, self._drop = env, relay, on_space, drop
         self.on_silent: Callable[[NodeId], None] = lambda peer: None
         self._routes: dict[NodeId, _Route] = {}
         self._bytes = 0
@@ -150,6 +151,13 @@ class Retransmission:
         if (route := self._routes.pop(peer, None)) is not None:
             route.timer.cancel()
             self._bytes -= route.under_way.total()
+            for copy in route.copies.values():
+                self._count(copy)
+
+    def _count(self, copy: _Copy) -> None:
+        """No caller learns that a plain message was given up."""
+        if isinstance(copy.message, Send) and not copy.has_arrived:
+            self._drop(DropReason.UNCONFIRMED)
 
     def close(self) -> None:
         for peer in [*self._routes]:
@@ -187,7 +195,8 @@ class Retransmission:
         if not (silent or is_due or route.ticks >= CALLS_TICKS):
             return
         route.silent_ticks += 1
-        overdue = silent - (_size(oldest.message) * BYTE_NS // TICK_NS if oldest else CALLS_TICKS // 2)
+        heads = {each.way: _size(each.message) * BYTE_NS // TICK_NS for each in reversed(route.copies.values())}
+        overdue = silent - min(heads.values(), default=CALLS_TICKS // 2)
         if overdue > 0 and (overdue.bit_count() == 1 or overdue % CALLS_TICKS == 0):
             self._relay.forget_path(peer)
         elif silent:
@@ -209,7 +218,7 @@ class Retransmission:
         if isinstance(message, Request):
             self.awaited.give_up(peer, message.number)
         elif isinstance(message, Reply):
-            self._on_reply_lost()
+            self._drop(DropReason.ANSWER_LOST)
 
     def _ask(self, peer: NodeId, lane: Lane, urgent: bool) -> None:
         route, awaited, served = self._routes[peer], list[int](), list[int]()
@@ -230,32 +239,38 @@ class Retransmission:
                 self.awaited.disown(peer, number)
 
     def _on_arrivals(self, peer: NodeId, answer: Arrivals) -> None:
-        """A missing message may only be slow. It is repeated when all that is ahead of it has had its time, or when a
-        repeat that was sent after it has arrived."""
+        """A missing message may only be slow. It is repeated when all that is ahead of it at its priority has had its
+        time, or when a repeat that was sent after it has arrived."""
         if (route := self._routes.get(peer)) is None:
             return
         route.silent_ticks = route.search_ticks = 0
         arrived, missing = {each % ATTEMPT: each // ATTEMPT for each in answer.arrived}, set(answer.missing)
-        now, ahead_bytes, has_progress, lost_before = self._env.mono(), 0, False, -inf
+        now, has_progress, lost_before = self._env.mono(), False, -inf
+        ahead_bytes, gaps = Counter[tuple[Lane, bool]](), set[tuple[Lane, bool]]()
         for key, copy in [*route.copies.items()]:
-            if copy.number in arrived:
-                has_progress = True
+            if copy.number in arrived and not copy.has_arrived:
+                has_progress = copy.has_arrived = True
                 if arrived[copy.number]:
                     lost_before = copy.sent_ns
-                self._remove(route, key)
+            if copy.has_arrived:
+                if not (isinstance(copy.message, Send) and copy.way in gaps):
+                    self._remove(route, key)
                 continue
-            ahead_bytes += _size(copy.message)
+            if isinstance(copy.message, Send):
+                gaps.add(copy.way)
+            ahead_bytes[copy.way] += _size(copy.message)
             if has_progress:
                 copy.progress_ns = now
             if copy.number not in missing:
                 continue
             is_forgotten = copy.first_ns < now - answer.memory_ms * MILLISECOND
-            is_late = now - copy.progress_ns >= (TICK_NS + ahead_bytes * BYTE_NS) * (copy.repeats + 1)
+            is_late = now - copy.progress_ns >= (TICK_NS + ahead_bytes[copy.way] * BYTE_NS) * (copy.repeats + 1)
             if not (is_late or copy.sent_ns < lost_before):
                 continue
             if is_forgotten or copy.expires or copy.repeats >= REPEATS_MAX:
                 lost_before = now
                 self._remove(route, key)
+                self._count(copy)
                 self._give_up(peer, copy.message)
             elif self._relay.send(
                 peer, copy.message, *copy.way, repeat=(copy.number + (copy.repeats + 1) * ATTEMPT, answer.run)

@@ -180,3 +180,38 @@ def test_a_late_copy_does_not_run_again_after_a_restart() -> None:
         for each in heard:
             inside.relay(pair.receiver.node).on_message(pair.relays[0].node.id, each, b"")
         world.run_for(1.0)
+
+
+def feed(pair: Pair, count: int, size: int, **options: Any) -> asyncio.Task[None]:
+    async def send() -> None:
+        for number in range(count):
+            await pair.caller.node.send(pair.receiver.name, [number, 0, bytes(size)], **options)
+            await asyncio.sleep(0.01)
+
+    return pair.world.start_in(pair.caller, send())
+
+
+@pytest.mark.parametrize("relay", [0, 1])
+@pytest.mark.parametrize(("size", "beside"), [(200_000, 0), (50, 200_000)])
+def test_no_message_is_lost_with_one_of_two_relays(relay: int, size: int, beside: int) -> None:
+    """Neither many bytes behind the gap, nor a large message of another priority, keep it from being filled."""
+    with relayed() as (world, pair):
+        pair.start("request", -2)  # finds a path
+        world.run_for(2.0)
+        pair.relays[relay].crash()
+        world.start_in(pair.caller, pair.caller.node.send(pair.receiver.name, [-1, 0, bytes(beside)], priority="low"))
+        world.run_for(0.1)
+        sending = feed(pair, 200, size)
+        world.run_until(lambda: sending.done() and len(pair.ran) == 202, within=60.0)
+
+
+@pytest.mark.parametrize("victim", [1, 2, 3])
+def test_each_message_is_handled_or_counted(victim: int) -> None:
+    with relayed() as (world, pair):
+        sending = feed(pair, 100, 50, ttl=30.0)  # so none is repeated
+        world.run_for(0.3)
+        world.nodes[victim].crash()
+        world.run_for(0.5)
+        world.nodes[victim].restart()
+        world.run_for(40.0)
+        assert sending.done() and len(pair.ran) + pair.caller.node.dropped.get("unconfirmed", 0) >= 100
