@@ -192,17 +192,23 @@ def feed(pair: Pair, count: int, size: int, **options: Any) -> asyncio.Task[None
 
 
 @pytest.mark.parametrize("relay", [0, 1])
-@pytest.mark.parametrize(("size", "beside"), [(200_000, 0), (50, 200_000)])
-def test_no_message_is_lost_with_one_of_two_relays(relay: int, size: int, beside: int) -> None:
-    """Neither many bytes behind the gap, nor a large message of another priority, keep it from being filled."""
+def test_the_messages_behind_a_gap_wait_until_it_is_filled(relay: int) -> None:
     with relayed() as (world, pair):
-        pair.start("request", -2)  # finds a path
-        world.run_for(2.0)
-        pair.relays[relay].crash()
-        world.start_in(pair.caller, pair.caller.node.send(pair.receiver.name, [-1, 0, bytes(beside)], priority="low"))
+        feed(pair, 200, 200_000)
         world.run_for(0.1)
-        sending = feed(pair, 200, size)
-        world.run_until(lambda: sending.done() and len(pair.ran) == 202, within=60.0)
+        pair.relays[relay].crash()
+        world.run_until(lambda: len(pair.ran) == 200, within=60.0)
+
+
+@pytest.mark.parametrize("relay", [0, 1])
+def test_a_large_message_does_not_delay_the_repair_of_another_priority(relay: int) -> None:
+    with relayed() as (world, pair):
+        world.run_until(pair.start("request", -2).done)  # finds a path
+        pair.relays[relay].crash()
+        world.start_in(pair.caller, pair.caller.node.send(pair.receiver.name, [-1, 0, bytes(200_000)], priority="low"))
+        world.run_for(0.1)
+        feed(pair, 20, 50)
+        world.run_until(lambda: pair.ran.keys() >= {*range(20)}, within=2.0)
 
 
 @pytest.mark.parametrize("victim", [1, 2, 3])
