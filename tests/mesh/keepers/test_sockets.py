@@ -96,7 +96,9 @@ async def test_nothing_that_was_kept_is_lost_while_keepers_stop_and_are_cut_off(
         owner.chaos_heal()
         reader.chaos_heal()
     assert [each.body for record in seen for each in record.entries] == list(range(count))
-    assert [each.body for each in (await records(keeper).read("t")).entries] == list(range(count))
+    async with asyncio.timeout(60.0):  # the writes may end before it has met the others again
+        kept = [each.body async for record in records(keeper).follow("t") for each in record.entries]
+    assert kept == list(range(count))
 
 
 def test_blobs_without_asyncio(tmp_path: Path) -> None:
