@@ -336,6 +336,7 @@ def test_five_nodes_change_to_invitations_without_a_lost_write(world: World) -> 
     former.node.counter("n").increment()
     meet(world, *nodes, former)
     world.run_for(1.0)
+    no_writers = [nodes[0].node.id, former.node.id]
     former.stop()
     count = 1
 
@@ -352,7 +353,7 @@ def test_five_nodes_change_to_invitations_without_a_lost_write(world: World) -> 
         write_and_restart(node, nodes if node is nodes[0] else nodes[1:], invite=world.invite(node.name, role))
     meet(world, *nodes)
     connect(world, nodes[1], None, secret="ours")
-    publish(nodes[2], world.admin.sign(Closure(nodes[2].inside.spaces.cuts.of_keys([nodes[0].node.id]))))
+    publish(nodes[2], world.admin.sign(Closure(nodes[2].inside.spaces.cuts.of_keys(no_writers))))
     former.restart()
     former.node.counter("n").increment(1000)
     world.run_for(3.0)
