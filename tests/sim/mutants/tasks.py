@@ -137,6 +137,7 @@ def submit_does_not_wait_for_the_mesh() -> Iterator[None]:
     """A script that has just started keeps its task by itself, and exits."""
     with (
         patch.object(Context, "wait_for_mesh", AsyncMock()),
+        patch.object(Context, "catch_up", AsyncMock()),  # else its stop would hand the task over
         patch.object(Records, "_check_placement", lambda self, id, keepers: None),
     ):
         yield
