@@ -26,6 +26,7 @@ def node_id(name: str | None, data: Path | None, mesh: str | None) -> str:
                 return str(client.ask("status")["id"])
         there = data_directories.used_directories(mesh)
         if not there:
+            data_directories.state_folder()  # raises if there is none
             raise NoNode("no node has run here", "start one: gossamer up")
         if len(there) > 1:
             names = ", ".join(each.name for each in there)
@@ -34,7 +35,8 @@ def node_id(name: str | None, data: Path | None, mesh: str | None) -> str:
     from mesh.transport.errors import KeyFileUnsafe
     from mesh.transport.keyfile import read_identity
 
-    folder = data if data and data.exists() else data_directories.data_directory(mesh or "default", name or str(data))
+    is_path = data is not None and (data.exists() or data.is_absolute())
+    folder = data if data and is_path else data_directories.data_directory(mesh or "default", name or str(data))
     try:
         return str(read_identity(folder).id)
     except KeyFileUnsafe as unsafe:

@@ -106,14 +106,17 @@ def used_directories(mesh: str | None = None) -> list[Path]:
     """Return the data directories in the state folder that a node has used; with ``mesh``, only those of that mesh."""
     from mesh.transport.keyfile import KEY_FILE
 
-    return sorted(key.parent for key in state_folder().glob(f"{folder_name(mesh) if mesh else '*'}/*/{KEY_FILE}"))
+    return sorted(key.parent for key in _find(f"{folder_name(mesh) if mesh else '*'}/*/{KEY_FILE}"))
 
 
 def data_directories() -> list[Path]:
     """Data directories where a node may run: those with a control socket, running or left over. In order of path."""
-    folder = state_folder()
-    found = {path.parent for path in folder.glob(f"*/*/{SOCKET}")}
-    found |= (
-        {path.parent for path in (folder / _RUNNING).glob(f"*/{SOCKET}")} if (folder / _RUNNING).is_dir() else set()
-    )
-    return sorted({path.resolve() for path in found})
+    return sorted({path.parent.resolve() for path in (*_find(f"*/*/{SOCKET}"), *_find(f"{_RUNNING}/*/{SOCKET}"))})
+
+
+def _find(pattern: str) -> list[Path]:
+    """Return the paths in the state folder that match. A user without a home folder has none."""
+    try:
+        return list(state_folder().glob(pattern))
+    except ControlError:
+        return []

@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from mesh.cli.__main__ import run
 from mesh.control import data_directories
-from mesh.control.errors import ControlError
 
 names = st.text(min_size=1, max_size=12)
 
@@ -40,15 +40,23 @@ def test_a_relative_state_folder_is_ignored(monkeypatch: pytest.MonkeyPatch, tmp
     assert data_directories.state_folder().is_relative_to(tmp_path)
 
 
-def test_who_has_no_home_is_told_what_to_do(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    def no_home() -> Path:
+@pytest.fixture
+def no_home(monkeypatch: pytest.MonkeyPatch) -> None:
+    def home() -> Path:
         raise RuntimeError("Could not determine home directory.")
 
     monkeypatch.delenv("XDG_STATE_HOME", raising=False)
-    monkeypatch.setattr(Path, "home", no_home)
-    with pytest.raises(ControlError, match="no home folder") as told:
-        data_directories.data_directories()
-    assert "--data" in told.value.remedy
+    monkeypatch.setattr(Path, "home", home)
+
+
+@pytest.mark.usefixtures("no_home")
+@pytest.mark.parametrize("line", ["status", "id", "audit show", "task list"])
+def test_without_a_home_a_command_asks_for_data_and_then_needs_no_home(line: str, tmp_path: Path, capsys) -> None:
+    assert run(line.split()) != 0
+    assert "use --data" in capsys.readouterr().err
+    for data in (tmp_path, tmp_path / "missing"):
+        assert run([*line.split(), "--data", str(data)]) != 0
+        assert "home folder" not in capsys.readouterr().err
     assert data_directories.announce(tmp_path) is None
 
 
