@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from typing import Any
 
 from sim.base.occurrence import Owner
@@ -40,6 +41,14 @@ class TaskList:
 
     def close(self) -> None:
         """The world ends: whatever still waits is closed without a word."""
+        disabled = logging.root.manager.disable
+        logging.disable()  # a program may log the errors that closing it causes
+        try:
+            self._close_all()
+        finally:
+            logging.disable(disabled)
+
+    def _close_all(self) -> None:
         for task in self._tasks:
             task._log_destroy_pending = False  # type: ignore[attr-defined]
             if task.done():

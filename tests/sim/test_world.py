@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import logging
 import math
 import os
 import subprocess
@@ -176,6 +177,24 @@ def test_who_writes_to_a_program_that_has_ended_is_told() -> None:
         a.restart()
         a.node.counter("n").increment()
         assert a.node.counter("n").value == 1
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_what_the_end_of_a_world_causes_in_a_program_is_not_logged(is_killed: bool, caplog) -> None:
+    async def serve() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            logging.getLogger("program").exception("interrupted")
+
+    with World(1) as world:
+        a, _ = pair(world)
+        world.start_in(a, serve())
+        world.run_for(1.0)
+        if is_killed:
+            a.kill()
+    logging.getLogger("program").warning("afterwards")
+    assert caplog.messages == ["afterwards"]
 
 
 def test_a_restart_soon_after_resets_what_was_open() -> None:
