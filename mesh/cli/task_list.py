@@ -101,4 +101,5 @@ def _cells(row: dict[str, Any], *, is_terminal: bool) -> dict[str, Any]:
 
 def _about(row: dict[str, Any]) -> str:
     first, _, rest = str(row["error"] or row["question"] or row["text"]).strip().partition("\n")
-    return f"{first.rstrip()} …" if rest else first
+    about = f"{first.rstrip()} …" if rest else first
+    return f"(provisional) {about}".rstrip() if row.get("provisional") else about

@@ -18,7 +18,7 @@ from mesh.records.extension import LIST
 from mesh.records.index import END, FIRST, PAGE, ended_ms_of, key_of
 from mesh.records.keeper import Keeper
 from mesh.records.labels import Query, decode_query, label_of
-from mesh.records.log import copies_in, is_obsolete, rank
+from mesh.records.log import copies_in, is_committed, is_obsolete, rank
 from mesh.records.wire import Find, Header, decode_headers, encode
 from mesh.transport.identity import NodeId
 
@@ -32,9 +32,11 @@ AT_ONCE = 200  # copies that are compared with other keepers
 @dataclass(frozen=True, slots=True)
 class Listed:
     """``headers``: the best copy of each record, newest first. Its state may be another one than the query names, if
-    only an outdated copy has matched. ``has_old``: one of the members stores records of format 2."""
+    only an outdated copy has matched. ``provisional``: the keys of those whose last line may still be replaced.
+    ``has_old``: one of the members stores records of format 2."""
 
     headers: list[Header]
+    provisional: set[str]
     silent: list[NodeId]
     has_old: bool
 
@@ -54,7 +56,7 @@ class Listing:
         await self._context.wait_for_mesh()
         found: dict[str, Header] = {}
         answers: Answers = {}
-        reports: dict[str, set[bytes]] = {}  # the keepers that have listed an open copy
+        reports: dict[str, dict[bytes, Header]] = {}  # the open copies, by the keeper that has shown them
 
         async def read(member: bytes, limit: asyncio.Timeout, first_page_s: float | None) -> None:
             pages = self._context.stream(NodeId(member), LIST, encode(query))
@@ -64,7 +66,7 @@ class Listing:
                         if each.key not in found or rank(each) > rank(found[each.key]):
                             found[each.key] = each
                         if not each.is_sealed and member in each.config.members:
-                            reports.setdefault(each.key, set()).add(member)
+                            reports.setdefault(each.key, {})[member] = each
                     first_page.reschedule(None)
                     limit.reschedule(asyncio.get_running_loop().time() + LIST_SILENT_S)
 
@@ -80,6 +82,12 @@ class Listing:
                 return False
             return True
 
+        async def best_of(header: Header) -> Header | None:
+            survey = await self._client.survey(header.key, header.config.members)
+            reports.setdefault(header.key, {}).update(copies := copies_in(survey))
+            best = max([header, *copies.values()], key=rank)
+            return None if not best.is_sealed and is_obsolete(best, survey) else best
+
         present = self._members.present()
         answered = await asyncio.gather(*map(ask, present))
         heard = {member for member, has_answered in zip(present, answered, strict=True) if has_answered}
@@ -92,15 +100,11 @@ class Listing:
         best: dict[str, Header | None] = {}
         for first in range(0, len(doubted), AT_ONCE):
             some = doubted[first : first + AT_ONCE]
-            best |= zip([each.key for each in some], await asyncio.gather(*map(self._best, some)), strict=True)
+            best |= zip([each.key for each in some], await asyncio.gather(*map(best_of, some)), strict=True)
         headers = [header for each in headers if (header := best.get(each.key, each)) is not None]
         silent = dict.fromkeys([*(each for each in present if each not in heard), *self._members.away()])
-        return Listed(headers, [*map(NodeId, silent)], any(each.has_old for each in answers.values()))
-
-    async def _best(self, header: Header) -> Header | None:
-        answers = await self._client.survey(header.key, header.config.members)
-        best = max([header, *copies_in(answers).values()], key=rank)
-        return None if not best.is_sealed and is_obsolete(best, answers) else best
+        provisional = {each.key for each in headers if not is_committed(each, reports.get(each.key, {}))}
+        return Listed(headers, provisional, [*map(NodeId, silent)], any(each.has_old for each in answers.values()))
 
     # -- answering ---------------------------------------------------------------------------------------------------
 

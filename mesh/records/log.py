@@ -118,6 +118,15 @@ def copies_in(answers: Mapping[bytes, Answer]) -> dict[bytes, Header]:
     return dict(sorted(found, key=lambda each: (rank(each[1]), each[1].committed), reverse=True))
 
 
+def is_committed(header: Header, copies: Mapping[bytes, Header]) -> bool:
+    """Whether the last line of ``header`` is final, judged by the ``copies`` of some keepers. They learn that only
+    after the writer, so a majority that has the line from a regular writer counts too."""
+    same = {member: each for member, each in copies.items() if rank(each) == rank(header)}
+    if header.is_sealed or any(each.committed >= header.seq for each in (header, *same.values())):
+        return True
+    return not header.term[2] and is_majority(header.config, same)
+
+
 def is_doubted(config: Config, answers: Mapping[bytes, Answer]) -> bool:
     """Whether an open copy may be left over from a task that has ended or moved: a keeper has removed the record, and
     those that hold it are no majority. Or a keeper cannot read its own copy, which may have been part of a majority

@@ -32,6 +32,7 @@ class TaskSummary:
     ``at_ms`` is the wall-clock time of its submission, in milliseconds since 1970, and ``by`` is who submitted it.
     ``attempts`` counts the failed attempts. ``node`` is the id of the node that owns it, or "" if there is none.
     ``ended_ms`` is the time of its end, or None. ``parent`` is the id of the task whose child it is, or None.
+    ``provisional``: it has ended, but no majority of its keepers is known to have that end, so it may be replaced.
     """
 
     id: str
@@ -50,6 +51,7 @@ class TaskSummary:
     error: str
     ended_ms: int | None = None
     parent: str | None = None
+    provisional: bool = False
 
     def as_dict(self) -> dict[str, Any]:
         """Return the fields as a dict of plain values, suitable for JSON."""
@@ -90,8 +92,8 @@ async def list_tasks(
     while True:
         heads, silent, is_cut = await store.list(query)
         found = [
-            summary(id, head, state_of(head.state, head.owner, bool(head.left)))
-            for id, head in heads
+            summary(id, head, state_of(head.state, head.owner, bool(head.left)), is_provisional)
+            for id, head, is_provisional in heads
             if query.matches(id, head.name, head.namespace, head.state, head.at_ms, head.question)
         ]
         found = [each for each in found if state in (None, each.state)]
@@ -127,7 +129,7 @@ async def _since_ms(store: TaskStore, since: float | timedelta | datetime | None
     return await store.records.clock.now_ms() - round(min(seconds, SINCE_MAX_S) * 1000)
 
 
-def summary(id: str, head: Head, state: State) -> TaskSummary:
+def summary(id: str, head: Head, state: State, is_provisional: bool) -> TaskSummary:
     """What the head of a record says."""
     return TaskSummary(
         id=id,
@@ -146,4 +148,5 @@ def summary(id: str, head: Head, state: State) -> TaskSummary:
         error=head.error,
         ended_ms=head.ended_ms,
         parent=head.parent or None,
+        provisional=is_provisional and state in ENDED,
     )

@@ -7,7 +7,7 @@ import builtins
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import Raw
 from msgspec.structs import replace
@@ -43,6 +43,14 @@ if TYPE_CHECKING:
 COMMAND_S = 10.0  # how long a command waits for a majority
 AGAIN_S, AGAIN_MAX_S = 0.005, 0.5
 ID_CHARS_MAX = 128
+
+
+class Found(NamedTuple):
+    """A task in a list. ``is_provisional``: the entry that gave it this head may still be replaced."""
+
+    id: str
+    head: Head
+    is_provisional: bool = False
 
 
 class TaskStore:
@@ -206,31 +214,31 @@ class TaskStore:
                 return Format2Source(self._node, self.old(), record)
         return None
 
-    async def list(self, query: Query) -> tuple[builtins.list[tuple[str, Head]], builtins.list[NodeId], bool]:
-        """The id and the summary of the newest tasks for ``query``, the members that did not answer, and whether its
-        limit may have cut the list. Some may not match it: the caller filters them."""
+    async def list(self, query: Query) -> tuple[builtins.list[Found], builtins.list[NodeId], bool]:
+        """The newest tasks for ``query``, the members that did not answer, and whether its limit may have cut the list.
+        Some may not match it: the caller filters them."""
         if query.namespace is not None:
             self._context.within(query.namespace)  # raises outside
         lists = [await each._list(query) for each in self._private(query.namespace)]
         # All members see this query, and the name may be that of a private task.
         lists.append(await self._list(replace(query, name=None) if lists else query))
-        oldest_ms = max((min(head.at_ms for _, head in found) for found, _, is_cut in lists if is_cut), default=-inf)
-        heads = (each for found, _, _ in lists for each in found)
+        oldest_ms = max((min(it.head.at_ms for it in found) for found, _, is_cut in lists if is_cut), default=-inf)
+        tasks = (each for found, _, _ in lists for each in found)
         return (
-            [(id, head) for id, head in heads if head.at_ms >= oldest_ms and self._may_see(head)],
+            [each for each in tasks if each.head.at_ms >= oldest_ms and self._may_see(each.head)],
             [each for _, silent, _ in lists for each in silent],
             oldest_ms > -inf,
         )
 
-    async def _list(self, query: Query) -> tuple[builtins.list[tuple[str, Head]], builtins.list[NodeId], bool]:
+    async def _list(self, query: Query) -> tuple[builtins.list[Found], builtins.list[NodeId], bool]:
         listed = await self.records.listing.ask_all(query)
-        found, silent = [(each.id, decode_head(each.head)) for each in listed.headers], listed.silent
-        is_cut = 0 < query.limit <= len(found)
+        found = [Found(each.id, decode_head(each.head), each.key in listed.provisional) for each in listed.headers]
+        silent, is_cut = listed.silent, 0 < query.limit <= len(found)
         if listed.has_old or self.older_members():
             records, others = await self.old().list(format_2.KIND)
-            ids, oldest_ms = {id for id, _ in found}, found[-1][1].at_ms if is_cut else 0
+            ids, oldest_ms = {each.id for each in found}, found[-1].head.at_ms if is_cut else 0
             heads = [(each.id, format_2.head_of(each)) for each in records if each.id not in ids]
-            found += [(id, head) for id, head in heads if head is not None and head.at_ms >= oldest_ms]
+            found += [Found(id, head) for id, head in heads if head is not None and head.at_ms >= oldest_ms]
             silent += [each.id for each in others if each.id in self.older_members() or each.state != "alive"]
         return found, silent, is_cut
 

@@ -28,7 +28,8 @@ const COLUMNS = [
     "Task",
     (task) => html`<a href=${link("task", { id: task.id })}>${task.name}</a>
       ${task.namespace !== "default" && html` <span class="tag">${task.namespace}</span>`}
-      ${task.parent && html` <span class="tag">child</span>`}`,
+      ${task.parent && html` <span class="tag">child</span>`}
+      ${task.provisional && html` <span class="tag">provisional</span>`}`,
   ],
   ["Id", (task) => html`<code>${task.id.slice(0, 10)}</code>`, "wide tight"],
   ["Detail", (task) => html`<${Detail} task=${task} />`, "wide rest"],

@@ -120,6 +120,7 @@ def test_without_a_majority_an_end_is_provisional_and_an_answer_fails(nodes: Nod
     assert "bob does not answer" in nodes.json("task", "show", asking, *at_ann)["reason"]
     assert nodes.show_when(working, lambda task: task["state"] == "completed", *at_ann)["provisional"]
     assert "completed (provisional" in nodes.run("task", "show", working, *at_ann).stdout
+    assert "(provisional)" in nodes.run("task", "list", "--state", "completed", *at_ann).stdout
     assert nodes.run("task", "watch", working, *at_ann).stdout.splitlines()[-1].startswith("provisional")
 
     for name in ("bob", "cal"):

@@ -77,6 +77,7 @@ def ended_in_a_minority(world: World, workers: list[str]):
         world.run_for(8.0)
         world.run(other.node.task(task.id).answer("yes"))
         assert world.run(task.result(), 60.0) == "no answer" and task.known.is_provisional
+        assert [(each.state, each.provisional) for each in world.run(owner.node.tasks())] == [("completed", True)]
     return task
 
 
@@ -89,6 +90,21 @@ def test_an_answer_of_the_majority_replaces_the_end_of_a_minority(world: World, 
     world.run_until(lambda: task.status.is_over and not task.status.is_provisional, within=60.0)
     assert world.run(task.result()) == "yes"
     assert world.run(events_of(task))[-1].value == "yes"
+
+
+@pytest.mark.parametrize("state", ["completed", "failed"])
+@pytest.mark.parametrize("members", [1, 2, 4])
+def test_an_end_that_a_majority_has_is_never_listed_as_provisional(world: World, members: int, state: str) -> None:
+    def define(agent: Agent) -> None:
+        @agent.task("divide", retries=0)
+        async def divide(ctx: TaskContext, by: int) -> float:
+            return 1 / by
+
+    nodes = start(world, members, define)
+    for each in nodes:
+        task = submit(world, each, "divide", by=int(state == "completed"))
+        world.run_until(lambda task=task: task.status.is_over)
+        assert {(each.state, each.provisional) for each in world.run(each.node.tasks())} == {(state, False)}
 
 
 def test_a_provisional_result_is_read_again(world: World) -> None:
