@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from mesh.tasks.engine import Engine
     from mesh.tasks.entries import Priority
     from mesh.tasks.handle import TaskHandle
+    from mesh.tasks.head import State
     from mesh.tasks.listing import TaskList
-    from mesh.tasks.status import State
 
 T = TypeVar("T")
 

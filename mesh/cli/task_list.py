@@ -13,7 +13,7 @@ import click
 from mesh.cli.output import Output, complain
 from mesh.cli.spelling import choices, nearest
 from mesh.control.connection import TASK_WAIT_S
-from mesh.tasks.status import ENDED, State
+from mesh.tasks.head import ENDED, State
 
 TERMINAL_ROWS = 50  # about one screen; programs that read a pipe or JSON get all rows
 TERMINAL_ID_CHARS = 10  # commands take the beginning of an id; among a million tasks this one is unique enough

@@ -34,12 +34,13 @@ from mesh.tasks.audit_entries import audit_end
 from mesh.tasks.decisions import Assign, Decision, Finish, Owner, Situation, decide
 from mesh.tasks.end_log import log_end
 from mesh.tasks.entries import StateChanged
+from mesh.tasks.head import ENDED, Head, decode_head
 from mesh.tasks.history import History
 from mesh.tasks.metrics import TaskMetrics
 from mesh.tasks.queue import Kind, Queue
 from mesh.tasks.slots import AT_ONCE
 from mesh.tasks.spans import task_span
-from mesh.tasks.status import ENDED, Head, Status, decode_head
+from mesh.tasks.status import Status
 from mesh.tasks.store import TaskStore
 from mesh.tasks.wire import FREE, HELD, HELD_MAX, OFFER, OFFERS_MAX, Free, Offer, Offers, Order, Taken
 from mesh.transport.identity import NodeId

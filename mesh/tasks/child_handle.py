@@ -11,8 +11,9 @@ from mesh.tasks.attempt import STEP
 from mesh.tasks.children import Children
 from mesh.tasks.errors import Fatal, TaskFailed, TaskOver, UnknownTask
 from mesh.tasks.handle import Result, TaskHandle
+from mesh.tasks.head import State
 from mesh.tasks.history import History
-from mesh.tasks.status import State, Status
+from mesh.tasks.status import Status
 
 
 class ChildHandle(TaskHandle[Result]):

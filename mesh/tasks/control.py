@@ -18,7 +18,8 @@ from mesh.tasks.entries import StepFailed
 from mesh.tasks.errors import UnknownTask
 from mesh.tasks.extension import TasksExtension
 from mesh.tasks.handle import TaskHandle
-from mesh.tasks.status import State, TaskEvent
+from mesh.tasks.head import State
+from mesh.tasks.status import TaskEvent
 from mesh.trust.policy import READ_TASKS, WRITE_RECORDS, Need
 from mesh.trust.statements import Access
 

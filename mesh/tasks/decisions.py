@@ -7,7 +7,8 @@ from typing import Literal, TypeAlias
 
 from mesh.tasks.entries import Ended
 from mesh.tasks.errors import NOW_PRIVATE
-from mesh.tasks.status import ENDED, FAILED_KEEP_MS, Head, was_computing
+from mesh.tasks.head import ENDED, Head
+from mesh.tasks.status import FAILED_KEEP_MS, was_computing
 
 DEATHS_MAX = 3  # owners that may die while they run a task, without any progress in between
 SILENCES_MAX = 10  # the same for owners that fell silent and came back: the task may block their event loop

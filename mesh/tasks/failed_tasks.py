@@ -16,8 +16,8 @@ from mesh.records.records import Records
 from mesh.records.retention import REPORT_EVERY_S, bytes_max_of
 from mesh.records.wire import Header
 from mesh.tasks.entries import Ended
+from mesh.tasks.head import decode_head
 from mesh.tasks.journal import Journal
-from mesh.tasks.status import decode_head
 
 LOOK_EVERY_S = 5.0
 SEAL_S = 10.0  # a record whose keepers take longer is tried again at the next look

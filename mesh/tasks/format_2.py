@@ -48,8 +48,9 @@ from mesh.tasks.entries import (
     with_stored,
 )
 from mesh.tasks.errors import AlreadyAnswered
+from mesh.tasks.head import ENDED, Head
 from mesh.tasks.journal import Journal, Source, Write
-from mesh.tasks.status import ENDED, Head, Status
+from mesh.tasks.status import Status
 
 KIND = "task"
 MARK = b"\x81\xa5$blob"  # how a value begins that stands for a blob: a dict with that one key

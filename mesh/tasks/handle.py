@@ -22,9 +22,10 @@ from mesh.messaging.content.part import is_parts
 from mesh.tasks import values
 from mesh.tasks.entries import Answered, Command, Requested, Resolved, large_of, shown, with_stored
 from mesh.tasks.errors import NotAsked, TaskCanceled, TaskFailed, UnknownTask
+from mesh.tasks.head import State
 from mesh.tasks.history import History, Journals
 from mesh.tasks.journal import Source
-from mesh.tasks.status import State, Status, TaskEvent
+from mesh.tasks.status import Status, TaskEvent
 from mesh.tasks.submission import encoded
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from mesh.base.durations import to_seconds
 from mesh.core.membership import Member
 from mesh.records.labels import Query
 from mesh.tasks.entries import PRIORITIES
-from mesh.tasks.status import ENDED, Head, State
+from mesh.tasks.head import ENDED, Head, State
 
 if TYPE_CHECKING:
     from mesh.tasks.store import TaskStore

@@ -7,7 +7,8 @@ from datetime import UTC, datetime
 
 from mesh.agents.records import AgentRecord
 from mesh.tasks.assigner import node_id
-from mesh.tasks.status import ENDED, State, Status
+from mesh.tasks.head import ENDED, State
+from mesh.tasks.status import Status
 from mesh.transport.identity import NodeId
 
 NAMES_SHOWN = 5

@@ -40,8 +40,9 @@ from mesh.tasks.entries import (
     stored_of,
     with_stored,
 )
+from mesh.tasks.head import decode_head
 from mesh.tasks.journal import Journal, Source, Write
-from mesh.tasks.status import Status, decode_head
+from mesh.tasks.status import Status
 
 AGAIN_S, AGAIN_MAX_S, CUT_AGAIN_MAX_S = 0.02, 1.0, 10.0  # pauses between tries, doubled; changes of members end them
 REPLACE_S = 1.0  # a new owner tries this long to replace dead keepers before it starts

@@ -31,9 +31,10 @@ from mesh.tasks.entries import Command, Ended, Migrated, Requested, Submitted, e
 from mesh.tasks.failed_tasks import FailedTasks
 from mesh.tasks.format_2 import Format2Journal, Format2Source
 from mesh.tasks.forwarding import Steer, forward
+from mesh.tasks.head import Head, decode_head
 from mesh.tasks.journal import Source, Write, prepare
 from mesh.tasks.record_journal import Bodies, RecordJournal, RecordSource, add_lines
-from mesh.tasks.status import Head, Status, decode_head
+from mesh.tasks.status import Status
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import WRITE_RECORDS, Need
 

@@ -13,7 +13,8 @@ from msgspec import Struct
 
 from mesh.adapters.archive.interface import ArchiveRow, Time, valid_time
 from mesh.tasks.entries import NOTHING, Ended, StepCompleted, StepFailed, Submitted, decode, shown, stored_of
-from mesh.tasks.status import Head, Status, TaskEvent, decode_head
+from mesh.tasks.head import Head, decode_head
+from mesh.tasks.status import Status, TaskEvent
 
 HOLDER_BYTES = 8  # of the id of a node, in ``Item.holders``
 BIRTH_CHARS = 17  # at the beginning of a row id: 16 digits and a slash
