@@ -27,13 +27,13 @@ log = escaping_logger("gossamer.clients")
 
 
 class ClientServer:
-    """The sessions of all clients of one member."""
+    """The sessions of all clients of one member. While it ``is_leaving``, new requests are sent to other members."""
 
-    def __init__(self, context: Context, refused: Count) -> None:
+    def __init__(self, context: Context, refused: Count, is_leaving: Callable[[], bool]) -> None:
         self._context, self._node = context, context.node
         self._sessions: dict[Session, None] = {}
         self._delaying: dict[asyncio.Task[Any], None] = {}  # the requests that a stop waits for
-        self._is_leaving = False
+        self._is_leaving = is_leaving
         self._refused = refused
 
     def fills(self) -> dict[str, Fill]:
@@ -55,7 +55,7 @@ class ClientServer:
         session.on_close = lambda: self._sessions.pop(session, None)
 
     def _on_request(self, channel: Channel, raw: bytes) -> None:
-        if self._is_leaving and self._has_successor():
+        if self._is_leaving() and self._has_successor():
             _end(channel, Kind.LEAVING, None)
         elif len(channel.session.channels) > REQUESTS_MAX:
             _end(channel, Kind.ERROR, to_value(Busy(self._node.id, "a request of this client")))
@@ -120,8 +120,7 @@ class ClientServer:
         return None
 
     async def drain(self, grace_s: float) -> None:
-        """Send new requests to other members, and let calls finish."""
-        self._is_leaving = True
+        """Let calls finish."""
         if self._delaying:
             await asyncio.wait([*self._delaying], timeout=grace_s)
 

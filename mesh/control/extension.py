@@ -25,10 +25,12 @@ class ClientsExtension(Extension):
 
     def __init__(self) -> None:
         self._server: ClientServer | None = None
+        self._is_leaving = False
         self.log_positions: LogPositions  # only in a mesh with invitations
 
     def open(self, context: Context) -> None:
         super().open(context)
+        self._is_leaving = False
         context.accept_clients(self._accept)
         if context.trust is not None:
             self.log_positions = LogPositions(context)
@@ -48,10 +50,11 @@ class ClientsExtension(Extension):
         if self._server is None:
             from mesh.control.client_server import ClientServer
 
-            self._server = ClientServer(self._context, self._refused)
+            self._server = ClientServer(self._context, self._refused, lambda: self._is_leaving)
         self._server.accept(link)
 
     async def drain(self, grace_s: float) -> None:
+        self._is_leaving = True
         if self._server is not None:
             await self._server.drain(grace_s)
 

@@ -21,7 +21,9 @@ from mesh.control import client_server, error_values
 from mesh.control.extension import ClientsExtension
 from mesh.records.records import Records
 from mesh.records.wire import Place
+from mesh.remote.failover import Failover, Memory, locate_by_address
 from mesh.tasks import client_requests
+from mesh.transport.system import SystemEnv
 from tests import inside
 from tests.mesh.cli.conftest import nodes  # noqa: F401
 from tests.mesh.cli.nodes import Nodes, read_until, until
@@ -491,3 +493,52 @@ def test_a_client_keeps_its_rights_over_restarts(lacking: str, seed: int) -> Non
                 world.run_for(2.0)
                 serve(each)
         assert call() == {"x": 1}
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_client_leaves_a_reader_for_the_one_writer_that_does_not_stop(seed: int) -> None:
+    with World(seed, invited=True) as world:
+        staying, *stopping = world.spawn(4)
+        readers = [world.spawn(names=[name], invite=world.invite(name, "reader"))[0] for name in "xy"]
+        define(staying.node.add(Agent("worker")))
+        for each in stopping:
+
+            @each.node.add(Agent(each.name)).task(each.name)
+            async def long(ctx: TaskContext) -> None:
+                await ctx.step("long", asyncio.sleep, 60.0)
+
+        world.run_for(3.0)
+        for each in stopping:
+            world.run(staying.node.submit(each.name))
+        world.run_for(1.0)
+        for each in stopping:
+            each.begin_stop()
+
+        def program(name, env, data, invite):
+            return Client([each.node.addresses[0] for each in readers], invite=invite, env=env)
+
+        [web] = world.spawn(names=["web"], program=program, invite=world.invite("web", "writer"))
+        assert all(each.alive for each in stopping)
+        assert world.run_in(web, web.node.call("point", {"x": 1, "seconds": 20.0})) == {"x": 1}
+        assert not any(each.alive for each in stopping)
+
+
+@pytest.mark.parametrize("turns", range(1, 4))
+async def test_a_client_that_is_cancelled_while_it_closes_still_frees_its_sockets(turns: int, monkeypatch) -> None:
+    closed, close = [], SystemEnv.close
+
+    async def counted(env: SystemEnv) -> None:
+        await close(env)
+        closed.append(env)
+
+    monkeypatch.setattr(SystemEnv, "close", counted)
+    async with Node("ann", listen="127.0.0.1:0", discovery=False) as ann:
+        failover = Failover(None, locate_by_address(ann.addresses, None, None), 60.0, Memory())
+        await failover.session()
+        [life] = [each for each in asyncio.all_tasks() if each.get_name() == "client"]
+        failover.drop()
+        for _ in range(1 + turns):
+            await asyncio.sleep(0)
+        life.cancel()  # as `asyncio.run` does at its end
+        await asyncio.wait([life])
+        assert failover.env in closed
