@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from mesh.base.errors import MeshError
 from mesh.transport.identity import NodeId
@@ -52,8 +52,11 @@ class QuotaExceeded(MeshError):
     could not be reached.
     """
 
-    def __init__(self, name: str, wanted: int, free: int, holders: Mapping[NodeId, int]) -> None:
-        rest = ", ".join(f"{node.short} holds {units}" for node, units in holders.items()) or "no other node holds any"
+    def __init__(
+        self, name: str, wanted: int, free: int, holders: Mapping[NodeId, int],
+        named: Callable[[NodeId], str] = lambda node: node.short,
+    ) -> None:  # fmt: skip
+        rest = ", ".join(f"{named(node)} holds {units}" for node, units in holders.items()) or "no other node holds any"
         super().__init__(
             f"quota {name!r}: {wanted} units requested, {free} available on this node; {rest}. No unit was used"
         )

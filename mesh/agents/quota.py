@@ -198,11 +198,14 @@ class Quota:
                 if self.free < units and await self.reclaimer.run():
                     await self._ask_holders(units)
         if (free := self.free) < units:
-            raise QuotaExceeded(self.key, units, free, self._holders())
+            raise QuotaExceeded(self.key, units, free, self._holders(), self._name_of)
 
     async def _catch_up(self) -> None:
         await self._context.catch_up(SPACE)
         self.settle()
+
+    def _name_of(self, node: NodeId) -> str:
+        return f"{peer.name!r} ({node.short})" if (peer := self._context.peers.get(node)) else node.short
 
     def _holders(self) -> dict[NodeId, int]:
         """Return the other nodes that hold rights, the largest holder first."""

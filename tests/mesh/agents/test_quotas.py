@@ -87,6 +87,7 @@ def test_quotas_hold_in_a_cut_and_a_refusal_names_the_holder(world: World, mesh)
         with pytest.raises(QuotaExceeded) as refused:
             world.run(take(1, 60))
         assert refused.value.holders == {mesh[0].node.id: 70}
+        assert repr(mesh[0].name) in str(refused.value)
         world.run(take(0, 20))
     world.run_for(5.0)
     world.run(take(1, 50))
