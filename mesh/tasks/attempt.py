@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
-from contextvars import ContextVar, copy_context
-from typing import Any, TypeVar
+from contextlib import AbstractContextManager, contextmanager, suppress
+from contextvars import ContextVar, Token, copy_context
+from dataclasses import dataclass
+from typing import Any, Generic, TypeVar
 
 from msgspec import Raw
 
@@ -45,6 +46,20 @@ BEGAN_AFTER: ContextVar[Attempt | None] = ContextVar("gossamer.cleanup", default
 """Set in branches that the function began after this attempt was interrupted."""
 
 
+@dataclass(frozen=True, slots=True)
+class Finally(Generic[T]):
+    """A block that calls ``end``. ``contextmanager`` assigns to an error that passes, which fails if that is frozen."""
+
+    value: T
+    end: Callable[[], None]
+
+    def __enter__(self) -> T:
+        return self.value
+
+    def __exit__(self, *_: object) -> None:
+        self.end()
+
+
 class Attempt:
     """``why`` is set when the engine has interrupted it; what the function returns after that is no result.
     ``retries``: those of the task, and by default of its steps."""
@@ -75,7 +90,7 @@ class Attempt:
         self._order = CallOrder(self.journal, self.add, object(), self._began)
         self.unreached = self.status.frontier  # "" once the function has called it again
         self.is_out_of_time = False  # its clean-up was cut short
-        self._is_standing = False  # a branch of a replay for the clean-up has come to new work
+        self.is_standing = False  # a branch of a replay for the clean-up has come to new work
         self._must_replay = False  # see ``_replay_soon``
         self._context = copy_context()
         self._main: asyncio.Task[Any] | None = None
@@ -233,8 +248,7 @@ class Attempt:
         else:
             self._loop.call_soon(self._cancel_main)
         self._timer = self._loop.call_later(seconds, self._on_time_over)
-        if self._must_replay:
-            self.own.notify()
+        self.own.notify()
 
     def _has_once(self) -> bool:
         return any(each.is_once for each in self._branches)
@@ -295,16 +309,21 @@ class Attempt:
             if self._timer is not None:
                 self._timer.cancel()
             seconds = self._canceled_at + CATCH_UP_S - self._loop.time() if self.unreached else REPLAY_S
-            self._timer = self._loop.call_later(STANDING_S if self._is_standing else seconds, self._end_replay)
+            self._timer = self._loop.call_later(STANDING_S if self.is_standing else seconds, self._end_replay)
 
     def _end_replay(self) -> None:
         assert self._canceled_at is not None
-        status = self.status
-        is_replaying = any(each.name in status.outcomes or each.is_held_back for each in self._branches)
-        if self._is_standing and is_replaying and self._loop.time() < self._canceled_at + CATCH_UP_S:
+        replayed = (each for each in self._branches if not self._is_withheld(each))
+        is_replaying = any(each.name in self.status.outcomes or each.is_held_back for each in replayed)
+        if self.is_standing and is_replaying and self._loop.time() < self._canceled_at + CATCH_UP_S:
             self._replay_on()
         else:
             self.interrupt(self._ending)
+
+    def _is_withheld(self, operation: Operation) -> bool:
+        """Whether a replay for the clean-up stands before this outcome, as the function did. Else it could leave a
+        ``try``, and the cancel would end its ``finally`` block."""
+        return self.why is None and not self.journal.is_format_2 and self.status.is_withheld(operation.name)
 
     def update(self) -> None:
         """Something has changed: a request came, the node wants to stop, or operations began or ceased to wait."""
@@ -358,9 +377,9 @@ class Attempt:
         is_new_branch = BEGAN_AFTER.get() is self and asyncio._get_running_loop() is not None
         return is_new_branch and asyncio.current_task() is not self._main
 
-    @contextmanager
-    def operation(self, name: str, *, is_cleanup: bool) -> Iterator[Operation]:
-        """One call of the context. Raises ``CancelledError`` if the attempt takes no more."""
+    def operation(self, name: str, *, is_cleanup: bool) -> AbstractContextManager[Operation]:
+        """Begin one call of the context, which ends with the block. Raises ``CancelledError`` if the attempt takes no
+        more."""
         operation, task = Operation(name, STEP.get(), is_cleanup), asyncio.current_task()
         assert task is not None
         self._check(operation)
@@ -374,19 +393,19 @@ class Attempt:
         if name:
             operation.order = self._order_in(operation.parent)
             operation.order.begin(operation, is_recorded=self.why is None and not self.journal.is_format_2)
-        try:
-            yield operation
-        finally:
-            if operation.order is not None:
-                operation.order.end(operation)
-            self._leave_line(operation)
-            del self._branches[operation]
-            self.activity.change(operation, is_open=False)
-            self.update()
-            if self.is_closed or operation.parent is not None or self.why is not None:
-                self.own.notify()
-            with suppress(ValueError):  # the garbage collector closes it, in another context
-                SCOPE.reset(scope)
+        return Finally(operation, lambda: self._end_operation(operation, scope))
+
+    def _end_operation(self, operation: Operation, scope: Token[object]) -> None:
+        if operation.order is not None:
+            operation.order.end(operation)
+        self._leave_line(operation)
+        del self._branches[operation]
+        self.activity.change(operation, is_open=False)
+        self.update()
+        if self.is_closed or operation.parent is not None or self.why is not None:
+            self.own.notify()
+        with suppress(ValueError):  # the garbage collector closes it, in another context
+            SCOPE.reset(scope)
 
     def _was_held_up(self, step: Operation | None) -> bool:
         """Whether the function of ``step`` goes on, after a time, while a pause or a stop holds one of its calls back.
@@ -406,12 +425,17 @@ class Attempt:
         return step.inner_order
 
     async def check(self, operation: Operation) -> None:
-        """Raises ``CancelledError`` unless ``operation`` may begin. The cancel of an interruption may be on its way to
-        this branch. It has to arrive here, since it would end the ``finally`` block that a refusal begins."""
-        if self.why is not None and not self.is_closed and not operation.is_cleanup:
+        """Raises ``CancelledError`` unless ``operation`` may begin."""
+        if self.why is not None:
+            await self._let_cancel_arrive(operation)
+        self._check(operation)
+
+    async def _let_cancel_arrive(self, operation: Operation) -> None:
+        """The cancel of an interruption may be on its way to this branch. It has to arrive in ``operation``, since it
+        would end the ``finally`` block that a refusal or an outcome begins."""
+        if not self.is_closed and not operation.is_cleanup:
             for _ in range(CANCEL_TURNS):
                 await asyncio.sleep(0)
-        self._check(operation)
 
     def _check(self, operation: Operation) -> None:
         if operation.is_in_ended_try:
@@ -491,7 +515,7 @@ class Attempt:
     async def safe_point(self, operation: Operation) -> None:
         """Return when new work may begin."""
         if self._canceled_at is not None and self.why is None:
-            self._is_standing = True
+            self.is_standing = True
             self._replay_on()
             await self._loop.create_future()
         if self._cancelled is not None and not self._cancelled.done():  # this branch may follow from it
@@ -544,6 +568,10 @@ class Attempt:
             await self.safe_point(operation)
             self.is_replaying = False  # it has come to new work
             self.unreached = self.unreached if operation.is_cleanup else ""
+        elif self._is_withheld(operation):
+            self.is_standing = True
+            self._replay_on()
+            await self.own.wait(lambda: self.why is not None)
         outcome = await perform() if is_new else self.status.outcomes[operation.name]
         self._tickets[operation] = self._line_of(operation).join(outcome.position)
         if is_new and self.status.request.do == "pause" and self._is_held(operation):
@@ -564,6 +592,8 @@ class Attempt:
         branch = None if self.is_plain else asyncio.current_task()
         is_alone = operation.parent is None and order.has_one_call and not self.journal.is_format_2
         await self._line_of(operation).enter(self._tickets[operation], branch, order.scope, is_alone=is_alone)
+        if self.why is not None:
+            await self._let_cancel_arrive(operation)
         order.saw(operation)
         self.errors.saw(operation)
 

@@ -382,7 +382,7 @@ async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: s
             await attempt.write(operation, timer)
         await attempt.wait(operation, lambda: False, ends - loop.time())
         is_alone = operation.order is not None and operation.order.has_one_call  # else it would overtake other writes
-        if timer is None and is_alone and not attempt.journal.is_exclusive:
+        if timer is None and is_alone and not attempt.journal.is_exclusive and attempt.status.request.do != "pause":
             attempt.add(TimerFired(name))
         else:
             await attempt.write(operation, TimerFired(name, attempt.own.wall_ms()))

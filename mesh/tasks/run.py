@@ -398,6 +398,8 @@ def _cleanup_note(attempt: Attempt) -> str:
         return f"left out: {', '.join(map(repr, attempt.left_out[:NAMES_SHOWN]))[:1000]}"
     if attempt.error is not None:
         return f"its clean-up failed: {failures.describe(attempt.error).text}"
+    if attempt.unreached and attempt.is_standing:
+        return "a part of its clean-up may not have run: a replay enters no unfinished step, and stopped before one"
     if attempt.unreached:
         return f"its clean-up may not have run: a replay did not reach where it stood in {CATCH_UP_S:g} s"
     if attempt.is_out_of_time:

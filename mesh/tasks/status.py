@@ -129,7 +129,8 @@ class Status:
     ``is_retried``, ``was_resolved``, ``backoff``, ``released``, ``end``, ``waiting_state``, ``left``, ``wishes``,
     ``sealed_keep_ms``, ``head``, ``show``, ``refusal``, ``has_failed``, ``apply``, ``child_records``, ``attached``,
     ``retries``, ``failed_tries``, ``timed``, ``omitted``, ``omitted_owner``, ``is_joining``, ``is_stale``,
-    ``digests``, ``is_backing_off``, ``is_queued``, ``retry_text``, ``overdue``, ``paces``.
+    ``digests``, ``is_backing_off``, ``is_queued``, ``retry_text``, ``overdue``, ``paces``, ``held_from``,
+    ``is_withheld``.
     """
 
     id: str
@@ -182,6 +183,7 @@ class Status:
     """When the task first started, in milliseconds since 1970, or None."""
     keep_ms: int = 0
     request: Requested = NO_REQUEST  # the last one; a cancel stays
+    held_from: int = 0  # its position, or that of the pause before it if no resume came in between
     accepted: set[str] = field(default_factory=set)  # ids of the commands that had an effect
     is_busy: bool = False
     is_backing_off: bool = False
@@ -405,6 +407,14 @@ class Status:
         outcome = self.outcomes.get(operation)
         return outcome is None or operation in self.cancelled or isinstance(outcome.entry, StepFailed | TimedOut)
 
+    def is_withheld(self, operation: str) -> bool:
+        """Whether the task is canceled, and the function never saw this outcome: a pause or the cancel came first.
+        The end of a short sleep has no time if the function went on without waiting for the journal."""
+        outcome = self.outcomes.get(operation)
+        if self.request.do != "cancel" or outcome is None or outcome.position < self.held_from:
+            return False
+        return not isinstance(outcome.entry, TimerFired) or bool(outcome.entry.at_ms)
+
     def _has_result(self, name: str) -> bool:
         return name in self.outcomes and isinstance(self.outcomes[name].entry, StepCompleted)
 
@@ -576,6 +586,7 @@ class Status:
                 self._retry(command_text(command))
                 self.request = command
             case Requested() if self.request.do != "cancel":
+                self.held_from = self.held_from if self.request.do == "pause" else self.count
                 self.request = command
 
     def _start(self, entry: Started) -> None:

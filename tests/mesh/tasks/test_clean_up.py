@@ -152,6 +152,82 @@ def test_a_branch_that_wakes_with_the_cancel_is_cancelled_once(layers: list, see
     assert effects == ["refund"]
 
 
+LAST_CALLS = {
+    "step": lambda ctx, name: ctx.step(name, work, None, 0.9),
+    "failing step": lambda ctx, name: ctx.options(retries=0).step(name, fail, 0.9),
+    "once": lambda ctx, name: ctx.once(name, work, None, 0.9),
+    "short sleep": lambda ctx, name: ctx.sleep(0.9, name=name),
+    "sleep": lambda ctx, name: ctx.sleep(1.5, name=name),
+    "question": lambda ctx, name: ctx.ask(name, timeout=0.9),
+}
+
+
+async def fail(seconds: float) -> None:
+    await asyncio.sleep(seconds)
+    raise OSError("closed")
+
+
+@settings(max_examples=15, deadline=None)
+@given(
+    calls=st.lists(st.sampled_from([*LAST_CALLS]), min_size=1, max_size=3),
+    layers=st.lists(st.sampled_from([in_group, in_gather]), max_size=2),
+    fault=st.sampled_from(["none", "kill", "crash", "stop", "kill after the cancel"]),
+    seed=st.integers(0, 99),
+)
+@example(["once"], [], "none", 0)
+@example(["step"], [], "stop", 0)
+@example(["short sleep"], [], "kill", 0)
+def test_a_task_that_is_paused_in_the_last_call_of_a_try_cleans_up(calls, layers, fault: str, seed: int) -> None:
+    refunds = []
+
+    async def job(ctx: TaskContext) -> None:
+        async def book(number: int) -> None:
+            try:
+                await LAST_CALLS[calls[number]](ctx, f"book {number}")
+            finally:
+                await ctx.step(f"look {number}", work, None, 0.5)
+                await ctx.once(f"refund {number}", refunds.append, number)
+
+        await ctx.ask("begin?")
+        branch = book(0) if len(calls) == 1 else in_branches(map(book, range(len(calls))))
+        for layer in layers:
+            branch = layer(branch)
+        await branch
+
+    with World(seed) as world:
+        bookings = Bookings(world, job)
+        world.run_for(1.0)
+        world.run(bookings.task.answer(True))
+        world.run_for(0.3)
+        world.run(bookings.task.pause())
+        world.run_for(3.0)
+        if fault in ("kill", "crash", "stop"):
+            getattr(bookings.owner, fault)()
+        world.run(bookings.task.cancel())
+        if fault == "kill after the cancel":
+            bookings.owner.kill()
+        assert "clean-up" not in bookings.error()
+    assert sorted(refunds) == [*range(len(calls))]
+
+
+async def in_branches(branches) -> None:
+    async with asyncio.TaskGroup() as tasks:
+        for each in branches:
+            tasks.create_task(each)
+
+
+def test_a_replay_for_the_clean_up_says_that_it_enters_no_step(world: World) -> None:
+    async def job(ctx: TaskContext) -> None:
+        await ctx.step("outer", ctx.sleep, 999.0)
+
+    bookings = Bookings(world, job)
+    world.run_for(1.0)
+    world.run(bookings.task.pause())
+    bookings.owner.kill()
+    world.run(bookings.task.cancel())
+    assert "enters no unfinished step" in bookings.error()
+
+
 def test_a_clean_up_that_the_function_cancels_is_reported(world: World) -> None:
     async def job(ctx: TaskContext) -> None:
         try:

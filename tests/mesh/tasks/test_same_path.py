@@ -516,3 +516,24 @@ def test_what_a_failed_group_cancelled_runs_at_once_in_the_next_try(
         world.run_for(120.0)
         assert world.run(node.task.result(), within=10.0) == "done"
     assert next(tries) == 2
+
+
+@dataclasses.dataclass(frozen=True)
+class Declined(Exception):
+    code: int
+
+
+def test_a_frozen_error_of_a_step_is_caught_in_each_run(world: World) -> None:
+    async def charge() -> None:
+        raise Declined(51)
+
+    async def job(ctx: TaskContext) -> int:
+        with pytest.raises(Declined) as raised:
+            await ctx.once("charge", charge)
+        await ctx.sleep(5.0)
+        return raised.value.code
+
+    one = OneNode(world, job, retries=0)
+    world.run_for(3.0)
+    one.restart()
+    assert one.result() == 51
