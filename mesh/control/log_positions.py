@@ -73,7 +73,8 @@ class LogPositions:
     async def cut_of_namespace(
         self, namespace: str, notice: bytes, *, force: bool
     ) -> tuple[bytes, list[tuple[str, int]]]:
-        """See ``Cuts.of_namespace``."""
+        """See ``Cuts.of_namespace``. The members that will be inside first get a moment to fetch what others have."""
+        context, cuts, keys = self._context, self._context.node._cuts(), [*self._trust.standings]
 
         def make(heard: _Heard) -> tuple[bytes, list[tuple[str, int]]]:
             try:
@@ -85,8 +86,23 @@ class LogPositions:
             if not force:
                 self._refuse(self._unmet(PUBLIC, (), heard), f" in the namespace {namespace!r}")
             make(heard)
+            if not force and not cuts.is_inside(namespace, before, heard.positions):
+                raise NotSo(
+                    f"no member that will be inside {namespace!r} has its spaces, and outsiders would not pass them "
+                    "on. Nothing was changed. Start a node with the role admin, give a running one the grant "
+                    f"--namespace {namespace}, or add --force"
+                )
 
-        return make(await self._collect([*self._trust.standings], notice, check))
+        await context.wait_for_mesh()
+        before = now = (await self._catch_up(keys, self._online(), b"")).positions
+        insiders, until = cuts.insiders(namespace, before), context.clock() + ASK_S
+        while insiders and not cuts.is_inside(namespace, before, now) and context.clock() < until:
+            await asyncio.sleep(LOOK_S)
+            now = (await self._catch_up(keys, insiders, b"")).positions
+        return make(await self._collect(keys, notice, check))
+
+    def _online(self) -> list[NodeId]:
+        return [peer.id for peer in self._context.peers.values() if peer.is_present]
 
     def check_in_time(self, notice: bytes) -> None:
         """Refuse unless members hold back for long enough that the announced statement reaches them."""
@@ -106,7 +122,7 @@ class LogPositions:
         soon ahead of members that hold back."""
         context = self._context
         await context.wait_for_mesh()
-        first = await self._catch_up(keys, [peer.id for peer in context.peers.values() if peer.is_present], b"")
+        first = await self._catch_up(keys, self._online(), b"")
         check(first)
         if not raw:
             return first

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from mesh.protocol.generations import Generations, read_stream
 from mesh.state.base.services import Services
@@ -11,7 +11,7 @@ from mesh.state.holders.holders import Holders
 from mesh.state.intake.authorization import Authorization
 from mesh.state.members.quorum import Quorum
 from mesh.state.replica.replica import Replica
-from mesh.transport.identity import NodeId
+from mesh.transport.identity import NodeId, Origin
 from mesh.trust import cut
 from mesh.trust.cut import Position
 from mesh.trust.notice import Notice
@@ -74,7 +74,7 @@ class Cuts:
 
     def beyond(self, keys: Collection[NodeId], heard: Mapping[NodeId, Sequence[Position]]) -> set[tuple[NodeId, str]]:
         """The members that report more of a stream than the cut will have, each with that stream."""
-        ends = {(stream, origin): seq for stream, origin, seq in sorted(self._believed(keys, heard))}
+        ends = _ends([self._believed(keys, heard)])
         return {(member, it[0]) for member, held in heard.items() for it in held if it[2] > ends.get(it[:2], 0)}
 
     def unreported(
@@ -110,15 +110,47 @@ class Cuts:
         self, namespace: str, heard: Mapping[NodeId, Sequence[Position]]
     ) -> tuple[bytes, list[tuple[str, int]]]:
         """For ``Privacy``: the cut of all logs in a namespace, and how often its spaces were dropped. Raises
-        ``LookupError`` if one is partial, since only outsiders may hold it."""
+        ``LookupError`` if one is partial, since only outsiders may hold it.
+
+        Outsiders pass nothing on afterwards. So if members inside were ``heard``, it ends where their copies do.
+        """
         prefix, generations = f"{namespace}/", self._generations
         if partial := sorted(read_stream(it)[0] for it in self._holders.audience.partial if it.startswith(prefix)):
             raise LookupError(
                 f"only some members hold {partial[0]!r}: copy it to a space without replicas, and drop it"
             )
         self._seal()
-        heads = self.positions(self.authors(), self._me)
-        heads += [each for member, theirs in heard.items() if self._rights.vouches(member, prefix) for each in theirs]
-        heads = [each for each in heads if each[0].startswith(prefix)] + self._rights.marks(namespace)
+        ends = self._ends_in(namespace, {**heard, self._me: self.positions(self.authors(), self._me)})
+        if insiders := self.insiders(namespace, heard):
+            inside = _ends(heard[each] for each in insiders)
+            ends |= {log: min(ends[log], inside.get(log, 0)) for log in _ends(heard.values()) if log in ends}
+        heads = [(*log, seq) for log, seq in ends.items()] + self._rights.marks(namespace)
         dropped = sorted((each, generations[each]) for each in generations if each.startswith(prefix))
         return cut.pack({origin.node for _, origin, _ in heads}, heads), dropped
+
+    def insiders(self, namespace: str, members: Iterable[NodeId]) -> list[NodeId]:
+        """Those of ``members`` that will be inside when ``namespace`` is private."""
+        trust = self._rights.trust
+        return [
+            key
+            for key in members
+            if (key in trust.standings and trust.standings[key].role == "admin")
+            or any(not it.cuts and it.grant.covers("namespace", namespace, "read") for it in trust.grants(key))
+        ]
+
+    def is_inside(
+        self, namespace: str, before: Mapping[NodeId, Sequence[Position]], heard: Mapping[NodeId, Sequence[Position]]
+    ) -> bool:
+        """Whether the ``insiders`` that were ``heard`` have all that members had of the namespace ``before``."""
+        inside = _ends(heard[each] for each in self.insiders(namespace, heard))
+        return all(inside.get(log, 0) >= seq for log, seq in self._ends_in(namespace, before).items())
+
+    def _ends_in(self, namespace: str, heard: Mapping[NodeId, Sequence[Position]]) -> dict[tuple[str, Origin], int]:
+        prefix = f"{namespace}/"
+        believed = (it for member, it in heard.items() if member == self._me or self._rights.vouches(member, prefix))
+        return {log: seq for log, seq in _ends(believed).items() if log[0].startswith(prefix)}
+
+
+def _ends(reports: Iterable[Sequence[Position]]) -> dict[tuple[str, Origin], int]:
+    """The highest position of each log."""
+    return {(stream, origin): seq for stream, origin, seq in sorted(each for it in reports for each in it)}

@@ -85,6 +85,49 @@ def test_what_is_confirmed_while_a_right_ends_stays(command: str, replicas: int 
         assert kept[0].counter("n").value == kept[1].counter("n").value >= confirmed[0] > 0
 
 
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_write_that_no_insider_has_when_its_namespace_becomes_private_is_returned(seed: int) -> None:
+    rng, written = Random(seed), [0]
+    with World(seed, invited=True) as world:
+        (admin,), (at, author) = world.spawn(names=["a"], role="admin"), world.spawn(2, names=["b", "author"])
+        world.run_for(3.0)
+        space = author.node.space("hr/s")
+
+        async def write() -> None:
+            with suppress(AccessDenied):
+                while True:
+                    space.counter("n").increment()
+                    written[0] += 1
+                    await asyncio.sleep(0.005)
+
+        with world.latency(0.02, tail=0.05):
+            world.start_in(author, write())
+            end(world, at, "private", rng.uniform(0.2, 0.5))
+        world.run_for(6.0)
+        kept = admin.node.space("hr/s").counter("n").value
+        assert 0 < kept == written[0] - len(author.node.rejected_writes("hr/s"))
+
+
+@pytest.mark.parametrize("remedy", ["start", "grant"])
+def test_a_namespace_with_data_needs_a_running_insider_to_become_private(remedy: str) -> None:
+    with World(0, invited=True) as world:
+        (admin,), (at, author) = world.spawn(names=["a"], role="admin"), world.spawn(2, names=["b", "author"])
+        world.run_for(3.0)
+        admin.stop()
+        author.node.space("hr/s").counter("n").increment()
+        world.run_in(author, author.node.space("hr/s").confirm("all"))
+        with pytest.raises(NotSo, match="no member that will be inside"):
+            end(world, at, "private", 0.1)
+        if remedy == "start":
+            admin.restart()
+        else:
+            world.grant("b", "namespace", "hr", at=at)
+        end(world, at, "private", 0.1)
+        if remedy == "grant":
+            admin.restart()
+        world.run_until(lambda: admin.node.space("hr/s").counter("n").value == 1, within=10.0)
+
+
 def test_only_an_administrator_has_writes_held_back_and_only_once() -> None:
     with World(0, invited=True) as world:
         (a, author), (reader,) = world.spawn(2, names=["a", "author"]), world.spawn(role="reader")
