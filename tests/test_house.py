@@ -45,6 +45,7 @@ CORES = (
     "mesh/messaging/calls/idempotency.py", "mesh/messaging/content/metadata.py",
     *(f"mesh/tasks/{each}.py" for each in ("entries", "status", "decisions", "replay", "queue", "wire", "errors")),
     "mesh/tasks/failures.py", "mesh/tasks/pace.py", "mesh/tasks/timeline.py", "mesh/tasks/child_records.py",
+    "mesh/tasks/head.py",
     *(f"mesh/adapters/archive/{each}.py" for each in ("errors", "interface", "items", "columns", "sql")),
     "mesh/adapters/base/errors.py", "mesh/base/archive_config.py", "mesh/base/audit_config.py",
     *(f"mesh/audit/{each}.py" for each in ("chain", "witness", "flood")),
