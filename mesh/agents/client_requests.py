@@ -28,11 +28,15 @@ class Changes(msgspec.Struct):
     """The members and agents that are new or different, by a key; None for those that are no longer listed.
 
     ``stronger``: the keys of all members at which the client could use more of its rights than at this one.
+    ``is_outside``: this member is not in one of the client's private namespaces, and so knows none of its tasks.
+    ``is_revoked``: this member is, so that its data is out of date.
     """
 
     members: dict[str, Member | None]
     agents: dict[str, AgentRecord | None]
     stronger: list[str] = []
+    is_outside: bool = False
+    is_revoked: bool = False
 
 
 def to_plain(value: Any) -> Any:
@@ -55,20 +59,34 @@ class WatchMesh(ControlStream, frozen=True, tag="watch-mesh"):
         directory, known = extension.host.directory, Changes({}, {})
         ends = [extension.context.on_members(changed.set), directory.watchers.add(changed.set)]
         if (guard := extension.context.guard) is not None:
-            ends.append(guard.on_change.add(lambda *_: changed.set()))
+            ends += guard.on_change.add(lambda *_: changed.set()), guard.on_shut_out.add(changed.set)
         try:
             while True:
                 changed.clear()
                 agents = {f"{each.namespace}/{each.name}/{each.node.id}": each for each in extension.list()}
                 now = Changes({str(each.id): each for each in node.members()}, {**agents})
                 changes = _changes(known.members, now.members), _changes(known.agents, now.agents)
-                yield to_plain(Changes(*changes, _stronger(extension.context)))
+                yield to_plain(_with_rights(extension.context, *changes))
                 known = now
                 await changed.wait()
                 await asyncio.sleep(GATHER_S)
         finally:
             for end in ends:
                 end()
+
+
+class MemberRights(ControlRequest, frozen=True, tag="member-rights"):
+    """``Changes`` without members and agents. A client that was refused asks, since its stream may lag."""
+
+    for_clients = True
+
+    async def answer(self, node: CoreNode) -> Any:
+        return to_plain(_with_rights(AgentsExtension.of(node).context, {}, {}))
+
+
+def _with_rights(context: Context, members: dict[str, Any], agents: dict[str, Any]) -> Changes:
+    is_revoked = context.guard is not None and context.guard.is_out
+    return Changes(members, agents, _stronger(context), context.sees_less_than_caller(), is_revoked)
 
 
 def _stronger(context: Context) -> list[str]:

@@ -7,7 +7,7 @@ import json
 import sys
 from collections import deque
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import UTC, datetime
 from itertools import chain, islice
 from pathlib import Path
@@ -45,6 +45,12 @@ def _from_file(file: Path) -> Iterator[str]:
 
 
 def _from_node(data: Path | None, mesh: str | None) -> Iterator[bytes]:
+    from mesh.transport.address import read_join
+
+    with suppress(ValueError):  # ``client_of`` reports it
+        addresses, registries = read_join(click.get_current_context().meta.get("gossamer.join") or ())
+        if len(addresses) > 1 or registries:  # a client may change to any member then
+            raise Misused("each node has its own log", "give --join the address of one node")
     try:
         with client_of(data, mesh) as client:
             yield from chain.from_iterable(client.stream("audit.read"))

@@ -171,14 +171,15 @@ def client_of(data: Path | None, mesh: str | None, *, is_any: bool = False) -> A
 
     ``is_any``: any member of the mesh will do, as it does for the commands in ``ANY_NODE``.
     """
+    from mesh.cli.output import complain
+
     ctx = click.get_current_context(silent=True)
     if ctx is not None and (join := ctx.meta.get("gossamer.join")):
         from mesh.remote.control import RemoteControl
 
         if ctx.get_parameter_source("data") is ParameterSource.COMMANDLINE:
             raise click.UsageError("--join and --data cannot be combined")
-        return RemoteControl(join, mesh, ctx.meta["gossamer.secret_file"], client_invite())
-    from mesh.cli.output import complain
+        return RemoteControl(join, mesh, ctx.meta["gossamer.secret_file"], client_invite(), complain)
     from mesh.control.connection import connect
 
     if ctx is not None and ctx.find_root().invoked_subcommand in ANY_NODE:

@@ -17,7 +17,7 @@ READS = frozenset({
     "status", "members", "explain", "topology", "findings", "readiness", "metrics", "metrics-history", "agent-metrics",
     "agents", "pools", "watch-mesh", "trace", "traces", "history", "questions", "task-list", "client-list",
     "spaces", "subscribe", "blob-get", "blob-list", "consensus.read", "consensus.watch", "voters.list", "voters.status",
-    "client-now", "watch-agents", "trust.statements", "trust.cut",
+    "client-now", "member-rights", "watch-agents", "trust.statements", "trust.cut",
     "trust.publish",  # each statement carries the signature that authorizes it
 })  # fmt: skip
 SPACE_READS = frozenset({"get", "keys", "text", "dump", "digest", "watch", "space-content", "space-value"})

@@ -297,7 +297,10 @@ def _choose(node: Path | None, mesh: str | None, *, is_any: bool) -> Client:
             return _only(named)
     found = running(mesh)
     if not found:
-        data_directories.state_folder()  # raises if there is none: a node may run, but only --data can find it
+        try:
+            data_directories.state_folder()
+        except ControlError as homeless:  # a node may run, but only --data can find it
+            raise NoNode(homeless.text, homeless.remedy) from None
         of, how = ("", "") if mesh is None else (f" of the mesh {mesh!r}", f" --mesh {mesh}")
         raise NoNode(f"no node{of} runs here", f"start one: gossamer up{how}")
     if is_any:

@@ -349,6 +349,11 @@ class Context:
             return True
         return self.guard.allows(who or self.guard.actor, Need("namespace", namespace, access="read"))
 
+    def sees_less_than_caller(self) -> bool:
+        """Whether the caller for which this node acts is in a private namespace that the node is not in."""
+        private = () if self.trust is None else self.trust.private
+        return any(self.may_see(each) and not self.may_see(each, self.id) for each in private)
+
     def require_still_inside(self, namespace: str | None, who: Who) -> None:
         """Before an answer goes to ``who``, which had the right when it asked. Raises ``MeshError``."""
         if namespace is not None and not self.may_see(namespace, who):

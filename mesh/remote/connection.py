@@ -11,8 +11,10 @@ import msgspec
 from mesh.base.errors import AccessDenied, ValueRefused
 from mesh.control.session import Channel, Lost
 from mesh.core.control_request import ControlRequest
+from mesh.keepers.errors import UnknownRecord
 from mesh.remote.errors import MeshUnreachable
 from mesh.remote.failover import Failover
+from mesh.tasks.errors import UnknownTask
 
 if TYPE_CHECKING:
     from mesh.consensus.recipes.service import Service
@@ -36,31 +38,41 @@ class Connection(Failover):
             await super().close()
 
     @asynccontextmanager
-    async def open(self, request: Request, patience_s: float = 0.0) -> AsyncIterator[Channel]:
-        """Send ``request`` once. Leaving the block cancels it."""
+    async def open(
+        self, request: Request, patience_s: float = 0.0, *, is_repeatable: bool = False
+    ) -> AsyncIterator[Channel]:
+        """Send ``request`` once. Leaving the block cancels it. If only its member lacks a right, this raises
+        ``MeshUnreachable``; or ``Lost``, if it ``is_repeatable`` and another member was found."""
         try:
             raw = msgspec.msgpack.encode(request)
         except (OverflowError, TypeError, RecursionError) as wrong:
             raise ValueRefused(f"this value cannot be sent: {wrong}") from None
         channel = (await self.session(patience_s)).open(raw)
-        member, stronger = self.members.get(str(channel.session.link.peer)), self._stronger
+        session, member = channel.session, self.members.get(str(channel.session.link.peer))
         try:
             yield channel
-        except AccessDenied as denied:
-            if not stronger or member is None or denied.caller != member.name:
+        except (AccessDenied, UnknownRecord, UnknownTask) as refused:
+            denied = refused if isinstance(refused, AccessDenied) else None
+            if member is None or (denied is not None and denied.caller != member.name):
                 raise
-            why = f"the member {member.name} may not {denied.action}, and no member with more rights was reached"
-            raise MeshUnreachable(why) from denied
+            if not await self.lacks_rights(session, to_see=denied is None):
+                raise
+            if await self.leaves(session, patience_s) and is_repeatable:
+                raise Lost(was_sent=False) from refused
+            lack = f"may not {denied.action}" if denied else "cannot see all tasks that this client may see"
+            raise MeshUnreachable(
+                f"the member {member.name} {lack}, and no member with more rights was reached in time"
+            ) from refused
         finally:
             channel.close()
-            self._release(channel.session)
+            self._release(session)
 
     async def ask(self, request: Request, patience_s: float = 0.0) -> Any:
         """The answer to a request that is safe to repeat. Raises the member's error, and ``MeshUnreachable``."""
         attempt = Attempt()
         while True:
             with attempt:
-                async with self.open(request, patience_s) as channel:
+                async with self.open(request, patience_s, is_repeatable=True) as channel:
                     return await channel.answer()
 
 

@@ -26,11 +26,16 @@ _END = object()
 
 
 class RemoteControl(Client):
-    """Takes the place of the control socket. Raises ``Misused`` for a wrong address or secret file."""
+    """Takes the place of the control socket. Raises ``Misused`` for a wrong address or secret file.
+
+    ``warn`` receives a text and a remedy if the member is revoked.
+    """
 
     def __init__(
-        self, join: Sequence[str], mesh: str | None, secret_file: Path | None, invite: Invite | None = None
-    ) -> None:
+        self, join: Sequence[str], mesh: str | None, secret_file: Path | None, invite: Invite | None = None,
+        warn: Callable[[str, str], None] | None = None,
+    ) -> None:  # fmt: skip
+        self._warn = warn
         try:
             self._locate = locate_by_address(join, mesh, given_secret(None, secret_file), invite)
         except (ValueError, OSError, ImportError) as wrong:
@@ -47,7 +52,7 @@ class RemoteControl(Client):
 
     def ask(self, do: str, /, *, wait: float = ANSWER_WAIT_S, **fields: Any) -> Any:
         async def answer() -> Any:
-            await self._connection.session()
+            await self._connection_is_up()
             try:
                 async with asyncio.timeout(wait) as limit:
                     return await self._answer(do, fields)
@@ -84,6 +89,9 @@ class RemoteControl(Client):
 
     async def _connection_is_up(self) -> None:
         await self._connection.session()
+        if self._connection.is_member_revoked and self._warn is not None:
+            warn, self._warn = self._warn, None
+            warn("this member was revoked, so its data is out of date", "give --join another member of the mesh")
 
     async def _stream(self, do: str, fields: dict[str, Any]) -> AsyncGenerator[Any, None]:
         """The events of a task and the parts of a blob continue at another member."""

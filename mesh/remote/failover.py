@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeAlias
 import msgspec
 
 from mesh.adapters.base.errors import AdapterError
-from mesh.agents.client_requests import Changes, WatchMesh, from_plain
+from mesh.agents.client_requests import Changes, MemberRights, WatchMesh, from_plain
 from mesh.agents.records import AgentRecord
 from mesh.base.errors import Closed, MeshError
 from mesh.control.session import Lost, Session
@@ -95,6 +95,8 @@ class Failover:
         self._last: NodeId | None = None
         self._better: list[str] = []  # the address of a member that reaches more others, or has more rights
         self._stronger: list[str] = []  # see ``Changes``
+        self.is_member_revoked = False  # only a member that the program has chosen is used then
+        self._look_now, self._looks = asyncio.Event(), 0  # for a better member; how many have ended
         self._used: dict[str, int] = {}  # in which round an address took this client, and sent it away at once
         self._trouble, self._is_hopeless, self._rounds = "no member has answered", False, 0
         self._failures: dict[str, Failure] = {}  # of the latest round, by address
@@ -150,6 +152,31 @@ class Failover:
                     self._is_wanted.set()
                     await self._changed.wait()
         return any(each.text == REMEDIES["revoked"] for each in self._failures.values())
+
+    async def lacks_rights(self, session: Session, *, to_see: bool) -> bool:
+        """After a refusal: whether another member may serve the client better. ``to_see``: whether it may know more.
+        Raises ``Lost``."""
+        if self._is_chosen(session) or not isinstance(self._memory.mesh, InvitedMesh):
+            return False
+        with closing(session.open(msgspec.msgpack.encode(MemberRights()))) as channel:
+            now: Changes = from_plain(await channel.answer(), Changes)
+        if self._session is session:
+            self._stronger = now.stronger
+        return now.is_revoked or (bool(now.stronger) and (now.is_outside or not to_see))
+
+    async def leaves(self, session: Session, patience_s: float) -> bool:
+        """Look for a better member at once. Whether ``session`` is replaced by that, or within ``patience_s``."""
+        looks = self._looks
+        self._look_now.set()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(patience_s or self._timeout_s):
+                while session.is_open and not session.is_leaving and (patience_s or self._looks == looks):
+                    await self._changed.wait()
+        return session.is_leaving or not session.is_open
+
+    def _is_chosen(self, session: Session) -> bool:
+        """Whether the program has named only this member."""
+        return self._given == (session.link.remote,)
 
     # -- members -----------------------------------------------------------------------------------------------------
 
@@ -251,17 +278,21 @@ class Failover:
         channel, self._last = session.open(msgspec.msgpack.encode(WatchMesh())), session.link.peer
         session.on_leaving = lambda: channel.fail(Lost())
         looking = start_later(self._look_for_better(session), "client looks for a better member")
-        is_chosen = self._given == (session.link.remote,)  # the program has named only this member
+        is_chosen = self._is_chosen(session)
         try:
             async for plain in channel:
                 changes: Changes = from_plain(plain, Changes)
-                stronger = [] if is_chosen else changes.stronger
+                if changes.is_revoked and not is_chosen:
+                    raise MeshError("it was revoked")
+                stronger, self.is_member_revoked = [] if is_chosen else changes.stronger, changes.is_revoked
                 if self._session is not session:
                     with suppress(TimeoutError):
                         async with asyncio.timeout(min(LOOK_S, self._timeout_s / 2)):
                             if await self._find_stronger(session, changes.members, stronger):
                                 break
                     self._session, self.members, self.agents = session, {}, {}
+                elif _online(changes.members, stronger):
+                    self._look_now.set()
                 self._stronger = stronger
                 _apply(self.members, changes.members)
                 _apply(self.agents, changes.agents)
@@ -270,6 +301,7 @@ class Failover:
                 self._notify()
         except (MeshError, ValueError) as wrong:
             self._trouble = f"the member at {session.link.remote} cannot serve this client: {wrong}"
+            self._used[session.link.remote] = self._rounds + 1
             session.close()
             return False
         except Lost:
@@ -277,6 +309,7 @@ class Failover:
         finally:
             if not self._loop.is_closed():
                 looking.cancel()
+                self._notify()
         channel.close()
         if self._session is session:
             self._used.clear()
@@ -298,13 +331,18 @@ class Failover:
         """
         pause = LOOK_S
         while True:
-            await asyncio.sleep(pause)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(pause):
+                    await self._look_now.wait()
+            self._look_now.clear()
             if self._session is not session:
                 continue
             if await self._find_stronger(session, self.members, self._stronger):
                 session.is_leaving = True  # requests under way end there
                 session.on_leaving()
                 return
+            self._looks += 1
+            self._notify()
             down = [each for each in self.members.values() if each.state == "down"]
             alive = _alive(self.members.values())
             is_minority = len(down) >= alive
@@ -312,6 +350,7 @@ class Failover:
             if is_minority and (found := await self._ask_any(down)) and _alive(found[1].members.values()) > alive:
                 self._better = [found[0]]
                 session.close()
+            await asyncio.sleep(AGAIN_S)  # however many requests are refused
 
     async def _find_stronger(self, session: Session, members: Mapping[str, Member | None], keys: list[str]) -> bool:
         """Whether one of the members with these ``keys`` serves this client. It is then the next one to be dialed."""
@@ -321,7 +360,8 @@ class Failover:
             if found := await self._ask_any(untried):
                 address, theirs = found
                 # The client would come back if the two disagree about rights, or if that one is cut off.
-                if str(session.link.peer) not in theirs.stronger and 2 * _alive(theirs.members.values()) > alive:
+                would_return = theirs.is_revoked or str(session.link.peer) in theirs.stronger
+                if not would_return and 2 * _alive(theirs.members.values()) > alive:
                     self._better = [address]
                     return True
             if len(untried) == count:

@@ -209,11 +209,13 @@ class List(ControlStream, frozen=True, tag="client-list"):
     filters: dict[str, Any]
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        tasks = await TasksExtension.of(node).engine.list(**self.filters)
+        extension = TasksExtension.of(node)
+        tasks = await extension.engine.list(**self.filters)
+        is_hidden = self.filters.get("namespace") is None and extension.context.sees_less_than_caller()
         for at in range(0, len(tasks), ROWS):
             yield [each.as_dict() for each in tasks[at : at + ROWS]]
         yield {
             "silent": [str(each.id) for each in tasks.silent],
             "has_more": tasks.has_more,
-            "is_complete": tasks.is_complete,
+            "is_complete": tasks.is_complete and not is_hidden,
         }

@@ -542,3 +542,59 @@ async def test_a_client_that_is_cancelled_while_it_closes_still_frees_its_socket
         life.cancel()  # as `asyncio.run` does at its end
         await asyncio.wait([life])
         assert failover.env in closed
+
+
+def invited_client(world: World, *members):
+    def program(name, env, data, invite):
+        return Client([each.node.addresses[0] for each in members], invite=invite, env=env)
+
+    return world.spawn(names=["web"], program=program, invite=world.invite("web", "writer"))[0]
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("change", ["revoked", "private"])
+def test_a_client_waits_on_for_its_task_when_its_member_loses_the_right(change: str, seed: int) -> None:
+    with World(seed, invited=True) as world:
+        admins, (first,) = world.spawn(3, role="admin"), world.spawn(names=["first"])
+        define(admins[0].node.add(Agent("worker", namespace="hr")))
+        world.run_for(3.0)
+        world.grant("web", "namespace", "hr", at=admins[0])
+        web = invited_client(world, first, admins[0])
+        task = world.run_in(web, web.node.submit("job", {"asks": True}, namespace="hr"))
+
+        async def outcome() -> object:
+            waiting = asyncio.ensure_future(task.result())
+            await asyncio.sleep(1.0)
+            if change == "private":
+                world.make_private("hr", at=admins[0])
+            else:
+                world.revoke("first", at=admins[0])
+                await asyncio.sleep(0.5)
+                await task.answer(5)
+            return await waiting
+
+        if change == "private":
+            with pytest.raises(gossamer.TaskFailed, match="has become private"):
+                world.run_in(web, outcome())
+        else:
+            assert world.run_in(web, outcome()) == {"x": 5}
+
+
+def test_a_member_outside_does_not_tell_a_client_that_its_private_task_is_unknown() -> None:
+    with World(0, invited=True) as world:
+        (admin,), (outsider, *_) = world.spawn(role="admin"), world.spawn(3)
+        world.run_for(3.0)
+        world.grant("web", "namespace", "hr", at=admin)
+        world.make_private("hr", at=admin)
+        web = invited_client(world, admin, outsider)
+        id = world.run_in(web, web.node.submit("job", namespace="hr")).id
+        cut = world.partition([web], [admin])
+        world.run_for(100.0)
+        with pytest.raises(MeshUnreachable, match="cannot see all tasks"):
+            world.run_in(web, web.node.task(id).refresh())
+        assert not world.run_in(web, web.node.tasks()).is_complete
+        cut.remove()
+        world.run_for(60.0)
+        assert [each.id for each in world.run_in(web, web.node.tasks())] == [id]
+        with pytest.raises(gossamer.UnknownTask):
+            world.run_in(web, web.node.task("0" * 20).refresh())

@@ -60,3 +60,21 @@ def test_a_client_that_is_revoked_during_a_command_learns_the_cause(nodes: Nodes
     nodes.start("office", "--invite", office, program=None)
     ended = nodes.run("revoke", "desk", "--key", key, "--join", nodes.ready["office"]["addresses"][0], "--invite", desk)
     assert "invitation was revoked" in ended.stderr
+
+
+@pytest.mark.slow
+def test_a_command_says_that_its_only_member_is_revoked(nodes: Nodes) -> None:
+    key = str(nodes.folder / "admin.key")
+    nodes.json("admin", "create", "--key", key)
+    office, hall, desk = (nodes.json("invite", each, "--key", key) for each in ("office", "hall", "desk"))
+    nodes.start("office", "--invite", office, program=None)
+    nodes.start("hall", "--invite", hall, program=None)
+    at_hall = ("--join", nodes.ready["hall"]["addresses"][0], "--invite", desk)
+    assert nodes.run("members", *at_hall).stderr == ""
+    nodes.json("revoke", "hall", "--key", key, "--data", nodes.ready["hall"]["data"])
+    until(lambda: "this member was revoked" in nodes.run("members", *at_hall).stderr)
+
+
+def test_the_log_of_one_node_is_not_read_through_any_of_several(nodes: Nodes) -> None:
+    refused = nodes.run("audit", "show", "--join", "127.0.0.1:1", "--join", "127.0.0.1:2")
+    assert refused.returncode == 2 and "each node has its own log" in refused.stderr
