@@ -74,7 +74,8 @@ class Holders:
         exchange = Exchange(replica, self._copies.peer_holds)
         holding = Holding(replica, exchange, self.directory, self.audience, self._quorum, self._on_step)
         holding.is_open, holding.stays_until = self._copies.is_open(replica.title), self._env.mono() + STAY_NS
-        holding.is_stopping = self._is_stopping
+        if self._is_stopping:
+            holding.stop()
         self.holdings[stream] = holding
         holding.wake()
 
@@ -341,8 +342,7 @@ class Holders:
 
         self._is_stopping = True
         for holding in self.holdings.values():
-            holding.is_stopping = True
-            holding.replica.writer.seal()
+            holding.stop()
             holding.place()
             holding.wake()
         await self.until(is_done, deadline_ns)

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from mesh.base.messages import Compare, Holds
 from mesh.protocol.effects import Held
 from mesh.state.holders.audience import Audience
-from mesh.state.holders.directory import Directory, Entry
+from mesh.state.holders.directory import Directory, Entry, may_be_partial
 from mesh.state.holders.exchange import PATIENCE_MAX_NS, Exchange
 from mesh.state.holders.placement import choose_keepers, keeper_of
 from mesh.state.members.quorum import Quorum
@@ -232,6 +232,11 @@ class Holding:
             self.replica.writer.is_suspended = False
             self.exchange.start_over()
             self.wake()
+
+    def stop(self) -> None:
+        """The node stops. It hands over what it has now, so the program's later writes are refused."""
+        self.is_stopping, self.replica.writer.is_stopping = True, may_be_partial(self.stream)
+        self.replica.writer.seal()
 
     def awaited(self) -> list[NodeId]:
         """The holders that ``ready`` waits for."""

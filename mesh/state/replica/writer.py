@@ -44,7 +44,7 @@ class Writer:
 
     __slots__ = (  # and a dict, where injected faults take the place of methods
         "__dict__", "_bundling", "_deferred", "_flushes", "_kept", "_key", "_over", "_replica", "_sealer", "_services",
-        "_state", "is_closed", "is_suspended", "on_transaction_end", "open_transaction", "undone",
+        "_state", "is_closed", "is_stopping", "is_suspended", "on_transaction_end", "open_transaction", "undone",
     )  # fmt: skip
 
     def __init__(self, replica: Replica) -> None:
@@ -58,6 +58,7 @@ class Writer:
         self._bundling: Timer | None = None
         self.undone = Undone(replica.title)
         self.is_closed = False
+        self.is_stopping = False  # the node hands the space over
         self.is_suspended = False  # the program has closed the space, which this node still holds
         self._over: SpaceDropped | Closed | None = None
         self.open_transaction: object | None = None
@@ -99,6 +100,8 @@ class Writer:
             self.check_home()
         if self.is_suspended and not self._state.is_tended:
             raise closed(self._replica.title)
+        if self.is_stopping and not self._state.is_tended:
+            raise Closed(f"space {self._replica.title!r}", "its node is stopping, and hands it over")
         if journal.fault is None and self._state.fault is None and journal.has_room and not self.is_closed:
             return
         self.check_open()

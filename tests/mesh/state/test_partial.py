@@ -751,3 +751,19 @@ def test_a_space_that_two_use_is_on_five_nodes_and_a_write_takes_few_frames(worl
     frames = frames_for(world, one.counter("n").increment, times=4, every_s=1.5)
     print(f"{size} nodes: {len(holders(world))} holders, {frames} frames a write")
     assert other.get("n") == 4 and 3 <= len(holders(world)) <= 5 and 2 <= frames <= 20
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_write_during_the_hand_over_of_a_stop_is_refused(seed: int) -> None:
+    with World(seed) as world:
+        (keeper, _), (script,) = world.spawn(2), world.spawn(names=["script"], data=None)
+        kept, space = (each.node.space("s", replicas=2) for each in (keeper, script))
+        world.run_for(5.0)
+        with world.latency(0.05):
+            space.counter("n").increment()
+            stopping = world.start_in(script, script.node.stop())
+            world.run_for(0.02)
+            with pytest.raises(Closed, match="is stopping"):
+                space.counter("n").increment()
+            world.run_until(stopping.done, within=10.0)
+        assert kept.counter("n").value == 1
