@@ -39,7 +39,7 @@ from mesh.core.admission import Admission
 from mesh.core.config import NodeConfig
 from mesh.core.delivery import Delivery
 from mesh.core.serving import Serving
-from mesh.core.timers import Timers
+from mesh.core.timers import STALL_NS, Timers
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.guard import Guard
@@ -51,7 +51,7 @@ from mesh.messaging.topics.topic import Topics
 from mesh.protocol import effects as do
 from mesh.protocol.antientropy import SWEEP
 from mesh.protocol.facts import Dropped, EventLoopBlocked, Fact, MemberDown, PeerMisbehaved, PeerRefused
-from mesh.protocol.members import MEMBERS_FEW
+from mesh.protocol.members import LEFT, MEMBERS_FEW
 from mesh.protocol.reasons import DropReason
 from mesh.protocol.record import PROTOCOL_VERSION
 from mesh.protocol.stack import Stack
@@ -77,6 +77,8 @@ MEMBERS_NS = 50 * MILLISECOND  # changes of many members are gathered for so lon
 BULK_BYTES = 8 << 10  # of a frame that was asked for: this node is catching up with much
 TUNNELLED = (Want, SnapshotPart, SnapshotPull, Evidence)  # what may come in fragments, besides signed frames
 DRAIN_LOOK_S = 0.005  # how often a node that stops looks whether its lanes are empty
+RELINK_NS = 10 * SECOND  # for so long after a stall of its loop, a node that stops checks that it was heard
+CLOSING_NS = 250 * MILLISECOND  # after a stall, it learns within this time of the links that others have closed
 
 events = logging.getLogger("gossamer.facts")  # its own, so that a program that shows events can turn it off
 LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
@@ -103,6 +105,7 @@ class Runtime:
         "_tell_node",
         "_timers",
         "_tunes",
+        "_unlinked_at",
         "admission",
         "compared",
         "copies",
@@ -164,6 +167,7 @@ class Runtime:
         self.on_members = Callbacks[Callable[[], object]]()  # a member has another state or status, or was retired
         self.refusing: set[NodeId] = set()  # members whose host refused the last dial; bounded by the member table
         self.neighbours: dict[NodeId, EstablishedLink] = {}  # the links of the overlay; the others are on demand
+        self._unlinked_at = env.mono() - RELINK_NS  # when the last of those ended
         self._closed = False
         self._queue: deque[do.Event] = deque()
         self._busy = False
@@ -264,6 +268,7 @@ class Runtime:
         self.topics.finish()
         self.delivery.finish()
         try:
+            await self._drain_after_stall()
             await self.spaces.close()
             await self._drain()
         finally:
@@ -283,6 +288,36 @@ class Runtime:
         self._drop.close()
         if self.guard is not None:
             self.guard.flush()
+
+    async def _drain_after_stall(self) -> None:
+        """While the loop stood still, neighbours closed their links, and what was sent on those is lost. Wait for a
+        moment until a neighbour has this node's messages and writes."""
+        env, logs, table = self.env, self.stack.logs, self.stack.swim.table
+        written = self.spaces.holders.written()
+        if self.spaces.journal.is_closed or not table.others or not (written or self.topics.published):
+            return
+        if self._timers.may_be_stalled:
+            await env.sleep(DRAIN_LOOK_S)
+        if (stalled_at := self._timers.stalled_at) is None or env.mono() > stalled_at + RELINK_NS:
+            return
+        for each in written:
+            each.writer.seal()
+        slots = [self.topics.own_slot, *(each.writer.own.slot for each in written)]
+        until = env.mono() + self._drain_ns
+        while any(each.state is not LEFT and each.record.node != table.me for each in table):
+            await env.sleep(DRAIN_LOOK_S)
+            is_heard = self._unlinked_at < stalled_at - STALL_NS or all(
+                any(logs.knows(peer, slot) >= logs.head(slot).seq for peer in self.neighbours) for slot in slots
+            )
+            if is_heard and env.mono() >= min(until, stalled_at + CLOSING_NS):
+                return
+            if env.mono() >= until:
+                if not self.neighbours:
+                    log.warning(
+                        "this node stops just after its event loop was blocked, and has not reached a member again: "
+                        "its last messages and writes may be on no other node. Move blocking calls to asyncio.to_thread"
+                    )
+                return
 
     async def _drain(self) -> None:
         """Let the lanes take what was queued for them, for a moment: a program that publishes and ends is heard."""
@@ -424,6 +459,7 @@ class Runtime:
 
     def _leave_overlay(self, peer: NodeId) -> None:
         del self.neighbours[peer], self._heard[peer]
+        self._unlinked_at = self.env.mono()
         self.spaces.linked(peer, False)
 
     def _promote(self, peer: NodeId) -> None:

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from mesh.base.callbacks import Callbacks
 from mesh.base.messages import Note
 from mesh.core.runtime import Runtime
+from mesh.core.timers import STALL_NS
 from mesh.protocol.members import Member
 from mesh.protocol.record import PROTOCOL_VERSION
 from mesh.transport.base import SECOND, Timer
@@ -23,6 +24,7 @@ SETTLE_S = 0.25  # after the first member was met: by then it has listed the oth
 SETTLE_RTTS = 3  # and on a slow link: both sides list their logs, and ask for what they lack
 CATCH_UP_S = 15.0  # at most, from then until it has the shared state that it needs (guess)
 ASK_S = 0.1  # between questions to the neighbours
+TICK_NS = SECOND // 4  # so often a new node looks whether its event loop runs
 SILENT_S = 1.0  # a neighbour that has not asked for this long no longer waits for an address
 
 NOTE = "mesh/search"
@@ -30,10 +32,13 @@ WAITS, ASKS, ESTABLISHED = b"waits", b"asks", b"established"  # the first also a
 
 
 class Search:
-    """``patience_s``: how long this node looks if it meets no member. Times are monotonic seconds."""
+    """``patience_s``: how long this node looks if it meets no member. Times are monotonic seconds, without those in
+    which the event loop was blocked: it could meet no member then."""
 
     def __init__(self, runtime: Runtime, patience_s: float) -> None:
         self._runtime, self._table = runtime, runtime.stack.swim.table
+        self._ticker: Timer | None = None  # while it is new
+        self._ticked_ns = self._blocked_ns = 0
         self._began = self._clock()
         self._alone_at = self._began + patience_s
         self._met_at: float | None = None
@@ -44,15 +49,25 @@ class Search:
         runtime.delivery.listeners[NOTE] = self._on_note
         self._end = runtime.on_members.add(self._on_members)
         self._on_members()
+        self._tick()
 
     def close(self) -> None:
         self._end()
         self._is_established = True
-        if self._timer is not None:
-            self._timer.cancel()
+        for timer in filter(None, (self._timer, self._ticker)):
+            timer.cancel()
+        self._ticker = None
 
     def _clock(self) -> float:
-        return self._runtime.env.mono() / SECOND
+        now = self._runtime.env.mono()
+        if self._ticker is not None and now - self._ticked_ns >= TICK_NS + STALL_NS:
+            self._blocked_ns, self._ticked_ns = self._blocked_ns + now - self._ticked_ns, now
+        return (now - self._blocked_ns) / SECOND
+
+    def _tick(self) -> None:
+        env, is_new = self._runtime.env, self.is_joining(CATCH_UP_S)
+        self._ticked_ns = env.mono()
+        self._ticker = env.call_at(self._ticked_ns + TICK_NS, self._tick) if is_new else None
 
     @property
     def left_s(self) -> float:

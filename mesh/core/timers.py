@@ -8,6 +8,7 @@ from functools import partial
 from mesh.transport.base import MILLISECOND, Env, Timer
 
 LATE_NS = 50 * MILLISECOND  # below this, lateness says nothing
+STALL_NS = 500 * MILLISECOND  # from this on, neighbours may have closed their links
 LOOK_NS = 100 * MILLISECOND  # how often processor time is looked at: that asks the kernel
 
 
@@ -16,13 +17,19 @@ class Timers:
     that this thread was at work (ns), before the first of the timers that were late together; then ``on_due`` gets each
     one's key."""
 
-    __slots__ = ("_busy", "_env", "_late_until", "_looked", "_on_due", "_on_late", "_timers")
+    __slots__ = ("_busy", "_env", "_late_until", "_looked", "_on_due", "_on_late", "_timers", "stalled_at")
 
     def __init__(self, env: Env, *, on_due: Callable[[Hashable], None], on_late: Callable[[int, int], None]) -> None:
         self._env, self._on_due, self._on_late = env, on_due, on_late
         self._timers: dict[Hashable, Timer] = {}
         self._late_until = 0  # up to here this loop's lateness was told
         self._looked, self._busy = env.mono(), env.busy()  # the latter as it was then
+        self.stalled_at: int | None = None  # when the last stall of the loop ended
+
+    @property
+    def may_be_stalled(self) -> bool:
+        """Whether a stall may be ending now, of which ``stalled_at`` knows only after the loop's next turn."""
+        return self._env.mono() - self._looked >= STALL_NS
 
     def set(self, key: Hashable, after_ns: int) -> None:
         if old := self._timers.pop(key, None):
@@ -45,6 +52,8 @@ class Timers:
         now = self._env.mono()
         if now - due > LATE_NS and due >= self._late_until:
             self._late_until = now
+            if now - due >= STALL_NS:
+                self.stalled_at = now
             self._on_late(now - due, min(now - due, self._env.busy() - self._busy))
         if now - self._looked > LOOK_NS:
             self._looked, self._busy = now, self._env.busy()

@@ -594,7 +594,8 @@ def test_a_member_outside_does_not_tell_a_client_that_its_private_task_is_unknow
             world.run_in(web, web.node.task(id).refresh())
         assert not world.run_in(web, web.node.tasks()).is_complete
         cut.remove()
-        world.run_for(60.0)
+        world.run_for(2.0)
+        world.run_in(web, web.node.task(id).refresh())
         assert [each.id for each in world.run_in(web, web.node.tasks())] == [id]
         with pytest.raises(gossamer.UnknownTask):
             world.run_in(web, web.node.task("0" * 20).refresh())

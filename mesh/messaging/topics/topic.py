@@ -108,7 +108,7 @@ class Topics:
         )
         self._logs = TopicLogs(
             env,
-            self._own_slot,
+            self.own_slot,
             logs_max=config.logs_max,
             pending_frames_bytes_max=config.pending_frames_bytes_max,
             forget=self._evict,
@@ -389,11 +389,11 @@ class Topics:
         if log is self._logs.own:
             self._publisher.renew()
             self.direct.renew()
-            self._logs.renew(self._own_slot)
-            self._tell(LogRenewed(log.slot.origin, self._own_slot.origin, "another signs with this node's key"))
+            self._logs.renew(self.own_slot)
+            self._tell(LogRenewed(log.slot.origin, self.own_slot.origin, "another signs with this node's key"))
 
     @property
-    def _own_slot(self) -> Slot:
+    def own_slot(self) -> Slot:
         return Slot(TOPICS, Origin.of(self._identity.id, self._publisher.log))
 
     def _on_sealed(self, frame: SignedFrame) -> None:

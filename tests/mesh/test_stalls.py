@@ -1,0 +1,94 @@
+"""A node whose event loop stands still just after its start, or just before its stop."""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+
+import pytest
+
+from sim import World
+
+SEEDS = range(6)
+
+
+def after_a_stall(world: World, member, seconds: float, program):
+    """Run ``program`` first when ``member`` wakes."""
+
+    async def late():
+        await asyncio.sleep(0.001)
+        return await program()
+
+    running = world.start_in(member, late())
+    world.run_for(0.0005)
+    member.pause(seconds)
+    world.run_for(seconds + 30.0)
+    return running.result()
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seconds", [0.7, 2.5, 12.0])
+@pytest.mark.parametrize("what", ["message", "write", "partial write"])
+def test_what_is_sent_between_a_stall_and_a_stop_arrives(what: str, seconds: float, seed: int, caplog) -> None:
+    replicas = 2 if what == "partial write" else None
+    with World(seed) as world:
+        (reader, *_), (script,) = world.spawn(3), world.spawn(names=["script"], data=None)
+        world.run_for(3.0 + Random(seed).random())
+        heard = []
+
+        async def listen() -> None:
+            async with reader.node.subscribe("news") as news:
+                async for each in news:
+                    heard.append(each.body)
+
+        async def finish() -> None:
+            if what == "message":
+                await script.node.publish("news", "done")
+            else:
+                space.counter("n").increment()
+            await script.node.stop()
+
+        world.start_in(reader, listen())
+        space = script.node.space("s", replicas=replicas)
+        world.run_for(2.0)
+        after_a_stall(world, script, seconds, finish)
+        kept = reader.node.space("s", replicas=replicas)
+        world.run_in(reader, kept.ready())
+        assert len(heard) + kept.counter("n").value == 1
+        assert "this node stops" not in caplog.text
+
+
+def test_a_node_that_is_not_heard_between_a_stall_and_its_stop_warns(caplog) -> None:
+    with World(0) as world:
+        (first, _), (script,) = world.spawn(2), world.spawn(names=["script"], data=None)
+        world.run_for(3.0)
+
+        async def finish() -> None:
+            await script.node.publish("news", "done")
+            await script.node.stop()
+
+        async def cut_off() -> None:
+            await asyncio.sleep(4.9)
+            world.partition([script])
+
+        world.start_in(first, cut_off())
+        after_a_stall(world, script, 5.0, finish)
+        assert "may be on no other node" in caplog.text
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("replicas", [None, 2])
+def test_a_stall_at_the_start_does_not_make_a_space_ready_and_empty(replicas: int | None, seed: int) -> None:
+    with World(seed) as world:
+        first, *_ = world.spawn(3)
+        world.run_for(3.0)
+        first.node.space("s", replicas=replicas).counter("n").increment()
+        world.run_for(2.0)
+        (new,) = world.spawn(names=["new"])
+
+        async def read() -> int:
+            space = new.node.space("s", replicas=replicas)
+            await space.ready()
+            return space.counter("n").value
+
+        assert after_a_stall(world, new, 11.0, read) == 1
