@@ -72,7 +72,7 @@ class TaskList(builtins.list[TaskSummary]):
 
 
 async def list_tasks(
-    store: TaskStore, members: Callable[[], list[Member]], state_of: Callable[[State, str, bool], State],
+    store: TaskStore, members: Callable[[], list[Member]], state_of: Callable[[State, str, bool, str], State],
     *, state: State | None = None, name: str | None = None, namespace: str | None = None,
     since: float | timedelta | datetime | None = None, limit: int | None = None, prefix: str = "",
     is_open: bool = False, is_asking: bool = False,
@@ -83,7 +83,7 @@ async def list_tasks(
     _check(state, name, namespace, limit)
     if "/" in prefix or len(prefix) > 128:
         return TaskList()
-    is_open = is_open or is_asking or state == "recovering"
+    is_open = is_open or is_asking or state in ("recovering", "paused")
     states = tuple(each for each in STATES if each not in ENDED) if is_open else (state,) if state else ()
     query = Query(
         name, namespace, states, await _since_ms(store, since), 0 if limit is None else min(limit, LIMIT_MAX) + 1,
@@ -92,7 +92,7 @@ async def list_tasks(
     while True:
         heads, silent, is_cut = await store.list(query)
         found = [
-            summary(id, head, state_of(head.state, head.owner, bool(head.left)), is_provisional)
+            summary(id, head, state_of(head.state, head.owner, bool(head.left), head.request), is_provisional)
             for id, head, is_provisional in heads
             if query.matches(id, head.name, head.namespace, head.state, head.at_ms, head.question)
         ]

@@ -28,12 +28,14 @@ class Reasons:
 
     def state_of(self, status: Status) -> State:
         """Its state, with what this node knows of its owner."""
-        return self._state(status.state, status.epoch[1], status.state == "pending")
+        return self._state(status.state, status.epoch[1], status.state == "pending", status.request.do)
 
-    def _state(self, state: State, owner: str, is_released: bool) -> State:
-        if not owner or state in ENDED or is_released or state == "paused" or self._is_present(node_id(owner)):
+    def _state(self, state: State, owner: str, is_released: bool, request: str) -> State:
+        if not owner or state in ENDED or is_released or state == "paused":
             return state
-        return "recovering"
+        if state != "recovering" and self._is_present(node_id(owner)):
+            return state
+        return "paused" if request == "pause" else "recovering"  # no node takes a paused task over
 
     def reason_of(self, status: Status, missing: list[str]) -> str:
         """Why it makes no progress now. ``missing``: the keepers that it needs for a majority."""

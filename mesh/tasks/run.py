@@ -36,9 +36,10 @@ from mesh.tasks.entries import (
     Released,
     Started,
     StateChanged,
+    StepFailed,
     large_of,
 )
-from mesh.tasks.errors import Fatal, UnfitValue
+from mesh.tasks.errors import Fatal, Uncertain, UnfitValue
 from mesh.tasks.format_2 import NEWER_FORM
 from mesh.tasks.ownership import Ownership
 from mesh.tasks.replay import STEP_CHARS_MAX
@@ -255,14 +256,23 @@ class Run:
             raise asyncio.CancelledError
         return self._judge(function, attempt, main)
 
+    def _canceled(self, attempt: Attempt, note: str = "") -> Ended:
+        status = self.status
+        failed = (status.outcomes[each].entry for each in status.begun & status.outcomes.keys())
+        uncertain = {
+            it.name for it in failed if isinstance(it, StepFailed) and it.failure.text.startswith("Uncertain:")
+        }
+        notes = [f"the `once` {each!r:.200} may have had its effect" for each in sorted(attempt.unsure | uncertain)]
+        return canceled(
+            status.request.by, self._context.now_ms(), "; ".join(filter(None, [note, *notes][:NAMES_SHOWN]))
+        )
+
     def _judge(
         self, function: TaskFunction, attempt: Attempt, main: asyncio.Task[Any]
     ) -> AttemptFailed | Ended | Released:
         now_ms, request = self._context.now_ms(), self.status.request
         if attempt.why == "canceled":
-            notes = [_cleanup_note(attempt)]
-            notes += [f"the `once` {each!r:.200} may have had its effect" for each in sorted(attempt.unsure)]
-            return canceled(request.by, now_ms, "; ".join(filter(None, notes[:NAMES_SHOWN])))
+            return self._canceled(attempt, _cleanup_note(attempt))
         if attempt.unfit:
             return self._wait_for_other_code(attempt.unfit)
         if attempt.why == "moved":
@@ -281,7 +291,7 @@ class Run:
                 error = wrong
         self._owes_cleanup = attempt.why == "timeout" and self.status.tries < function.retries
         if request.do == "cancel" and not self._owes_cleanup:
-            return canceled(request.by, now_ms)
+            return self._canceled(attempt)
         jitter, trace = self._context.rng("tasks").random(), traceback_of(error)
         verdict = attempt.errors.judge(
             error, self.status, retries=function.retries, now_ms=now_ms, jitter=jitter, trace=trace
@@ -396,6 +406,8 @@ def _cleanup_note(attempt: Attempt) -> str:
     """What went wrong with the clean-up of an attempt, or ""."""
     if attempt.left_out:
         return f"left out: {', '.join(map(repr, attempt.left_out[:NAMES_SHOWN]))[:1000]}"
+    if isinstance(attempt.error, Uncertain):  # its text recommends ``resolve``, which a canceled task refuses
+        return f"its clean-up failed in {attempt.error.step!r:.200}"
     if attempt.error is not None:
         return f"its clean-up failed: {failures.describe(attempt.error).text}"
     if attempt.unreached and attempt.is_standing:

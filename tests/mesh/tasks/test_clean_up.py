@@ -228,6 +228,44 @@ def test_a_replay_for_the_clean_up_says_that_it_enters_no_step(world: World) -> 
     assert "enters no unfinished step" in bookings.error()
 
 
+@pytest.mark.parametrize("delay_s", [0.0, 0.008, 0.016, 1.0])
+@pytest.mark.parametrize("where", ["pay", "refund"])
+def test_a_cancel_names_each_once_that_a_kill_has_cut_short(world: World, where: str, delay_s: float) -> None:
+    async def job(ctx: TaskContext) -> None:
+        try:
+            await (ctx.once("pay", work, None, 5.0) if where == "pay" else ctx.sleep(999.0))
+        finally:
+            await ctx.once("refund", work, None, 5.0)
+
+    bookings = Bookings(world, job)
+    world.run_for(1.0)
+    if where == "refund":
+        world.run(bookings.task.cancel())
+        world.run_for(1.0)
+    bookings.owner.kill()
+    world.run_for(delay_s)
+    if where == "pay":
+        world.run(bookings.task.cancel())
+    error = bookings.error()
+    assert f"the `once` {where!r} may have had its effect" in error and "resolve" not in error
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+def test_a_task_is_paused_when_its_node_fails_before_its_step_has_ended(world: World, fault: str) -> None:
+    async def job(ctx: TaskContext) -> None:
+        await ctx.step("long", work, None, 8.0)
+
+    bookings = Bookings(world, job)
+    world.run_for(1.0)
+    owner, task = bookings.owner, bookings.task
+    world.run(task.pause())
+    getattr(owner, fault)()
+    world.run_for(60.0)
+    world.run(task.refresh())
+    other = next(each for each in world.nodes if each is not owner)
+    assert (task.state, [each.id for each in world.run(other.node.tasks(state="paused"))]) == ("paused", [task.id])
+
+
 def test_a_clean_up_that_the_function_cancels_is_reported(world: World) -> None:
     async def job(ctx: TaskContext) -> None:
         try:
