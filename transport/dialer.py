@@ -185,6 +185,11 @@ class Dialer:
         """Whether an address is known at which the last attempt has not failed, or none has ended yet."""
         return any(not each.is_failed for candidate in self._candidates for each in candidate.addresses.values())
 
+    def is_connecting(self) -> bool:
+        """Whether a member for which ``connect`` holds has no link yet, and an address that has not failed."""
+        unlinked = (each for each in self._candidates if each.is_wanted and each.node not in self._links)
+        return any(not each.is_failed for candidate in unlinked for each in candidate.addresses.values())
+
     def awaits(self, is_known: Callable[[NodeId], bool], *, after_timeout: bool) -> bool:
         """Whether an unknown node may still answer at an address that was given, directly or by a registry.
         ``after_timeout``: also if the last attempt there got no answer in time."""

@@ -77,6 +77,7 @@ MEMBERS_NS = 50 * MILLISECOND  # changes of many members are gathered for so lon
 BULK_BYTES = 8 << 10  # of a frame that was asked for: this node is catching up with much
 TUNNELLED = (Want, SnapshotPart, SnapshotPull, Evidence)  # what may come in fragments, besides signed frames
 DRAIN_LOOK_S = 0.005  # how often a node that stops looks whether its lanes are empty
+COMPARE_NS = 2 * SECOND  # after its first neighbour has listed its logs, a new node waits so long for the others
 RELINK_NS = 10 * SECOND  # for so long after a stall of its loop, a node that stops checks that it was heard
 CLOSING_NS = 250 * MILLISECOND  # after a stall, it learns within this time of the links that others have closed
 
@@ -91,6 +92,7 @@ class Runtime:
         "__dict__",
         "_busy",
         "_closed",
+        "_compare_until",
         "_drain_ns",
         "_drop",
         "_handlers",
@@ -105,6 +107,7 @@ class Runtime:
         "_tell_node",
         "_timers",
         "_tunes",
+        "_uncompared",
         "_unlinked_at",
         "admission",
         "compared",
@@ -163,6 +166,8 @@ class Runtime:
         self._quiet_ns = config.stack.swim.prober.quiet_ns
         self._heard_ns = self._quiet_ns(1) // 2  # once in so long is enough: half the silence before a probe
         self.compared = asyncio.Event()  # a peer has said what it holds, so also how much of our own log
+        self._uncompared: set[NodeId] = set()  # the neighbours that have not
+        self._compare_until = 0
         self.copies: tuple[str, ...] = ()  # where others with a copy of this node's key were met
         self.on_members = Callbacks[Callable[[], object]]()  # a member has another state or status, or was retired
         self.refusing: set[NodeId] = set()  # members whose host refused the last dial; bounded by the member table
@@ -451,6 +456,7 @@ class Runtime:
     def _enter_overlay(self, link: EstablishedLink) -> None:
         peer, link.is_on_demand = link.peer, False
         self.neighbours[peer] = link
+        self._uncompared.add(peer)
         self._heard[peer] = self.env.mono() + self._heard_ns
         self.feed(do.LinkUp(peer, link.rtt_ns))
         self.spaces.linked(peer, True)
@@ -459,6 +465,7 @@ class Runtime:
 
     def _leave_overlay(self, peer: NodeId) -> None:
         del self.neighbours[peer], self._heard[peer]
+        self._uncompared.discard(peer)
         self._unlinked_at = self.env.mono()
         self.spaces.linked(peer, False)
 
@@ -592,13 +599,19 @@ class Runtime:
 
     def _on_vector(self, peer: NodeId, message: Vector) -> None:
         self.spaces.peer_holds(peer, message.entries)  # a peer that knows more of our own log than we do
-        self.compared.set()
+        self._on_compared(peer)
         self._receive(peer, message)
 
     def _on_digest(self, peer: NodeId, message: Digest) -> None:
         if message.hash == self.stack.logs.digest():
-            self.compared.set()
+            self._on_compared(peer)
         self._receive(peer, message)
+
+    def _on_compared(self, peer: NodeId) -> None:
+        self._uncompared.discard(peer)
+        if not self.compared.is_set():
+            self._compare_until = self.env.mono() + COMPARE_NS
+            self.compared.set()
 
     def _on_evidence(self, peer: NodeId, message: Evidence) -> None:
         hear(
@@ -662,8 +675,10 @@ class Runtime:
         """Whether this node has caught up with the directory since its start, or has found no member to ask."""
         if self._is_informed or self.is_joining():
             return self._is_informed
-        self._is_informed = self.compared.is_set() and not self._lacks(DIRECTORY)
-        return self._is_informed or not self.stack.swim.table.others
+        # The neighbour that answers first may be new itself.
+        awaits_others = self.env.mono() < self._compare_until and (self._uncompared or self.dialer.is_connecting())
+        self._is_informed = self.compared.is_set() and not awaits_others and not self._lacks(DIRECTORY)
+        return self._is_informed or not (self.stack.swim.table.others or self.neighbours)
 
     # -- frames out ------------------------------------------------------------------------------------------------
 

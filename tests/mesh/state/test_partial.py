@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import gc
 import weakref
@@ -767,3 +768,31 @@ def test_a_write_during_the_hand_over_of_a_stop_is_refused(seed: int) -> None:
                 space.counter("n").increment()
             world.run_until(stopping.done, within=10.0)
         assert kept.counter("n").value == 1
+
+
+@pytest.mark.parametrize(("seed", "count", "slowest_s"), [(20, 3, 0.06), (34, 3, 0.06), (13, 6, 0.15), (23, 6, 0.15)])
+def test_newcomers_do_not_take_each_others_directory_for_that_of_the_mesh(seed, count, slowest_s) -> None:
+    async def write(node) -> None:
+        space = node.space("orders", replicas=1)
+        await space.ready()
+        space.map("m")["base"] = 1
+        await space.confirm()
+        await space.close()
+
+    async def read(node) -> bool:
+        space = node.space("orders", replicas=1)
+        await space.ready()
+        return "base" in space.map("m")
+
+    async def join_together() -> list[bool]:
+        new = [world.spawn()[0] for _ in range(count)]
+        while not all(each.answers for each in new):  # noqa: ASYNC110
+            await asyncio.sleep(0.0005)
+        return await asyncio.gather(*[world.start_in(each, read(each.node)) for each in new])
+
+    with World(seed, latency=(0.02, slowest_s)) as world:
+        *_, author = world.spawn(3)
+        world.run_for(5.0)
+        world.run_in(author, write(author.node))
+        world.run_for(5.0)
+        assert all(world.run(join_together()))
