@@ -66,8 +66,8 @@ from mesh.tasks.context import T as T__
 from mesh.tasks.entries import Priority
 from mesh.tasks.handle import Result
 from mesh.tasks.handle import T as T_
-from mesh.tasks.listing import TaskList
 from mesh.tasks.head import State
+from mesh.tasks.listing import TaskList
 from mesh.tasks.status import Status
 from mesh.tasks.status import TaskEvent
 from mesh.tasks.step_options import P as P_

@@ -567,7 +567,7 @@ def test_a_holder_that_lost_its_right_hands_nothing_over(is_revoked: bool, caplo
         a.node.space(f"{NAMESPACE}/s").counter("n").increment()
         world.run_for(3.0)
         if is_revoked:
-            world.revoke(b.name, at=a)
+            world.revoke(b.name, at=b)  # so that it has the statement, and not only the refusals of others
         else:
             withdraw(world, a, b.name)
         world.run_for(2.0)
