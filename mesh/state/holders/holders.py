@@ -338,7 +338,8 @@ class Holders:
         table, holdings = self._services.network.table, self.holdings.values()
 
         def is_done() -> bool:
-            return not table.others or all(each.is_placed and not each.unconfirmed() for each in holdings)
+            done = (each.is_excluded or (each.is_placed and not each.unconfirmed()) for each in holdings)
+            return not table.others or all(done)
 
         self._is_stopping = True
         for holding in self.holdings.values():
@@ -356,11 +357,13 @@ class Holders:
         def has_failed(holding: Holding) -> bool:
             if holding.is_excluded:
                 return False
+            if holding.unconfirmed():
+                return True
             if holding.has_disk:
                 return not is_last and not holding.keepers and bool(holding.replica.doc.clock)
             return holding.is_in_memory_only and not holding.confirmed() and not is_all_in_memory
 
-        return [self._not_handed_over(each) for each in holdings if each.unconfirmed() or has_failed(each)]
+        return [self._not_handed_over(each) for each in holdings if has_failed(each)]
 
     async def until(self, is_done: Callable[[], bool], deadline_ns: int) -> bool:
         """Wait for ``is_done``. False: the deadline came first."""

@@ -560,14 +560,15 @@ def test_confirm_names_the_revocation(count: int | None) -> None:
 
 
 @pytest.mark.parametrize("is_revoked", [False, True])
-def test_a_holder_that_lost_its_right_hands_nothing_over(is_revoked: bool, caplog: pytest.LogCaptureFixture) -> None:
-    with World(1, invited=True) as world:
+@pytest.mark.parametrize("seed", range(3))
+def test_a_holder_that_lost_its_right_hands_nothing_over(seed: int, is_revoked: bool, caplog) -> None:
+    with World(seed, invited=True) as world:
         (a, b, _), _ = kept(world, 3, 3)
         sign(world, a, grant(a.name), grant(b.name), Privacy(NAMESPACE))
         a.node.space(f"{NAMESPACE}/s").counter("n").increment()
         world.run_for(3.0)
         if is_revoked:
-            world.revoke(b.name, at=b)  # so that it has the statement, and not only the refusals of others
+            world.revoke(b.name, at=a)
         else:
             withdraw(world, a, b.name)
         world.run_for(2.0)
