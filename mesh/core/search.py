@@ -61,7 +61,8 @@ class Search:
     def _clock(self) -> float:
         now = self._runtime.env.mono()
         if self._ticker is not None and now - self._ticked_ns >= TICK_NS + STALL_NS:
-            self._blocked_ns, self._ticked_ns = self._blocked_ns + now - self._ticked_ns, now
+            self._blocked_ns += now - self._ticked_ns - TICK_NS  # the search also ends if one stall follows another
+            self._ticked_ns = now
         return (now - self._blocked_ns) / SECOND
 
     def _tick(self) -> None:

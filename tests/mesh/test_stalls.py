@@ -92,3 +92,13 @@ def test_a_stall_at_the_start_does_not_make_a_space_ready_and_empty(replicas: in
             return space.counter("n").value
 
         assert after_a_stall(world, new, 11.0, read) == 1
+
+
+def test_a_node_that_stalls_all_the_time_still_ends_its_search() -> None:
+    with World(0) as world:
+        (alone,) = world.spawn()
+        ready = world.start_in(alone, alone.node.space("s").ready())
+        for _ in range(8):
+            alone.pause(1.0)
+            world.run_for(1.001)
+        ready.result()
