@@ -15,7 +15,7 @@ from collections.abc import Callable, Hashable
 from functools import partial
 from typing import assert_never
 
-from mesh.base.callbacks import Callbacks, log, write
+from mesh.base.callbacks import Callbacks, write
 from mesh.base.dispatch import Handled, check_complete, join
 from mesh.base.messages import (
     Digest,
@@ -38,8 +38,9 @@ from mesh.base.wire import KindUnknown, decode, encode
 from mesh.core.admission import Admission
 from mesh.core.config import NodeConfig
 from mesh.core.delivery import Delivery
+from mesh.core.drain import Drain
 from mesh.core.serving import Serving
-from mesh.core.timers import STALL_NS, Timers
+from mesh.core.timers import Timers
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.guard import Guard
@@ -51,7 +52,7 @@ from mesh.messaging.topics.topic import Topics
 from mesh.protocol import effects as do
 from mesh.protocol.antientropy import SWEEP
 from mesh.protocol.facts import Dropped, EventLoopBlocked, Fact, MemberDown, PeerMisbehaved, PeerRefused
-from mesh.protocol.members import LEFT, MEMBERS_FEW
+from mesh.protocol.members import MEMBERS_FEW
 from mesh.protocol.reasons import DropReason
 from mesh.protocol.record import PROTOCOL_VERSION
 from mesh.protocol.stack import Stack
@@ -76,10 +77,7 @@ COPIES_MAX = 8  # of those that have a copy of this node's key, the latest are n
 MEMBERS_NS = 50 * MILLISECOND  # changes of many members are gathered for so long: spaces look at all each time
 BULK_BYTES = 8 << 10  # of a frame that was asked for: this node is catching up with much
 TUNNELLED = (Want, SnapshotPart, SnapshotPull, Evidence)  # what may come in fragments, besides signed frames
-DRAIN_LOOK_S = 0.005  # how often a node that stops looks whether its lanes are empty
 COMPARE_NS = 2 * SECOND  # after its first neighbour has listed its logs, a new node waits so long for the others
-RELINK_NS = 10 * SECOND  # for so long after a stall of its loop, a node that stops checks that it was heard
-CLOSING_NS = 250 * MILLISECOND  # after a stall, it learns within this time of the links that others have closed
 
 events = logging.getLogger("gossamer.facts")  # its own, so that a program that shows events can turn it off
 LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
@@ -93,7 +91,7 @@ class Runtime:
         "_busy",
         "_closed",
         "_compare_until",
-        "_drain_ns",
+        "_drain",
         "_drop",
         "_handlers",
         "_heard",
@@ -108,7 +106,6 @@ class Runtime:
         "_timers",
         "_tunes",
         "_uncompared",
-        "_unlinked_at",
         "admission",
         "compared",
         "copies",
@@ -172,7 +169,6 @@ class Runtime:
         self.on_members = Callbacks[Callable[[], object]]()  # a member has another state or status, or was retired
         self.refusing: set[NodeId] = set()  # members whose host refused the last dial; bounded by the member table
         self.neighbours: dict[NodeId, EstablishedLink] = {}  # the links of the overlay; the others are on demand
-        self._unlinked_at = env.mono() - RELINK_NS  # when the last of those ended
         self._closed = False
         self._queue: deque[do.Event] = deque()
         self._busy = False
@@ -235,7 +231,7 @@ class Runtime:
         self.serving = Serving(
             env, links=self.dialer.links, spaces=self.spaces, topics=self.topics, feed=self.feed, send=self.tunnel.send
         )  # fmt: skip
-        self._drain_ns = int(config.messaging.drain_s * SECOND)
+        self._drain = Drain(self, self._timers, config.messaging.drain_s)
         seen_by_others: Handled = {
             IHave: self._on_ihave,
             Vector: self._on_vector,
@@ -273,9 +269,9 @@ class Runtime:
         self.topics.finish()
         self.delivery.finish()
         try:
-            await self._drain_after_stall()
+            await self._drain.after_stall()
             await self.spaces.close()
-            await self._drain()
+            await self._drain.lanes()
         finally:
             if leave:
                 self.feed(do.Leave())
@@ -294,53 +290,6 @@ class Runtime:
         if self.guard is not None:
             self.guard.flush()
 
-    async def _drain_after_stall(self) -> None:
-        """While the loop stood still, neighbours closed their links, and what was sent on those is lost. Wait for a
-        moment until a neighbour has this node's messages and writes."""
-        env, logs, table = self.env, self.stack.logs, self.stack.swim.table
-        written = self.spaces.holders.written()
-        if self.spaces.journal.is_closed or not table.others or not (written or self.topics.published):
-            return
-        if self._timers.may_be_stalled:
-            await env.sleep(DRAIN_LOOK_S)
-        if (stalled_at := self._timers.stalled_at) is None or env.mono() > stalled_at + RELINK_NS:
-            return
-        for each in written:
-            each.writer.seal()
-        slots = [self.topics.own_slot, *(each.writer.own.slot for each in written)]
-        until = env.mono() + self._drain_ns
-        while any(each.state is not LEFT and each.record.node != table.me for each in table):
-            await env.sleep(DRAIN_LOOK_S)
-            is_heard = self._unlinked_at < stalled_at - STALL_NS or all(
-                any(logs.knows(peer, slot) >= logs.head(slot).seq for peer in self.neighbours) for slot in slots
-            )
-            if is_heard and env.mono() >= min(until, stalled_at + CLOSING_NS):
-                return
-            if env.mono() >= until:
-                if not self.neighbours:
-                    log.warning(
-                        "this node stops just after its event loop was blocked, and has not reached a member again: "
-                        "its last messages and writes may be on no other node. Move blocking calls to asyncio.to_thread"
-                    )
-                return
-
-    async def _drain(self) -> None:
-        """Let the lanes take what was queued for them, for a moment: a program that publishes and ends is heard."""
-        began = self.env.mono()
-        lanes = (Lane.DIRECT, Lane.BROADCAST, Lane.SYNC)  # what was refused there goes out here
-        while self.env.mono() < began + self._drain_ns and (
-            self.stack.tree.routes.is_behind
-            or (self.topics.is_unheard and (self.neighbours or self.is_looking()))
-            or self.delivery.out.retransmission.is_draining(began)  # the news that it has left would overtake them
-            or any(link.queued(lane) for link in self.dialer.links.values() for lane in lanes)
-        ):
-            await self.env.sleep(DRAIN_LOOK_S)
-        if self.topics.is_unheard and len(self.stack.swim.table) == 1 and self.is_joining():
-            log.warning(
-                "this node stops without having met a member: no other node gets what it has published. "
-                "Check the addresses that it was given, or call node.wait_for_members(2) first"
-            )
-
     # -- events in, effects out ------------------------------------------------------------------------------------
 
     def feed(self, event: do.Event) -> None:
@@ -351,6 +300,8 @@ class Runtime:
             self.delivery.relay.heard(event.slot.origin.node, event.source)
             if self._tunes and event.size >= BULK_BYTES and event.slot in self.stack.logs.asked:
                 SHARING.go_on()
+        elif event.__class__ is do.Held and event.size:
+            self._drain.on_own_frame(event.slot)
         if self._busy:
             self._queue.append(event)
             return
@@ -464,9 +415,9 @@ class Runtime:
         self._on_demand.remove(peer)
 
     def _leave_overlay(self, peer: NodeId) -> None:
-        del self.neighbours[peer], self._heard[peer]
+        del self.neighbours[peer]
         self._uncompared.discard(peer)
-        self._unlinked_at = self.env.mono()
+        self._drain.on_unlinked(heard_at=self._heard.pop(peer) - self._heard_ns)
         self.spaces.linked(peer, False)
 
     def _promote(self, peer: NodeId) -> None:

@@ -1,4 +1,4 @@
-"""A node whose event loop stands still just after its start, or just before its stop."""
+"""A node whose event loop stands still, or that is cut off, just after its start or just before its stop."""
 
 from __future__ import annotations
 
@@ -102,3 +102,40 @@ def test_a_node_that_stalls_all_the_time_still_ends_its_search() -> None:
             alone.pause(1.0)
             world.run_for(1.001)
         ready.result()
+
+
+@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("when", ["before", "unnoticed", "noticed", "healed"])
+@pytest.mark.parametrize("what", ["message", "write", "write to a disk"])
+def test_a_stop_after_a_cut_warns_exactly_if_something_is_lost(what: str, when: str, seed: int, caplog) -> None:
+    with World(seed) as world:
+        reader, other = world.spawn(2)
+        (script,) = world.spawn(names=["script"], **({} if what == "write to a disk" else {"data": None}))
+        world.run_for(3.0 + Random(seed).random())
+        heard = []
+
+        async def listen() -> None:
+            async with reader.node.subscribe("news") as news:
+                async for each in news:
+                    heard.append(each.body)
+
+        async def send_if(is_time: bool) -> None:
+            if is_time and what == "message":
+                await script.node.publish("news", "done")
+            elif is_time:
+                script.node.counter("n").increment()
+            await asyncio.sleep(10.0)
+
+        world.start_in(reader, listen())
+        world.run_in(script, send_if(when == "before"))
+        with world.partition([script], [reader, other]):
+            world.run_in(script, send_if(when == "unnoticed"))
+            world.run_in(script, send_if(when in ("noticed", "healed")))
+            if when != "healed":
+                world.run_in(script, script.node.stop())
+        world.run_for(15.0)
+        if when == "healed":
+            world.run_in(script, script.node.stop())
+        is_lost = len(heard) + reader.node.counter("n").value == 0 and what != "write to a disk"
+        assert ("may be lost" in caplog.text) == is_lost
+        assert is_lost == (when in ("unnoticed", "noticed") and what != "write to a disk")

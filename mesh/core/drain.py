@@ -1,0 +1,102 @@
+"""The last moment of a node that stops: what it has sent gets time to arrive, and what may be lost is reported."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from mesh.base.callbacks import log
+from mesh.core.timers import STALL_NS, Timers
+from mesh.protocol.members import LEFT
+from mesh.state.holders.directory import may_be_partial
+from mesh.transport.base import MILLISECOND, SECOND, Lane
+
+if TYPE_CHECKING:
+    from mesh.core.runtime import Runtime
+    from mesh.protocol.effects import Slot
+
+LOOK_S = 0.005  # how often it looks whether all has arrived
+RELINK_NS = 10 * SECOND  # for so long after a stall of its loop, a node that stops checks that it was heard
+CLOSING_NS = 250 * MILLISECOND  # after a stall, it learns within this time of the links that others have closed
+
+
+class Drain:
+    """Each of its two waits lasts ``limit_s`` at most."""
+
+    def __init__(self, runtime: Runtime, timers: Timers, limit_s: float) -> None:
+        self._runtime, self._env, self._timers, self._limit_ns = runtime, runtime.env, timers, int(limit_s * SECOND)
+        never = self._env.mono() - RELINK_NS
+        self._unlinked_at = self._heard_at = never  # when a neighbour was last lost, and a lost one last heard
+        self._published_at = self._written_at = never
+        self._has_warned = False
+
+    def on_unlinked(self, heard_at: int) -> None:
+        self._unlinked_at, self._heard_at = self._env.mono(), max(self._heard_at, heard_at)
+
+    def on_own_frame(self, slot: Slot) -> None:
+        if self._runtime.topics.holds(slot):
+            self._published_at = self._env.mono()
+        elif may_be_partial(slot.stream):
+            self._written_at = self._env.mono()
+
+    async def after_stall(self) -> None:
+        """While the loop stood still, neighbours closed their links, and what was sent on those is lost. Wait until a
+        neighbour has this node's messages and writes."""
+        runtime, env, logs = self._runtime, self._env, self._runtime.stack.logs
+        written, neighbours = runtime.spaces.holders.written(), runtime.neighbours
+        if runtime.spaces.journal.is_closed or not runtime.stack.swim.table.others:
+            return
+        if not (written or runtime.topics.published):
+            return
+        if self._timers.may_be_stalled:
+            await env.sleep(LOOK_S)
+        if (stalled_at := self._timers.stalled_at) is None or env.mono() > stalled_at + RELINK_NS:
+            return
+        for each in written:
+            each.writer.seal()
+        slots = [runtime.topics.own_slot, *(each.writer.own.slot for each in written)]
+        until = env.mono() + self._limit_ns
+        while self._do_others_stay():
+            await env.sleep(LOOK_S)
+            is_heard = self._unlinked_at < stalled_at - STALL_NS or all(
+                any(logs.knows(peer, slot) >= logs.head(slot).seq for peer in neighbours) for slot in slots
+            )
+            if is_heard and env.mono() >= min(until, stalled_at + CLOSING_NS):
+                return
+            if env.mono() >= until:
+                if not neighbours:
+                    self._has_warned = True
+                    log.warning(
+                        "this node stops just after its event loop was blocked, and has not reached a member again: "
+                        "its last messages and writes may be on no other node. Move blocking calls to asyncio.to_thread"
+                    )
+                return
+
+    async def lanes(self) -> None:
+        """Let the lanes take what was queued for them: a program that publishes and ends is heard."""
+        runtime, topics, began = self._runtime, self._runtime.topics, self._env.mono()
+        lanes = (Lane.DIRECT, Lane.BROADCAST, Lane.SYNC)  # what was refused there goes out here
+        while self._env.mono() < began + self._limit_ns and (
+            runtime.stack.tree.routes.is_behind
+            or (topics.is_unheard and (runtime.neighbours or runtime.is_looking()))
+            or runtime.delivery.out.retransmission.is_draining(began)  # the news that it has left would overtake them
+            or any(link.queued(lane) for link in runtime.dialer.links.values() for lane in lanes)
+        ):
+            await self._env.sleep(LOOK_S)
+        if topics.is_unheard and len(runtime.stack.swim.table) == 1 and runtime.is_joining():
+            log.warning(
+                "this node stops without having met a member: no other node gets what it has published. "
+                "Check the addresses that it was given, or call node.wait_for_members(2) first"
+            )
+        elif not runtime.neighbours and not self._has_warned and self._do_others_stay() and (lost := self._unheard()):
+            log.warning("this node stops while it reaches no member: %s may be lost", " and ".join(lost))
+
+    def _do_others_stay(self) -> bool:
+        table = self._runtime.stack.swim.table
+        return any(each.state is not LEFT and each.record.node != table.me for each in table)
+
+    def _unheard(self) -> list[str]:
+        """What ends with this node, of all that it has sent since it last heard a neighbour."""
+        found = ["its last messages"] if self._published_at > self._heard_at else []
+        if self._written_at > self._heard_at and self._runtime.spaces.holders.only_here():
+            found.append("its last writes (it has no disk)")
+        return found
