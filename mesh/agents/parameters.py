@@ -153,9 +153,7 @@ class Parameters:
         for name, value in sent.items():
             if name in self._types and not (type(value) in SCALARS and type(value) is type(found.get(name))):
                 converter, path = converter_of(self._types[name]), "" if self._single else f".{name}"
-                for each in differences(value, found.get(name, value), converter.union_members, path, is_exact=True):
-                    if not (isinstance(each.given, bytearray) and converter.has_unchecked):  # then it stays plain
-                        yield each
+                yield from converter.changes(value, found.get(name, value), path, is_exact=True)
 
     def _shaped(self, value: Any, arguments: Any) -> Any:
         """``value`` as the fields of the only structure, or else by parameter name. ``arguments``: its plain form."""

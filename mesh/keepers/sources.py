@@ -7,6 +7,7 @@ import os
 from collections.abc import AsyncGenerator, AsyncIterable, Callable, Coroutine, Iterable, Iterator, Mapping, Set
 from contextlib import suppress
 from functools import partial
+from inspect import isasyncgen, isgenerator
 from typing import Any, Protocol, TypeAlias
 
 from mesh.agents import threads
@@ -85,6 +86,10 @@ def as_stream(data: Any) -> Any:
 
     They may block for any time, so they are read as a function of the application is run: in a thread of its own.
     """
+    if _has_ended(data):
+        raise ValueError("the generator has ended, so the blob would be empty: make a new one for each try")
+    if hasattr(data, "readexactly"):  # a ``StreamReader`` iterates over lines, and refuses a long one
+        return _read_file(data)
     if isinstance(data, AsyncIterable | str | os.PathLike | Mapping | Set):
         return data
     with suppress(TypeError), memoryview(data):
@@ -92,6 +97,10 @@ def as_stream(data: Any) -> Any:
     if callable(getattr(data, "read", None)):
         return _read_file(data)
     return _read_iterator(iter(data)) if isinstance(data, Iterable) else data
+
+
+def _has_ended(data: Any) -> bool:
+    return (isgenerator(data) and data.gi_frame is None) or (isasyncgen(data) and data.ag_frame is None)
 
 
 async def _read_file(file: Readable) -> AsyncGenerator[bytes, None]:

@@ -19,7 +19,7 @@ from mesh.tasks import operations, submission, values
 from mesh.tasks.attempt import STEP, Attempt
 from mesh.tasks.child_handle import ChildHandle
 from mesh.tasks.children import Children
-from mesh.tasks.entries import INLINE_BYTES_MAX, PRIORITIES, TIMER, Priority
+from mesh.tasks.entries import EMPTY_NAME, INLINE_BYTES_MAX, PRIORITIES, TIMER, Priority
 from mesh.tasks.errors import NotAwaited, TooFewCopies, UnfitValue
 from mesh.tasks.handle import TaskHandle
 from mesh.tasks.journal import BACKLOG_BYTES_MAX
@@ -411,7 +411,7 @@ class TaskContext(BaseTaskContext):
         digest: int | None = None,
         is_child: bool = False,
     ) -> Any:
-        attempt = self._attempt
+        attempt, name = self._attempt, EMPTY_NAME if name == "" else name
         await attempt.admit(is_named=name is not _unnamed)
         await attempt.check(Operation(name if isinstance(name, str) else "", STEP.get(), is_cleanup))
         if name is _unnamed:

@@ -19,6 +19,7 @@ PRIORITIES: dict[str, int] = {"high": 0, "normal": 1, "low": 2}
 Priority: TypeAlias = Literal["high", "normal", "low"]
 
 INLINE_BYTES_MAX = 96 << 10  # a larger value is stored apart from its entry, and read only when it is needed
+EMPTY_NAME = '""'  # of a step that the function has named "", since that stands for none
 NOTHING = Raw(b"\xc0")
 TIMER, NAMED = "\0", "name/"  # prefixes: of a wait among the operations, and of a timer that the function has named
 CANCEL = f"{TIMER}cancel/"  # and of a cancel among the calls

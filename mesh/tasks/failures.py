@@ -224,6 +224,8 @@ class _Recorder:
             return [cls.__name__, msgspec.to_builtins(value)]
         if isinstance(value, PurePath):
             return ["path", self.value(str(value), depth), isinstance(value, Path)]
+        if isinstance(value, type) and _loaded_class(*_name(value)) is value:
+            return ["class", _name(value), self._outline(value, depth, with_attributes=False)]
         if isinstance(value, Enum):
             return ["subclass", _name(cls), self.value(value.value, depth + 1)]
         for base in _BASES:
@@ -291,8 +293,12 @@ class RecordedObject:
         return self._outline.truth
 
     def __eq__(self, other: object) -> bool:
-        if self._outline.by_identity or other is None or other is self:
+        if other is None or other is self:
             return other is self
+        if self._outline.by_identity:
+            if _name(other.__class__) == self._outline.classes[0]:  # it may be that very object, such as a constant
+                raise TypeError(self._missing("the identity"))
+            return False
         cls: Any = self.__class__
         if is_dataclass(cls) and _name(self.__class__) == self._outline.classes[0]:  # it compares the attributes
             return cls.__eq__(self, other) is True  # type: ignore[call-arg]
@@ -389,6 +395,8 @@ class _Builder:
                 return (Path if is_concrete else PurePath)(self.value(text))
             case ["subclass", [module, qualified], inner]:
                 return _subclass_value(module, qualified, self.value(inner))
+            case ["class", [module, qualified], outline]:
+                return _loaded_class(module, qualified) or self.value(outline)
             case ["outline", outline]:
                 return RecordedObject(msgspec.convert(outline, _Object), self.value)
             case ["object", name, attributes, *texts]:  # an outline without its class and truth

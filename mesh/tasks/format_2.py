@@ -27,6 +27,7 @@ from mesh.records.members import Members
 from mesh.records.wire import Config
 from mesh.tasks import values
 from mesh.tasks.entries import (
+    EMPTY_NAME,
     Answered,
     AnyEntry,
     Asked,
@@ -35,9 +36,11 @@ from mesh.tasks.entries import (
     Ended,
     Large,
     Migrated,
+    OnceStarted,
     Requested,
     Started,
     StateChanged,
+    StepCompleted,
     Submitted,
     TimerStarted,
     decode,
@@ -66,6 +69,8 @@ def read_entry(line: Entry) -> AnyEntry | None:
     entry = decode(encode(line.body))
     if isinstance(entry, Started):
         return replace(entry, epoch=line.epoch[0], node=line.epoch[1])
+    if isinstance(entry, StepCompleted | OnceStarted | Asked | Answered) and not entry.name:
+        entry = replace(entry, name=EMPTY_NAME)
     if entry is not None and bytes(memoryview(stored_of(entry))[: len(MARK)]) == MARK:
         name = msgspec.msgpack.decode(stored_of(entry))["$blob"]
         if isinstance(name, str):
@@ -100,7 +105,7 @@ def new_answers(notes: Mapping[str, Any], status: Status) -> list[Answered]:
 def _answer_note(question: str) -> str:
     if len(question) > NOTE_CHARS_MAX:
         question = question[:NOTE_CHARS_MAX] + blake2b(question.encode(), digest_size=8).hexdigest()
-    return f"answer/{question}"
+    return "answer/" if question == EMPTY_NAME else f"answer/{question}"
 
 
 def head_of(record: Record) -> Head | None:

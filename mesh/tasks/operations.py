@@ -215,9 +215,11 @@ class Step:
             self._raw = encoded(value, f"the result of the step {self._name!r}", self._wanted)
         except Exception as error:  # noqa: BLE001 - it is the step's outcome
             self._error = error
-        except asyncio.CancelledError:
+        except asyncio.CancelledError as cancel:
             operation.is_cut_short = attempt.why is None  # else the attempt decides what may clean up
-            raise
+            if task.cancelling() or attempt.why is not None or attempt.is_closed or operation.is_in_ended_try:
+                raise
+            self._error = self._stray(cancel)
         finally:
             with suppress(ValueError):  # the garbage collector closes it, in another context
                 STEP.reset(token)
@@ -225,6 +227,14 @@ class Step:
         self._duration_ms = round((loop.time() - began) * 1000)
         if task.cancelling() > cancels and (attempt.why is not None or attempt.is_closed):
             raise asyncio.CancelledError("what a step makes of the end of its attempt is no outcome")
+
+    def _stray(self, cancel: asyncio.CancelledError) -> Exception:
+        """The error for a cancel that came from inside the function. Without an outcome, a replay would differ."""
+        text = "raised CancelledError, although it was not cancelled: something that it awaited was"
+        is_once = self._operation.is_once
+        error = Uncertain(self._name, f"It {text}") if is_once else RuntimeError(f"the step {self._name!r} {text}")
+        error.__cause__ = cancel
+        return error
 
     async def _call_within(self, seconds: float) -> Any:
         """What the function returns or raises after its time is over is no outcome: it was cut short."""

@@ -30,8 +30,8 @@ from mesh.agents.parameters import Parameters
 from mesh.agents.values.conversion import Mismatch
 from mesh.agents.values.converter import converter_of
 from mesh.agents.values.defaults import Keys, Made, is_equal, made_parts, with_parts
-from mesh.agents.values.differences import Difference, differences
-from mesh.agents.values.fields import TYPES_CACHED, fields_of
+from mesh.agents.values.differences import Difference
+from mesh.agents.values.fields import TYPES_CACHED, fields_of, has_fields
 from mesh.agents.values.hints import annotations_of, resolved, type_name, with_self
 from mesh.agents.values.plain import SCALARS, is_same, plain
 from mesh.agents.values.schema import FIELDS, KEYS, LAX, LIMITS
@@ -75,8 +75,12 @@ def encode(value: Any, wanted: Any = Any) -> bytes:
         return raw
     built = decode(raw, wanted)
     converter = converter_of(wanted)
-    if converter.can_lose:
-        _refuse_losses(differences(value, built, converter.union_members))
+    # A dict that becomes a structure may be JSON, whose texts are meant as base64.
+    is_exact = (converter.has_bytes and (has_fields(type(value)) or not converter.has_structures)) or (
+        type(value) is bytearray
+    )
+    if converter.can_lose or is_exact:
+        _refuse_losses(converter.changes(value, built, is_exact=is_exact))
     return _completed(raw, built, partial(decode, wanted=wanted)) if converter.has_factories else raw
 
 
@@ -293,7 +297,7 @@ def result_type(function: Callable[..., Any]) -> Any:
 
 def _return_annotation(function: Any) -> Any:
     if isinstance(function, partial):
-        return _return_annotation(function.func)
+        return _return_annotation(getattr(function, "__wrapped__", function.func))
     if isinstance(get_origin(function) or function, type):
         return function
     if inspect.ismethod(function):

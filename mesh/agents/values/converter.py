@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import lru_cache
 from types import NoneType
 from typing import Any, get_args
 
 from mesh.agents.values.conversion import Mismatch, build
 from mesh.agents.values.custom import is_registered
+from mesh.agents.values.differences import Difference, differences
 from mesh.agents.values.fields import TYPES_CACHED, factories_of
 from mesh.agents.values.forms import COLLECTIONS, MAPPINGS, forms_of
 from mesh.agents.values.plain import SCALARS
@@ -31,6 +33,8 @@ class Converter:
         members = {each.cls for options in unions if len(options) > 1 for each in options}
         self.union_members = tuple(members - {None, *SCALARS, *COLLECTIONS, *MAPPINGS})
         structures = {each for each in self.forms if each.kind in ("structure", "model")}
+        self.has_structures = bool(structures)
+        self.has_bytes = any(each.cls in (bytes, bytearray) for each in self.forms)
         self.has_nested_structures = bool(structures - {self.root})
         self.has_factories = any(factories_of(each.cls) for each in structures)
         self.has_unchecked = any(each.kind in ("any", "unknown") for each in self.forms)
@@ -46,6 +50,12 @@ class Converter:
             if _is_blob_ref(value) or (is_text_wanted and _has_blob_ref(value)):
                 raise Mismatch(f"{wrong.text} (to pass a `BlobRef` as a text, use `str(ref)`)", wrong.path) from None
             raise
+
+    def changes(self, given: Any, built: Any, path: str = "", *, is_exact: bool) -> Iterator[Difference]:
+        """See ``differences``. A bytearray stays plain where it has no annotation."""
+        for each in differences(given, built, self.union_members, path, is_exact=is_exact):
+            if not (is_exact and isinstance(each.given, bytearray) and self.has_unchecked):
+                yield each
 
     def schema(self, *, for_answers: bool = False, for_results: bool = False) -> dict[str, Any]:
         """The JSON schema, with the type itself at the top. Raises ``TypeError``.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from enum import Enum
 from typing import Any, NamedTuple
 
 from mesh.agents.values.custom import is_registered
@@ -61,6 +62,8 @@ def differences(
         pairs, is_field = [(f".{name}", old[name], new[name]) for name in old if name in new], True
     elif isinstance(given, union_members) and not isinstance(built, union_members) and given != built:
         yield Difference(path, given, cls, is_changed=True)
+    elif isinstance(given, Enum) and isinstance(built, Enum) and isinstance(given, union_members):
+        yield Difference(path, given, cls, is_changed=True)  # members of two enums of numbers or texts may be equal
     elif isinstance(given, dict) and new is not None:
         keys = keys_of(cls) | {key: key for key in new}
         names = {key: name for key in given if (name := keys.get(key)) is not None and name in new}

@@ -54,6 +54,16 @@ def test_what_is_no_data_is_refused(put: Any) -> None:
     for data in (upload, upload.file):
         with pytest.raises(ValueError, match=r"seek\(0\)"):
             put(data)
+    put(parts := (each for each in [b"a"]))
+    with pytest.raises(ValueError, match="generator has ended"):
+        put(parts)
+
+
+async def test_a_stream_reader_is_not_read_by_lines() -> None:
+    reader = asyncio.StreamReader(limit=10)
+    reader.feed_data(b"a" * 100)
+    reader.feed_eof()
+    assert [each async for each in as_stream(reader)] == [b"a" * 100]
 
 
 def test_they_are_read_off_the_loop_and_not_ahead() -> None:

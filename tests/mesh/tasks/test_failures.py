@@ -10,6 +10,7 @@ import json
 import ssl
 import subprocess
 import sys
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
@@ -281,7 +282,15 @@ def test_a_condition_on_an_object_in_an_error_has_the_same_result_or_raises(held
     try:
         assert (recorded == other, other != recorded.code) == (held == other, other != held.code)
     except TypeError as refused:
-        assert isinstance(held.code, list | dict) and "read it inside the step" in str(refused)
+        assert isinstance(held.code, list | dict) or (type(held), type(other)) == (Reply, Reply)
+        assert "read it inside the step" in str(refused)
+
+
+@given(held=OBJECTS | st.sampled_from([ConnectionError, Reply, HTTPStatus.OK]))
+def test_a_constant_in_an_error_is_never_unequal_to_itself(held) -> None:
+    with suppress(TypeError):
+        assert again(ValueError("no", held)).args[1] == held
+    assert again(ValueError("no", ConnectionError)).args[1] is ConnectionError
 
 
 @pytest.mark.parametrize("is_hidden", [False, True])

@@ -2,7 +2,7 @@
 
 import dataclasses
 from datetime import date, datetime, time, timedelta, timezone
-from enum import Enum
+from enum import Enum, IntEnum
 from functools import partial
 from itertools import count
 from typing import Any
@@ -153,6 +153,23 @@ def check(arguments: Any, **hints: Any) -> None:
 
 
 DAY = date(2026, 1, 2)
+Low, High = IntEnum("Low", "A"), IntEnum("High", "B")
+
+
+@pytest.mark.parametrize(
+    ("wanted", "value"),
+    [
+        (bytes, "abcd"), (bytes | None, "abcd"), (list[bytes], ["abcd"]), (dict[str, bytes], {"a": "abcd"}),
+        (File, File("abcd")), (str, bytearray(b"a")), (Low | High, High.B), (list[Low | High], [High.B]),
+    ],
+)  # fmt: skip
+def test_a_result_that_would_come_back_changed_is_refused(wanted: Any, value: Any) -> None:
+    with pytest.raises(values.ValueUnfit, match="would come back"):
+        values.encode(value, wanted)
+
+
+def test_a_result_may_be_json_with_base64() -> None:
+    assert values.decode(values.encode({"content": "YQ=="}, File), File) == File(b"a")
 
 
 @pytest.mark.parametrize(

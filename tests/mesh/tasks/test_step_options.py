@@ -196,3 +196,31 @@ def test_the_timeout_of_a_step_lets_a_running_once_finish_and_begins_no_other(
         world.run(task.retry())
     result_of(world, node, task)
     assert sorted(begun) == sorted(paid) == sorted({*paid}) and len(paid) == 2 * branches
+
+
+@pytest.mark.parametrize("name", ["fetch", ""])
+@pytest.mark.parametrize("kind", ["step", "once"])
+@pytest.mark.parametrize("cancelled", [1, 9])
+def test_a_cancel_from_inside_a_step_is_its_error(world: World, cancelled: int, kind: str, name: str) -> None:
+    tries, seen = [], []
+
+    async def fetch() -> str:
+        tries.append(helper := asyncio.create_task(asyncio.sleep(0.1, "fetched")))
+        if len(tries) <= cancelled:
+            helper.cancel()
+        return await helper
+
+    def define(agent: Agent) -> None:
+        @agent.task("job")
+        async def job(ctx: TaskContext) -> None:
+            (outcome,) = await asyncio.gather(getattr(ctx, kind)(name, fetch), return_exceptions=True)
+            seen.append(outcome if isinstance(outcome, str) else type(outcome).__name__)
+            await ctx.sleep(20.0)
+
+    nodes = start(world, 3, define)
+    task = submit(world, nodes[0], "job")
+    world.run_for(10.0)
+    owner_of(world, task).kill()
+    result_of(world, next(each for each in nodes if each.alive), task)
+    wanted, count = ("Uncertain", 1) if kind == "once" else ("fetched", 2) if cancelled == 1 else ("RuntimeError", 3)
+    assert (seen, len(tries)) == ([wanted, wanted], count)

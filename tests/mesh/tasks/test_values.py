@@ -453,6 +453,7 @@ class Till:
     [
         (pay, Payment),
         (functools.partial(functools.partial(pay), 1), Payment),
+        (functools.wraps(pay)(functools.partial(print, pay)), Payment),  # a method of a blocking node
         (functools.cache(pay), Payment),
         (functools.wraps(pay)(lambda: None), Payment),
         (later, list[Payment]),
