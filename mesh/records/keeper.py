@@ -53,10 +53,18 @@ from mesh.transport.identity import NodeId
 
 FOUND_MAX = 4  # headers in the answer to a ``Find``
 SKIPPED_PART_BYTES = 4 << 10  # what a part counts that is left out: it is still read from disk, so a page has few
+DISKLESS_BYTES_MAX = 64 << 20  # the limit on a node that keeps its records in memory
+EVICTS_FROM = 0.5  # of its limit: a keeper that holds more may have evicted sealed records
 UNSYNCED = (Commit, Changed, Time, Stays)  # questions whose answers do not wait for the disk
 DONE, REFUSED, LATER = Answer(Code.DONE), Answer(Code.REFUSED), Answer(Code.LATER)
 
 log = logging.getLogger("gossamer.records")
+
+
+def bytes_max_of(context: Context) -> int:
+    """How much the sealed records of this node may take."""
+    limit = context.config.state.finished_tasks_bytes_max
+    return limit if context.peers[context.id].has_disk else min(limit, DISKLESS_BYTES_MAX)
 
 
 class Keeper:
@@ -130,10 +138,12 @@ class Keeper:
                 return Answer(Code.DONE, ms=self._context.now_ms())
             case Stays():
                 return REFUSED if self._members.is_stopping(self._members.me) else DONE
+            case Lacks() if question.is_refill and not self.store.index.is_counted:
+                return LATER
             case Lacks():
                 if self._members.is_stopping(self._members.me):
                     return REFUSED
-                return Answer(Code.DONE, lacking=await self.store.index.lacking(question.names))
+                return Answer(Code.DONE, lacking=await self._lacking(question))
             case Find():
                 return await self._find(question.id)
             case _ if self.fault is not None:
@@ -315,6 +325,12 @@ class Keeper:
                 return Answer(Code.REFUSED, row.header)
             row = self.store.put(row, replace(row.header, notes=notes))
         return Answer(Code.DONE, row.header)
+
+    async def _lacking(self, question: Lacks) -> list[int]:
+        index, names = self.store.index, question.names
+        if question.is_refill and index.size > EVICTS_FROM * bytes_max_of(self._context) and (oldest := index.oldest()):
+            names = [each for each in names if each <= oldest[0][0]]  # it would evict the others again
+        return await index.lacking(names) if names else []
 
     async def _take(self, offer: Offer, asker: NodeId) -> Answer:
         """Keep a sealed record that another member hands over."""

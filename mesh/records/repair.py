@@ -172,7 +172,7 @@ class Repair:
                     or self._members.missing(config)
                 ):
                     self.compare(key)
-        self._sealed.on_members()
+        self._sealed.on_members(returned)
         self._watches.wake_all()
 
     def _look_at_keepers(self) -> None:

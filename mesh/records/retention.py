@@ -11,21 +11,14 @@ from mesh.base.errors import StorageFault
 from mesh.core.extension import Context
 from mesh.records.events import TasksEvicted
 from mesh.records.index import ended_ms_of
-from mesh.records.keeper import Keeper
+from mesh.records.keeper import DISKLESS_BYTES_MAX, Keeper, bytes_max_of
 
 LOOK_EVERY_S = 2.0
 TURN = 64  # records that are evicted in one turn of the event loop
 YOUNG_MS = 60_000  # a task that ended within this time is not evicted, so that a waiting caller gets its result
 REPORT_EVERY_S, WARN_EVERY_S = 60.0, 3600.0  # an event, and a warning
-DISKLESS_BYTES_MAX = 64 << 20  # the limit on a node that keeps its records in memory
 
 log = logging.getLogger("gossamer.records")
-
-
-def bytes_max_of(context: Context) -> int:
-    """How much the sealed records of this node may take."""
-    limit = context.config.state.finished_tasks_bytes_max
-    return limit if context.peers[context.id].has_disk else min(limit, DISKLESS_BYTES_MAX)
 
 
 class Retention:

@@ -1,4 +1,4 @@
-"""Copies sealed records to new keepers, the newest first.
+"""Copies sealed records to new keepers, and to those that return without them, the newest first.
 
 A sealed record cannot change, so any copy is as good as a majority, and any holder may name new keepers.
 """
@@ -20,6 +20,8 @@ from mesh.records.wire import Code, Config, Lacks, Offer, Row, Stays
 LOOK_EVERY_S = 2.0
 SECOND_S = 10.0  # keepers other than the coordinator begin this long after members changed: it may lack the record
 REST_MAX_S = 60.0  # between passes that copy nothing, unless members change
+REFILL_S = 0.5  # of each look, for members that have returned
+REFILL_AGAIN_S = 10.0  # after one of them could not take its records
 FETCH_S = (0.01, 0.05, 0.2, 1.0)  # pauses while a new keeper fetches a large record
 
 
@@ -32,12 +34,15 @@ class SealedRecords:
         self._stirred = context.clock()
         self._rest_s = self._rests_until = 0.0
         self._position, self._copied = FIRST, 0  # of the current pass through the index
+        self._returned, self._refilled = set[bytes](), set[bytes]()  # for the next pass of ``_refill``, and this one
+        self._refill_position, self._refill_rests_until = FIRST, 0.0
         self._stays: dict[bytes, bool] = {}  # during a hand-over: what the other keepers have answered
         self._passed = set[tuple[bytes, ...]]()  # keepers whose records are all handed over, except ``_added``
         self._added: list[tuple[str, Entry]] = []
 
-    def on_members(self) -> None:
-        """Members have changed."""
+    def on_members(self, returned: set[bytes]) -> None:
+        """Members have changed. Those that have ``returned`` may have missed ends, or come from a backup."""
+        self._returned |= returned - {self._members.me}
         self._stirred, self._rest_s, self._rests_until = self._context.clock(), 0.0, 0.0
 
     async def run(self) -> None:
@@ -48,6 +53,40 @@ class SealedRecords:
             if is_able and self._context.clock() >= self._rests_until:
                 with suppress(MeshError, StorageFault):
                     await self._sweep(self._context.clock() + LOOK_EVERY_S)  # so at most half of the time
+            if is_able and self._index.is_counted and self._context.clock() >= self._refill_rests_until:
+                with suppress(MeshError, StorageFault):
+                    await self._refill(self._context.clock() + REFILL_S)
+
+    async def _refill(self, deadline: float) -> None:
+        """Continue the pass that gives members that have returned the records that they lack."""
+        if not self._refilled:
+            if not self._returned:
+                return
+            self._refilled = self._returned & {each for keepers in self._index.by_keepers for each in keepers}
+            self._returned, self._refill_position = set(), FIRST
+        while self._refilled and self._context.clock() < deadline and not self._members.is_stopping(self._members.me):
+            entries, position = self._index.page(self._refill_position)
+            await asyncio.sleep(0)
+            for member in sorted(self._refilled):
+                if not await self._give_lacking(member, entries):
+                    self._refilled.remove(member)
+                    if self._members.is_present(member):
+                        self._returned.add(member)
+                        self._refill_rests_until = self._context.clock() + REFILL_AGAIN_S
+            self._refill_position = position
+            if position == END:
+                self._refilled.clear()
+
+    async def _give_lacking(self, member: bytes, entries: list[tuple[str, Entry]]) -> bool:
+        """False if it cannot take them now."""
+        now_ms = self._context.now_ms()
+        if not (names := [name for name, each in entries if member in each.keepers and each.until_ms > now_ms]):
+            return True
+        answer = await self._client.ask(member, Lacks(names, is_refill=True)) if self._members.is_able(member) else None
+        if answer is None or answer.code is not Code.DONE:
+            return False
+        await self._copy_all([name for at, name in enumerate(names) if at in answer.lacking])
+        return self._members.is_able(member)
 
     async def _sweep(self, deadline: float) -> None:
         """Continue the pass through the index, while records lack copies."""

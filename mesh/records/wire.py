@@ -217,9 +217,11 @@ class Stays(Struct, array_like=True, frozen=True, tag=13, gc=False):
 
 
 class Lacks(Struct, array_like=True, frozen=True, tag=14, gc=False):
-    """From a keeper that is stopping: which of these sealed records do you lack? ``names``: sorted, as in ``index``."""
+    """Which of these sealed records do you lack? ``names``: sorted, as in ``index``. ``is_refill``: the asker does not
+    stop, so those that were evicted do not count."""
 
     names: Annotated[list[Annotated[str, Meta(pattern=r"^t/", max_length=160)]], Meta(min_length=1, max_length=1024)]
+    is_refill: bool = False
 
 
 Question: TypeAlias = (

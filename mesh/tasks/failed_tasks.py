@@ -11,9 +11,10 @@ from mesh.base.errors import MeshError, StorageFault
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
 from mesh.records.index import size_of
+from mesh.records.keeper import bytes_max_of
 from mesh.records.labels import label_of
 from mesh.records.records import Records
-from mesh.records.retention import REPORT_EVERY_S, bytes_max_of
+from mesh.records.retention import REPORT_EVERY_S
 from mesh.records.wire import Header
 from mesh.tasks.entries import Ended
 from mesh.tasks.head import decode_head

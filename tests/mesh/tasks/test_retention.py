@@ -243,3 +243,28 @@ def test_a_filter_that_is_not_valid_is_refused(world: World, filters: dict, text
     (a,) = spawn(world, 1)
     with pytest.raises(ValueError, match=text):
         listed(world, a, **filters)
+
+
+@pytest.mark.parametrize("count", [3, 5])
+def test_keepers_that_are_restored_in_turn_lose_no_finished_task(world: World, count: int) -> None:
+    nodes = spawn(world, count)
+    ids = run(world, nodes[0], 10)
+    backups = [each.machine.disk.copy() for each in nodes]
+    ids += run(world, nodes[0], 20)
+    for node, backup in zip(nodes, backups, strict=True):
+        node.kill()
+        node.machine.disk.restore(backup)
+        node.restart()
+        world.run_for(15.0)
+    assert listed(world, nodes[0]) == ids
+
+
+def test_a_keeper_that_returns_does_not_get_what_it_has_evicted(world: World) -> None:
+    (a,), (b,) = spawn(world, 1), spawn(world, 1, finished_tasks_bytes_max=50_000)
+    run(world, a, 20, size=9000)
+    world.run_for(130.0)
+    b.stop()
+    b.restart()
+    events = events_named([b], "tasks.evicted")
+    world.run_for(30.0)
+    assert not events

@@ -99,7 +99,7 @@ def test_example(name: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [*range(12), 731])  # 731: a failed group beside a question
+@pytest.mark.parametrize("seed", [*range(12), 731, 10166])  # a failed group beside a question; three backups
 def test_seed(seed: int) -> None:
     check(case_of(seed))
 
