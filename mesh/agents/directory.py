@@ -22,6 +22,7 @@ from functools import lru_cache
 
 import msgspec
 
+from mesh.agents.extension import LASTING_SPACE, SPACE, directory_spaces
 from mesh.agents.records import AgentRecord, Capability, Entry, State, decode, encode
 from mesh.base.callbacks import Callbacks
 from mesh.base.errors import MeshError
@@ -29,8 +30,6 @@ from mesh.core.extension import Context, Peer
 from mesh.transport.base import Timer
 from mesh.transport.identity import NodeId, Origin
 
-SPACE = "mesh.providers"
-LASTING_SPACE = "mesh.agents"  # of older members, and of a private namespace, whose spaces cannot be dropped
 SINCE_VERSION = 2  # of the protocol, for ``SPACE``
 GONE_LOGS_MIN = 32  # fewer logs of nodes that have gone are not worth a new generation (a guess: they take 30 kB)
 ABSENT_S = 60.0  # a node that is down for longer counts as gone (a guess: most cuts and restarts are shorter)
@@ -38,7 +37,7 @@ LISTED_S = 600.0  # agents of an unresponsive node stay listed this long (a gues
 RETENTION_S = 3600.0  # their record is removed after this time; a node that returns writes its own again
 PRUNE_EVERY_S = 60.0
 LOOK_AFTER_S = 0.005  # changes of members come in bursts
-WRITE_AGAIN_S = 1.0  # delay before this node rewrites its record after another node changed it
+WRITE_AGAIN_S = 1.0  # delay before this node rewrites its record after another node changed it, or a write failed
 
 log = logging.getLogger("gossamer.agents")
 
@@ -59,8 +58,15 @@ class Section:
         self._own: list[Entry] = []
         self.entries: dict[NodeId, list[Entry]] = {}
         self._carried: dict[NodeId, float] = {}  # records of a dropped space that were not written again, since when
+        self._repairing: Timer | None = None
         self._open()
-        self.following = context.spawn(self._follow(), "agents")
+        self._following = context.spawn(self._follow(), "agents")
+        self._repair_soon()  # the disk may have the record of an earlier run
+
+    def close(self) -> None:
+        self._following.cancel()
+        if self._repairing is not None:
+            self._repairing.cancel()
 
     def _open(self) -> None:
         self.space = self.context.space(self.name)
@@ -80,7 +86,28 @@ class Section:
     def publish(self, entries: list[Entry]) -> None:
         if (own := self.listed(self._me, entries)) != self._own:
             self._own = own
-            self.write()
+            try:
+                self.write()
+            finally:
+                self._repair_soon()
+
+    def _is_outdated(self) -> bool:
+        """Whether the record of this node differs from its agents."""
+        stored = self.entries.get(self._me)
+        return (
+            (stored or []) != self._own and (self.is_needed or stored is not None) and self.context.may_write(self._me)
+        )
+
+    def _repair_soon(self) -> None:
+        if self._repairing is None and self._is_outdated():
+            self._repairing = self.context.call_later(WRITE_AGAIN_S, self._repair)
+
+    def _repair(self) -> None:
+        self._repairing = None
+        if self._is_outdated():
+            with suppress(MeshError):  # writing to disk failed
+                self.write()
+            self._repair_soon()
 
     def write(self) -> None:
         self._reopen()
@@ -105,10 +132,8 @@ class Section:
                 if self._changes is not changes:
                     break
                 self._read(event.key)
-                if event.key == str(self._me) and self.entries.get(self._me, []) != self._own:
-                    await asyncio.sleep(WRITE_AGAIN_S)
-                    with suppress(MeshError):  # writing to disk failed: retry at the next change
-                        self.write()
+                if event.key == str(self._me):
+                    self._repair_soon()
             with suppress(MeshError):  # the node stops, or writing to disk failed: ``expire`` retries
                 self._reopen()
                 if self._changes is not changes:
@@ -173,7 +198,7 @@ class Directory:
         if self._looking is not None:
             self._looking.cancel()
         for each in self._sections.values():
-            each.following.cancel()
+            each.close()
         self.watchers()
 
     async def changes(self) -> AsyncGenerator[None, None]:
@@ -196,15 +221,14 @@ class Directory:
 
     def _on_rights(self) -> None:
         root = self._context
-        places = (root, SPACE), *((each, LASTING_SPACE) for each in (root, *root.private.values()))
         self._sections = {
             each: self._sections.get(each) or Section(*each, self._merge, is_needed=each != (root, LASTING_SPACE))
-            for each in places
+            for each in directory_spaces(root)
         }
         for node in [*self._entries, *(node for each in self._sections.values() for node in each.entries)]:
             self._merge(node)
         for each in self._sections.values():
-            with suppress(MeshError):  # writing to disk failed: retry at the next change
+            with suppress(MeshError):  # writing to disk failed: it is tried again
                 each.publish(self._own)
 
     def _on_members(self) -> None:

@@ -18,6 +18,13 @@ if TYPE_CHECKING:
     from mesh.agents.records import AgentRecord
 
 CALL_S = 30.0
+SPACE = "mesh.providers"
+LASTING_SPACE = "mesh.agents"  # of older members, and of a private namespace, whose spaces cannot be dropped
+
+
+def directory_spaces(root: Context) -> list[tuple[Context, str]]:
+    """The spaces in which agents are listed."""
+    return [(root, SPACE), *((each, LASTING_SPACE) for each in (root, *root.private.values()))]
 
 
 class AgentsExtension(Extension):
@@ -38,6 +45,9 @@ class AgentsExtension(Extension):
     def start(self) -> None:
         for each in self.added:
             self.host.add(each)
+        me, spaces = str(self.context.id), directory_spaces(self.context)
+        if not self.added and any(each.has_space(name) and each.space(name).get(me) for each, name in spaces):
+            self.host.publish()  # a run that was killed has left its agents in the directory
 
     def close(self) -> None:
         host, self._host, self.on_answered = self._host, None, []

@@ -358,6 +358,11 @@ class Messenger:
             raise UnknownMember(to)
         if len(found) > 1:  # of those that do not come back any will do: it is refused by its reason
             found = [each for each in found if not runtime.spaces.why_gone(each)] or found[:1]
+        if len(found) > 1 and not any(map(runtime.stack.is_present, found)):  # earlier runs of a node without a disk
+            members = map(runtime.stack.swim.table.get, found)
+            found = [
+                it for it, each in zip(found, members, strict=True) if each is None or each.record.durable
+            ] or found[:1]
         if len(found) > 1:
             raise AmbiguousName(to, found)
         return found[0]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
@@ -153,3 +154,38 @@ def test_a_node_that_stops_removes_its_record_from_the_new_generation() -> None:
         world.run_until(lambda: len(one.node.space(directory.SPACE).live_keys()) == 2, within=1.0)
         other.stop()
         world.run_until(lambda: one.node.space(directory.SPACE).live_keys() == [str(one.node.id)], within=1.0)
+
+
+@pytest.mark.parametrize("fails_s", [0.0, 3.0, 20.0])
+@pytest.mark.parametrize("change", ["add", "restart without it"])
+def test_the_directory_shows_what_runs_after_a_crash_or_a_failing_disk(change: str, fails_s: float) -> None:
+    with World(0) as world:
+        caller, host = world.spawn(2)
+        world.run_for(2.0)
+        if change != "add":
+            host.node.add(Agent("a"))
+            world.run_for(1.0)
+            assert callable_at(caller) == {"a"}
+            host.kill()
+            host.restart()
+        with host.failing_disk() if fails_s else nullcontext():
+            if change == "add":
+                host.node.add(Agent("a"))
+            world.run_for(fails_s)
+        world.run_for(3.0 + 2 * fails_s)  # the disk is tried again after growing pauses
+        assert callable_at(caller) == ({"a"} if change == "add" else set())
+
+
+def test_a_name_is_not_ambiguous_for_the_killed_runs_of_a_node_without_a_disk() -> None:
+    with World(0) as world:
+        (sender,), (pod,) = world.spawn(1), world.spawn(names=["pod"], data=None)
+        for end in (pod.kill, pod.restart, pod.kill):
+            world.run_for(2.0)
+            end()
+        world.run_for(2.0)
+        world.run_in(sender, sender.node.send("pod", "job", durable=True))
+        pod.restart()
+        got = []
+        pod.node.on_message(got.append)
+        world.run_for(120.0)
+        assert len(got) == 1
