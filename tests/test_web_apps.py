@@ -121,10 +121,11 @@ class Site:
             for line in response:
                 name, _, value = line.decode().strip().partition(": ")
                 fields[name] = value
-                if not line.strip() and "data" in fields:
+                if not line.strip() and "data" in fields and fields.get("event") != "end":
                     found.append({**json.loads(fields.pop("data")), "id": int(fields.pop("id"))})
                     if found[-1]["state"] == until:
-                        break
+                        return found
+        assert fields["event"] == "end"
         return found
 
 
@@ -233,7 +234,7 @@ async def test_the_fastapi_code_of_the_page_sends_bytes(tmp_path: Path) -> None:
 
     save_code_of_the_page(tmp_path)
     view = runpy.run_path(str(tmp_path / "api.py"))["events"]
-    [sent] = [each async for each in view(SimpleNamespace(events=events))]
+    sent, _ = [each async for each in view(SimpleNamespace(id="a", events=events))]
     assert jsonable_encoder(sent.data)["value"] == {"image": "iVBORw=="}
 
 

@@ -73,6 +73,7 @@ async def events(task: Document, last_event_id: Annotated[int, Header(ge=0)] = 0
     """A browser that reconnects sends the id of its last event, and gets the events after it."""
     async for event in task.events(after=last_event_id):
         yield ServerSentEvent(id=str(event.seq), data=event)
+    yield ServerSentEvent(event="end", data=task.id)  # "failed" is not the last event of a task that was retried
 
 
 @app.post("/documents/{id}/approval", status_code=204)
