@@ -102,6 +102,11 @@ class Parameters:
         return self._call is not None
 
     @property
+    def lacks_context(self) -> bool:
+        """Whether it has a parameter ``ctx`` without an annotation."""
+        return self._types.get("ctx") is Any
+
+    @property
     def has_structures(self) -> bool:
         """Whether an argument may be a dataclass or a model, or contain one."""
         return self._single or self._fields.has_nested_structures
@@ -127,7 +132,7 @@ class Parameters:
             if self.has_structures:
                 _refuse_subclasses(shaped, found)
         except (Mismatch, RecursionError) as wrong:
-            lacks_context = "required field `ctx`" in str(wrong) and self._types.get("ctx") is Any
+            lacks_context = "required field `ctx`" in str(wrong) and self.lacks_context
             hint = "; annotate it as `TaskContext` to get a task's context" if lacks_context else self._hint(arguments)
             raise ArgumentsRefused(f"{wrong}{hint}") from None
         if self._single:

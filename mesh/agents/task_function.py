@@ -15,6 +15,7 @@ from mesh.agents.parameters import Parameters
 from mesh.agents.records import Capability
 from mesh.agents.values.differences import differences
 from mesh.agents.values.plain import plain
+from mesh.base.callbacks import log
 from mesh.base.durations import to_seconds
 
 if TYPE_CHECKING:
@@ -72,6 +73,10 @@ def declare(
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"{function!r} is a generator: a task returns its result, and sends parts of it by `ctx.emit`")
     parameters, text = Parameters(function, BaseTaskContext), None if version is None else str(version) or None
+    if parameters.lacks_context:
+        log.warning(
+            "`ctx` of the task %r is an ordinary argument: annotate it as `TaskContext` to get the context", name
+        )
     if cron is None and (arguments is not None or timezone != "UTC"):
         raise ValueError(f"timezone= and arguments= belong to a schedule: give the task {name!r} cron= too")
     keep_ms = 0 if keep_s is None else max(1, round(min(keep_s, KEEP_MAX_S) * 1000))

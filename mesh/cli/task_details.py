@@ -16,7 +16,7 @@ INDENT = 11
 RETRY_IN_PYTHON = "; `await task.retry()` sends it again"  # each failed child adds it to the error of its parent
 
 _VALUES = ("arguments", "data", "result")
-_SHOWN_APART = ("question", "data", "questions", "provisional", "unresolved", "timeline", "children")
+_SHOWN_APART = ("question", "data", "questions", "provisional", "unresolved", "result_schemas", "timeline", "children")
 
 
 def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None:

@@ -124,7 +124,7 @@ class Blocking:
             result = call()
             return _awaited_in_handler(result, _Unawaited(result)) if inspect.iscoroutine(result) else result
         if self._thread.has_ended:
-            raise Closed("this object of a node")
+            raise Closed("this object", "its node or client is not running; use it inside their `with` block")
         if is_reserved(self._thread):
             return self._wrap(run_reserved(self._thread, partial(_call_without_waiting, call)))
         try:

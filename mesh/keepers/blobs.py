@@ -224,5 +224,6 @@ def name_of(ref: BlobRef | str) -> str:
     """The text form of ``ref``. Raises ``ValueError``."""
     id = str(ref)
     if not is_name(id):
-        raise ValueError(f"the text of a blob is like {Fingerprint()}, not {id!r:.80}")
+        hint = "; annotate the step or parameter as `BlobRef`, or pass `str(ref)`" if isinstance(ref, dict) else ""
+        raise ValueError(f"the text of a blob is like {Fingerprint()}, not {id!r:.80}{hint}")
     return id

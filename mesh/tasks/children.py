@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from mesh.agents.errors import UnexpectedResult
 from mesh.agents.results import as_type
+from mesh.agents.values.hints import type_name
 from mesh.base.errors import Closed, ValueRefused
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
@@ -28,10 +29,10 @@ from mesh.records.wire import Config
 from mesh.tasks import values
 from mesh.tasks.attempt import Attempt
 from mesh.tasks.child_records import Child
-from mesh.tasks.entries import Awaited, ChildCreated, ChildEnded, ChildGivenUp, ChildStarted, Joined
+from mesh.tasks.entries import TIMER, Awaited, ChildCreated, ChildEnded, ChildGivenUp, ChildStarted, Joined
 from mesh.tasks.errors import NO_RETRY, TaskCanceled, TaskFailed, TaskOver, TasksFull, UnknownTask
 from mesh.tasks.handle import TaskHandle
-from mesh.tasks.operations import outcome_of
+from mesh.tasks.operations import filled_in, outcome_of
 from mesh.tasks.ownership import Ownership
 from mesh.tasks.replay import Operation
 from mesh.tasks.status import Outcome, Status
@@ -276,9 +277,9 @@ class Children:
             value = None
             if end.state == "completed":
                 try:
-                    value = as_type(values.decode(await attempt.load(operation, end.stored)), returns, "it")
-                except UnexpectedResult as wrong:
-                    why = wrong.__cause__
+                    value = await _result(attempt, operation, end, returns)
+                except (UnexpectedResult, values.ValueUnfit) as wrong:
+                    why = wrong.__cause__ or wrong
                     attempt.unfit = f"the result of the child {name!r} does not fit the code here: {why}"
                     await attempt.stop_here("moved")
             await attempt.deliver(operation, outcome)
@@ -363,3 +364,14 @@ async def _patiently(work: Callable[[], Coroutine[Any, Any, T]]) -> T:
             log.info("a task waits for the keepers of its child: %s", away)
         await asyncio.sleep(pause)
         pause = min(2 * pause, AGAIN_MAX_S)
+
+
+async def _result(attempt: Attempt, operation: Operation, end: ChildEnded, returns: Any) -> Any:
+    """The result of a completed child, with the same defaults in each run."""
+
+    def build(raw: bytes) -> Any:
+        return as_type(values.decode(raw), returns, "it")
+
+    if not values.has_factories(returns):
+        return build(await attempt.load(operation, end.stored))
+    return await filled_in(attempt, operation, f"{TIMER}{end.id}/{type_name(returns):.100}", end.stored, build)

@@ -216,6 +216,8 @@ class Engine(Reasons):
             await handle.read_on()
         if key is not None and not is_new:
             found = handle.known.task
+            if None not in (submission.agent, found.agent) and submission.agent != found.agent:
+                raise KeyTaken(key, id, "another agent")
             if submission.fingerprint != found.fingerprint and (
                 found.fingerprint
                 or values.fingerprint(values.decode(submission.stored))

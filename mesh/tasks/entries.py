@@ -115,7 +115,7 @@ class StepCompleted(Entry, frozen=True, tag="step"):
 
 class Filled(Entry, frozen=True, tag="filled"):
     """A value from outside with the defaults that its type has made, such as an id or a time, so that they stay the
-    same. ``name``: of the question or the resolved step; "" for the arguments."""
+    same. ``name``: of the question or the step; "" for the arguments; the id of a child and the type of its result."""
 
     name: str
     stored: Raw

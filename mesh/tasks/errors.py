@@ -128,10 +128,10 @@ class TaskOver(MeshError):
 
 
 class KeyTaken(MeshError):
-    """``task`` was already submitted under ``key``, with different arguments. Nothing was submitted."""
+    """``task`` was already submitted under ``key``, with other arguments or another agent. Nothing was submitted."""
 
-    def __init__(self, key: str, task: str) -> None:
-        super().__init__(f"the key {key!r} belongs to the task {task}, with other arguments; nothing was submitted")
+    def __init__(self, key: str, task: str, other: str = "other arguments") -> None:
+        super().__init__(f"the key {key!r} belongs to the task {task}, with {other}; nothing was submitted")
         self.key, self.task = key, task
 
 

@@ -26,7 +26,7 @@ from mesh.tasks.head import State
 from mesh.tasks.history import History, Journals
 from mesh.tasks.journal import Source
 from mesh.tasks.status import Status, TaskEvent
-from mesh.tasks.submission import encoded
+from mesh.tasks.submission import check_faithful, encoded
 
 if TYPE_CHECKING:
     import typing_extensions
@@ -366,7 +366,8 @@ class TaskHandle(Generic[Result]):
         """
         if run_again and result is not None:
             raise ValueError("give the step's result, or run_again=True, not both")
-        stored = Raw(encoded(result, f"the result of the step {step!r}"))
+        stored = Raw(encoded(result, what := f"the result of the step {step!r}"))
+        check_faithful(result, what)
         await self.refresh()
         await self._command(Resolved(step, stored, run_again, self._by(by), self._tasks.new_id()), "to resolve a step")
 
@@ -376,6 +377,7 @@ class TaskHandle(Generic[Result]):
         Raises ``AlreadyAnswered``, ``NoQuorum`` or ``NotAsked``. The last one also covers a value of the wrong type,
         and a question that has timed out.
         """
+        check_faithful(value, "the answer")
         raw, status = encoded(value, "the answer"), await self.refresh()
         question = next((each.name for each in status.open_questions if each.text == question), question)
         if question is None:

@@ -94,10 +94,14 @@ class Step:
         entry = outcome.entry
         if isinstance(entry, StepCompleted | StepFailed) and not operation.names:
             attempt.names.replayed(operation, entry.inner, attempt.status)
-        if isinstance(entry, StepCompleted | Answered):
+        if isinstance(entry, Answered):
+            attempt.unfit = f"{self._name!r} is recorded as a question, and is a step in the code here: rename the step"
+            await attempt.stop_here("moved")
+        if isinstance(entry, StepCompleted):
             try:
-                if self._name in attempt.status.resolved:
-                    value = await _from_outside(attempt, operation, entry.stored, self._wanted)
+                # Since it was recorded, its type may have got a field with a factory.
+                if self._name in attempt.status.resolved or (self._raw is None and values.has_factories(self._wanted)):
+                    value = await _completed(attempt, operation, entry.stored, self._wanted)
                 else:
                     raw = await attempt.load(operation, entry.stored) if self._raw is None else self._raw
                     value = values.decode(raw, self._wanted)
@@ -317,13 +321,20 @@ async def outcome_of(attempt: Attempt, operation: Operation) -> Outcome:
     return outcome
 
 
-async def _from_outside(attempt: Attempt, operation: Operation, stored: Raw, wanted: Any) -> Any:
-    """An answer or a resolved result, with the same defaults in each run. Raises ``ValueUnfit``."""
-    raw = await attempt.load(operation, attempt.status.filled.get(operation.name, stored))
-    filled = values.with_defaults(raw, partial(values.decode, wanted=wanted))
+async def _completed(attempt: Attempt, operation: Operation, stored: Raw, wanted: Any) -> Any:
+    """An answer or a recorded result, with the same defaults in each run. Raises ``ValueUnfit``."""
+    return await filled_in(attempt, operation, operation.name, stored, partial(values.decode, wanted=wanted))
+
+
+async def filled_in(
+    attempt: Attempt, operation: Operation, name: str, stored: Raw, build: Callable[[bytes], Any]
+) -> Any:
+    """What ``build`` makes of a value. What a ``default_factory`` adds to it is recorded under ``name``."""
+    raw = await attempt.load(operation, attempt.status.filled.get(name, stored))
+    filled = values.with_defaults(raw, build)
     if filled is not raw and not attempt.journal.is_format_2:
-        await attempt.write(operation, Filled(operation.name, Raw(filled)))
-    return values.decode(filled, wanted)
+        await attempt.write(operation, Filled(name, Raw(filled)))
+    return build(filled)
 
 
 async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, returns: Any, timeout: float | None) -> Any:
@@ -358,13 +369,18 @@ async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, retu
 
     while True:
         outcome = await attempt.outcome(operation, perform)
-        if not isinstance(outcome.entry, Answered | StepCompleted):
+        if isinstance(outcome.entry, StepCompleted):
+            attempt.unfit = (
+                f"{name!r} is recorded as a step, and is a question in the code here: give it another `name=`"
+            )
+            await attempt.stop_here("moved")
+        if not isinstance(outcome.entry, Answered):
             await attempt.deliver(operation, outcome)
             error = TimeoutError(f"no answer to {name!r} in time")
             attempt.errors.add(operation, error, "question")
             raise error
         try:
-            value = await _from_outside(attempt, operation, outcome.entry.stored, Any if returns is None else returns)
+            value = await _completed(attempt, operation, outcome.entry.stored, Any if returns is None else returns)
         except values.ValueUnfit as wrong:  # a check that its schema cannot express, or other code than asked it
             asked = attempt.status.questions.get(name)
             if attempt.journal.is_format_2 or asked is None or asked.returns != schema:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import traceback
 from collections.abc import Awaitable, Sequence
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec import Raw
@@ -13,6 +14,7 @@ from msgspec.structs import replace
 from mesh.agents.agent import HERE
 from mesh.agents.parameters import ArgumentsRefused
 from mesh.agents.task_function import TaskFunction, choose
+from mesh.agents.values.plain import SCALARS
 from mesh.audit.extension import AuditExtension
 from mesh.base.errors import Closed
 from mesh.base.loggers import escaping_logger
@@ -61,6 +63,11 @@ REJECTED_WITHIN_MS = 30_000  # a task that has waited longer may have been valid
 T = TypeVar("T")
 
 log = escaping_logger("gossamer.tasks")
+
+
+@lru_cache(256)
+def _warn_of_result(task: str, reason: str) -> None:
+    log.warning("the result of the task %r is changed or refused if it is read as its return type: %s", task, reason)
 
 
 class Run:
@@ -267,6 +274,14 @@ class Run:
             status.request.by, self._context.now_ms(), "; ".join(filter(None, [note, *notes][:NAMES_SHOWN]))
         )
 
+    def _check_result(self, function: TaskFunction, result: Any) -> None:
+        """Only a warning: the work is done, and a reader without the type gets the plain form."""
+        if type(result) not in SCALARS:
+            try:
+                values.encode(result, values.result_type(function.call))
+            except values.ValueUnfit as wrong:
+                _warn_of_result(function.name, str(wrong))
+
     def _judge(
         self, function: TaskFunction, attempt: Attempt, main: asyncio.Task[Any]
     ) -> AttemptFailed | Ended | Released:
@@ -286,6 +301,7 @@ class Run:
         if error is None:
             try:
                 stored = Raw(encoded(main.result(), "the result of the task"))
+                self._check_result(function, main.result())
                 return Ended("completed", now_ms, stored, is_parts=is_parts(main.result()))
             except UnfitValue as wrong:
                 error = wrong

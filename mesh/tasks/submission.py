@@ -115,8 +115,7 @@ def prepare(
     if delay is not None and at is not None:
         raise ValueError("give `delay` or `at`, not both")
     for each in arguments.values() if isinstance(arguments, dict) else (arguments,):
-        if has_fields(type(each)):  # a model may leave out a field, or change it again when it is read
-            encoded(each, "the arguments", type(each))
+        check_faithful(each, "the arguments")
     submission = Submission(
         name=name,
         namespace=namespace,
@@ -155,6 +154,12 @@ def check_arguments(task: str | Callable[..., Any], arguments: Any, submission: 
 @cache
 def _warn_of_empty_key() -> None:
     log.warning('`key=""` is a key like any other, so all such submissions are one task: pass `key=None` for no key')
+
+
+def check_faithful(value: Any, what: str) -> None:
+    """Raise ``UnfitValue`` for a model that leaves out a field, or changes it again when it is read."""
+    if has_fields(type(value)):
+        encoded(value, what, type(value))
 
 
 def encoded(value: Any, what: str, wanted: Any = Any) -> bytes:

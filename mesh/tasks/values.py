@@ -108,6 +108,11 @@ def with_defaults(raw: bytes, build: Callable[[bytes], Any]) -> bytes:
     return _completed(raw, build(raw), build)
 
 
+def has_factories(wanted: Any) -> bool:
+    """Whether a ``default_factory`` may add something to a value of that type."""
+    return wanted is not Any and wanted is not None and converter_of(wanted).has_factories
+
+
 def _completed(raw: bytes, built: Any, build: Callable[[bytes], Any]) -> bytes:
     if type(built) in SCALARS or not (made := dict(made_parts(given := _unpack(raw), built))):
         return raw

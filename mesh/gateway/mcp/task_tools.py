@@ -35,6 +35,7 @@ from mesh.gateway.mcp.forms import FIELD, Form, form_for
 from mesh.gateway.mcp.names import ANSWER, ToolNames
 from mesh.gateway.mcp.tool_access import Question, ToolAccess
 from mesh.messaging.content.part import Part
+from mesh.tasks.errors import UnknownTask
 from mesh.transport.tasks import start_later
 
 CANCEL_S = 15.0  # longer than a cancel waits for a majority
@@ -177,6 +178,8 @@ class TaskCall:
         try:
             self.tool = ToolNames(await self.access.offers()).answer
             result, questions = await self._look_up()
+        except UnknownTask as unknown:
+            return failure(f"the answer was not sent: {reason(unknown)}")
         except Exception as failed:  # noqa: BLE001 - the model has not seen the id yet
             return self._interrupted(f"the answer was not sent: {reason(failed)}")
         questions.sort(key=lambda each: each.name != last.question)

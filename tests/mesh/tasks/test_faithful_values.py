@@ -15,7 +15,7 @@ import pytest
 from pydantic import Field, Json, SecretStr
 from typing_extensions import TypedDict
 
-from mesh import TaskContext
+from mesh import TaskContext, UnfitValue
 from mesh.agents.parameters import ArgumentsRefused, Parameters
 from mesh.tasks import values
 from sim import World
@@ -118,6 +118,62 @@ def test_a_replay_has_the_ids_of_an_argument_and_an_answer(world: World) -> None
     one.restart()
     one.result()
     assert len(seen) == 2 and seen[0] == seen[1] and seen[0][1].n == 100
+
+
+def test_a_replay_has_the_ids_of_a_child_and_of_a_step_whose_type_is_new(world: World) -> None:
+    seen = []
+
+    async def fetch():
+        return {"n": 1}
+
+    async def job(ctx: TaskContext, is_child: bool = False) -> Any:
+        if is_child:
+            return {"n": 1}
+        child = await ctx.submit("job", {"is_child": True}, returns=Order)
+        seen.append((await child, await ctx.step("fetch", fetch)))
+        return await ctx.sleep(60.0)
+
+    one = OneNode(world, job)
+    for _ in range(2):
+        world.run_for(12.0)
+        fetch.__annotations__ = {"return": Order}
+        one.restart()
+    one.result()
+    assert len(seen) == 3 and seen[0][0] == seen[1][0] and seen[1] == seen[2] and isinstance(seen[1][1], Order)
+
+
+@pytest.mark.parametrize("was_step", [True, False])
+def test_a_step_and_a_question_do_not_take_each_others_outcome(world: World, was_step: bool) -> None:
+    seen, is_step = [], was_step
+
+    async def job(ctx: TaskContext) -> None:
+        seen.append(await (ctx.step("approve", bool, 1) if is_step else ctx.ask("approve")))
+        await ctx.sleep(20.0)
+
+    one = OneNode(world, job)
+    world.run_for(1.0)
+    if not was_step:
+        world.run(one.task.answer(True))
+    world.run_for(1.0)
+    is_step = not was_step
+    one.restart()
+    with pytest.raises(TimeoutError, match="'approve' is recorded as a"):
+        world.run(one.task.result(timeout=60.0), 100.0)
+    assert seen == [True]
+
+
+def test_an_answer_that_would_change_is_refused_and_such_a_result_is_reported(world: World, caplog) -> None:
+    async def job(ctx: TaskContext) -> Excluded:
+        await ctx.ask("Which?", returns=Excluded)
+        return Excluded(note="lost")
+
+    one = OneNode(world, job)
+    world.run_for(1.0)
+    with pytest.raises(UnfitValue, match="the answer"):
+        world.run(one.task.answer(Excluded(note="lost")))
+    world.run(one.task.answer(Excluded()))
+    one.result()
+    assert "the result of the task 'job' is changed" in caplog.text
 
 
 @dataclasses.dataclass

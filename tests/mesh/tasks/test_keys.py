@@ -107,3 +107,11 @@ def test_a_submit_whose_replies_are_lost_gives_one_task(world: World, keep: floa
     world.run_until(submitting.done, within=30.0)
     world.run_for(15.0)
     assert shop.ran == {"pay": 1}
+
+
+def test_a_key_is_taken_for_another_agent(world: World) -> None:
+    (node,) = start(world, 1, Shop())
+    first = world.run(node.node.submit("order", key="k", agent="worker"))
+    assert world.run(node.node.submit("order", key="k")).id == first.id
+    with pytest.raises(KeyTaken, match="another agent"):
+        world.run(node.node.submit("order", key="k", agent="legal"))
