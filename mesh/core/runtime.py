@@ -266,6 +266,7 @@ class Runtime:
         the others have been told by then."""
         if self._closed:
             return
+        self.groups.finish()
         self.topics.finish()
         self.delivery.finish()
         try:

@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import Any
 
 from crdt import Set
-from mesh.base.errors import MeshError
+from mesh.base.errors import Closed, MeshError, SpaceReadOnly
 from mesh.messaging.topics.pattern import check_topic
 from mesh.messaging.topics.subscription import Subscription, TopicMessage
 from mesh.state.replica.watch import Watch
@@ -22,6 +22,7 @@ from mesh.transport.base import SECOND, Env, Timer
 from mesh.transport.identity import KEY_BYTES, NodeId
 
 SPACE = "groups"
+AGAIN_S = 1.0  # after the disk has refused a write
 UNKNOWN_NS = 600 * SECOND  # a node that runs for so long has heard of every member that may come back (guess)
 
 
@@ -37,6 +38,7 @@ class Groups:
         self._env, self._me, self._spaces, self._is_present = env, me, spaces, is_present
         self._readers: Counter[str] = Counter()
         self._joined: set[str] = set()
+        self._left: set[str] = set()  # in this run; each is a key of the space too
         self._following: Timer | None = None
         self._began = env.mono()
 
@@ -44,28 +46,45 @@ class Groups:
         return self._spaces.space(SPACE).set(name)
 
     def join(self, name: str) -> None:
-        self._ids(name).add(bytes(self._me))  # first: a disk that refuses refuses here
+        self._add(name)
         self._joined.add(name)
-        self._follow()
 
     def leave(self, name: str) -> None:
         self._joined.discard(name)
         del self._readers[name]
-        self._ids(name).discard(bytes(self._me))
+        self._remove(name)
 
     def enter(self, name: str) -> None:
         """One more reads here."""
-        self._ids(name).add(bytes(self._me))
+        self._add(name)
         self._readers[name] += 1
-        self._follow()
 
     def exit(self, name: str) -> None:
         """One less does."""
+        if name not in self._readers:  # it has left, or the node stops
+            return
         self._readers[name] -= 1
-        if self._readers[name] <= 0:
+        if not self._readers[name]:
             del self._readers[name]
             if name not in self._joined:
-                self._ids(name).discard(bytes(self._me))
+                self._remove(name)
+
+    def finish(self) -> None:
+        """The node stops, and its readers with it."""
+        for name in sorted(self._readers.keys() - self._joined):
+            with suppress(MeshError):  # the disk refuses: it stays, as after a crash
+                self.leave(name)
+        self._readers.clear()
+
+    def _add(self, name: str) -> None:
+        self._ids(name).add(bytes(self._me))  # first: a disk that has failed refuses here
+        self._left.discard(name)
+        self._follow()
+
+    def _remove(self, name: str) -> None:
+        self._left.add(name)
+        self._follow()
+        self._ids(name).discard(bytes(self._me))
 
     def members(self, name: str) -> list[NodeId]:
         """Those that belong and are present, by their keys."""
@@ -76,15 +95,30 @@ class Groups:
             self._following = self._env.spawn(self._stay(self._spaces.space(SPACE).watch()), "groups")
 
     async def _stay(self, changes: Watch) -> None:
-        """Stay in the groups this node belongs to, whoever takes it out."""
+        """Stay in the groups that this node belongs to, and out of those that it has left. A failed commit undoes a
+        write, and a backup may lack the one that joined."""
         try:
             async for _ in changes:
-                for name in {*self._joined, *self._readers}:
-                    if bytes(self._me) not in self._ids(name):
-                        with suppress(MeshError):  # the disk refuses: with the next change
-                            self._ids(name).add(bytes(self._me))
+                while not self._repair() and not self._spaces.journal.is_closed:
+                    await self._env.sleep(AGAIN_S)
+        except Closed:
+            pass
         finally:
             self._following = None
+
+    def _repair(self) -> bool:
+        """False if the disk refuses."""
+        me = bytes(self._me)
+        try:
+            for name in sorted({*self._joined, *self._readers}):
+                if me not in self._ids(name):
+                    self._ids(name).add(me)
+            for name in sorted(self._left):
+                if me in self._ids(name):
+                    self._ids(name).discard(me)
+        except MeshError as error:
+            return not isinstance(error, SpaceReadOnly)
+        return True
 
     def look(self) -> None:
         """Members came or went: take out those that do not come back."""
