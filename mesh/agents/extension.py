@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Coroutine, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any
 
 from mesh.agents.metrics import AgentMetrics
@@ -16,8 +16,10 @@ if TYPE_CHECKING:
     from mesh.agents.caller import Selector
     from mesh.agents.host import Host, TaskRunner
     from mesh.agents.records import AgentRecord
+    from mesh.transport.base import Timer
 
 CALL_S = 30.0
+LOOK_AFTER_S = 10.0  # after members have changed: by then this node has their directory (a guess)
 SPACE = "mesh.providers"
 LASTING_SPACE = "mesh.agents"  # of older members, and of a private namespace, whose spaces cannot be dropped
 
@@ -37,6 +39,8 @@ class AgentsExtension(Extension):
         self.added: builtins.list[Agent] = []  # they start again with the node
         self.on_answered: Observers = []  # of the current run
         self._host: Host | None = None
+        self._looking: Timer | None = None
+        self._unwatch: Callable[[], None] = lambda: None
 
     def open(self, context: Context) -> None:
         super().open(context)
@@ -45,11 +49,25 @@ class AgentsExtension(Extension):
     def start(self) -> None:
         for each in self.added:
             self.host.add(each)
-        me, spaces = str(self.context.id), directory_spaces(self.context)
-        if not self.added and any(each.has_space(name) and each.space(name).get(me) for each, name in spaces):
-            self.host.publish()  # a run that was killed has left its agents in the directory
+        if not self.added and self.context.peers[self.context.id].has_disk:
+            self._unwatch = self.context.on_members(self._look_soon)
+            self._look()
+
+    def _look_soon(self) -> None:
+        if self._looking is None and self._host is None:
+            self._looking = self.context.call_later(LOOK_AFTER_S, self._look)
+
+    def _look(self) -> None:
+        """A run that was killed has left its agents in the directory. After a restore, only other members know that."""
+        self._looking, me, spaces = None, str(self.context.id), directory_spaces(self.context)
+        if self._host is None and any(each.has_space(name) and each.space(name).get(me) for each, name in spaces):
+            self.host.publish()
 
     def close(self) -> None:
+        self._unwatch()
+        if self._looking is not None:
+            self._looking.cancel()
+            self._looking = None
         host, self._host, self.on_answered = self._host, None, []
         if host is not None:
             host.close()

@@ -145,9 +145,10 @@ class NotConfirmed(MeshError, TimeoutError):
 
     def __init__(
         self, space: str, level: str, needed: int, having: Sequence[NodeId], missing: Sequence[NodeId],
-        name_of: NameOf | None = None, *, is_revoked: bool = False,
+        name_of: NameOf | None = None, *, is_revoked: bool = False, is_alone: bool = True,
     ) -> None:  # fmt: skip
-        others = f"no answer from {names_of(missing, name_of)}" if missing else "there is no other member yet"
+        nobody = "there is no other member yet" if is_alone else "no other holder is online with a disk that works"
+        others = f"no answer from {names_of(missing, name_of)}" if missing else nobody
         remedy = (
             "Members refuse this node as revoked, so its writes do not reach them. "
             "Ask for a new invitation, and use a new data directory"

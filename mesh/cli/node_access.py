@@ -11,7 +11,7 @@ from typing import Any, Self
 
 import msgspec
 
-from mesh.agents.directory import LASTING_SPACE
+from mesh.agents.extension import LASTING_SPACE
 from mesh.agents.records import Capability
 from mesh.agents.results import Marked
 from mesh.cli.task_details import open_questions

@@ -145,7 +145,10 @@ class Confirmations:
             required = max(self._needed(confirm), len(having)) + 1
         missing = [node for node in counted if node not in having]
         is_revoked = self._services.is_revoked or self._services.is_shut_out()
-        return NotConfirmed(stream, confirm.level, required, having, missing, name_of, is_revoked=is_revoked)
+        is_alone = not self._services.network.table.others
+        return NotConfirmed(
+            stream, confirm.level, required, having, missing, name_of, is_revoked=is_revoked, is_alone=is_alone
+        )
 
     def _ask_first(self, number: int, confirm: _Confirm) -> None:
         if self._is_limited(confirm.slot.stream):

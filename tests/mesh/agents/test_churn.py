@@ -157,22 +157,25 @@ def test_a_node_that_stops_removes_its_record_from_the_new_generation() -> None:
 
 
 @pytest.mark.parametrize("fails_s", [0.0, 3.0, 20.0])
-@pytest.mark.parametrize("change", ["add", "restart without it"])
+@pytest.mark.parametrize("change", ["add", "restart without it", "restore without it"])
 def test_the_directory_shows_what_runs_after_a_crash_or_a_failing_disk(change: str, fails_s: float) -> None:
     with World(0) as world:
         caller, host = world.spawn(2)
         world.run_for(2.0)
+        backup = host.machine.disk.copy()
         if change != "add":
             host.node.add(Agent("a"))
             world.run_for(1.0)
             assert callable_at(caller) == {"a"}
             host.kill()
+            if change == "restore without it":
+                host.machine.disk.restore(backup)
             host.restart()
         with host.failing_disk() if fails_s else nullcontext():
             if change == "add":
                 host.node.add(Agent("a"))
             world.run_for(fails_s)
-        world.run_for(3.0 + 2 * fails_s)  # the disk is tried again after growing pauses
+        world.run_for(15.0 + 2 * fails_s)  # the disk is tried again after growing pauses
         assert callable_at(caller) == ({"a"} if change == "add" else set())
 
 
