@@ -148,7 +148,7 @@ class Records:
         members, question = self.members, Find(id)
         answers: Answers = {}
         if not everywhere:
-            answers = await self._client.poll(members.place(id), question, _has_found)
+            answers = await self._client.poll(members.place(id), question, _is_found_by_enough)
         if not _has_found(answers):
             others = [each for each in members.present() if each not in answers]
             answers |= await self._client.poll(others, question, _has_found, patient=everywhere)
@@ -340,6 +340,12 @@ def _damaged(keepers: Sequence[bytes], answers: Answers) -> list[bytes]:
 
 def _has_found(answers: Answers) -> bool:
     return any(header.head for each in answers.values() for header in each.found)
+
+
+def _is_found_by_enough(answers: Answers) -> bool:
+    """A keeper that was away may have a sealed record whose id the others have since given to a new one."""
+    is_open = any(header.head and not header.is_sealed for each in answers.values() for header in each.found)
+    return is_open or (_has_found(answers) and sum(each.code is Code.DONE for each in answers.values()) > 1)
 
 
 def _preference(header: Header) -> tuple[bool, bool, int]:

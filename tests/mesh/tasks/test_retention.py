@@ -268,3 +268,17 @@ def test_a_keeper_that_returns_does_not_get_what_it_has_evicted(world: World) ->
     events = events_named([b], "tasks.evicted")
     world.run_for(30.0)
     assert not events
+
+
+@pytest.mark.parametrize("seconds", [0.0, 10.0])
+def test_a_keeper_that_returns_finds_the_task_that_has_its_key_now(world: World, seconds: float) -> None:
+    a, _, c = spawn(world, 3, finished_tasks_bytes_max=50_000)
+    run(world, a, 1, key="k", size=1)
+    world.run_for(2.0)
+    c.stop()
+    run(world, a, 8, size=9000)
+    world.run_for(130.0)
+    (id,) = run(world, a, 1, key="k", size=2, seconds=seconds)
+    world.run_for(2.0)
+    c.restart()
+    assert world.run_in(c, c.node.task(id).result()) == bytes(2)
