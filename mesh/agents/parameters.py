@@ -127,6 +127,9 @@ class Parameters:
         """
         arguments = {} if arguments is None else arguments
         shaped = self._shaped(arguments, arguments)
+        if self._wrapper and isinstance(arguments, Mapping) and _is_beside_others(self._wrapper, arguments):
+            unknown = next(each for each in arguments if each != self._wrapper)  # else all would be read as its fields
+            raise ArgumentsRefused(f"Object contains unknown field `{unknown!s:.80}` beside `{self._wrapper}`")
         try:
             found = self._fields.convert(shaped)
             if self.has_structures:
@@ -187,6 +190,10 @@ class Parameters:
         except (Mismatch, RecursionError) as wrong:
             return f"; as the value of `{name}`: {wrong}"
         return f"; pass the value by name, as in {{{name!r}: …}}"
+
+
+def _is_beside_others(name: str, arguments: Mapping[Any, Any]) -> bool:
+    return len(arguments) > 1 and isinstance(arguments.get(name), Mapping)
 
 
 def _without_partial(function: Callable[..., Any]) -> tuple[Callable[..., Any], set[str]]:

@@ -32,7 +32,7 @@ from mesh.tasks.child_records import Child
 from mesh.tasks.entries import TIMER, Awaited, ChildCreated, ChildEnded, ChildGivenUp, ChildStarted, Joined
 from mesh.tasks.errors import NO_RETRY, TaskCanceled, TaskFailed, TaskOver, TasksFull, UnknownTask
 from mesh.tasks.handle import TaskHandle
-from mesh.tasks.operations import filled_in, outcome_of
+from mesh.tasks.operations import filled_in, outcome_of, require_kind
 from mesh.tasks.ownership import Ownership
 from mesh.tasks.replay import Operation
 from mesh.tasks.status import Outcome, Status
@@ -89,6 +89,7 @@ class Children:
             await self._create(attempt, operation, name, submission, detached)
             return await outcome_of(attempt, operation)
 
+        await require_kind(attempt, name, "child")
         outcome = await attempt.outcome(operation, perform)
         child = self._status.child_records.get(name)
         if child is None or (not child.is_created and self._status.request.do != "cancel"):

@@ -48,6 +48,7 @@ SCHEMA_BYTES_MAX = 16 << 10  # what fits beside the error of a ``once``; a large
 SLEEP_RECORDED_S = 1.0  # a shorter sleep that is cut short begins anew
 CALL_MODULES = ("mesh.work", "mesh.node", "mesh.namespace")  # their methods return the type of ``returns=``
 CONFIRM_AFTER_S = (0.1, 1.0, 1.0)  # a ``once`` whose start was committed longer ago asks the majority again
+KINDS = {StepCompleted: "step", StepFailed: "step", Answered: "question", TimedOut: "question"}
 
 log = escaping_logger("gossamer.tasks")
 
@@ -84,19 +85,18 @@ class Step:
         self._error: Exception | None = None  # or raised
         self._span: Span | None = None  # of its last try
         self._note = ""  # for ``Uncertain``
+        self._stale_cancels = 0  # before Python 3.13 a failed ``TaskGroup`` may leave its cancel counted
         self._began_ms = self._duration_ms = 0  # of its last try
 
     async def result(self, *, is_once: bool) -> Any:
         """Run it, or replay it."""
         attempt, operation = self._attempt, self._operation
+        await require_kind(attempt, self._name, "step")
         is_once = is_once or self._name in attempt.status.begun  # also if the code has made it a step since
         outcome = await attempt.outcome(operation, self._run_once if is_once else self._run)
         entry = outcome.entry
         if isinstance(entry, StepCompleted | StepFailed) and not operation.names:
             attempt.names.replayed(operation, entry.inner, attempt.status)
-        if isinstance(entry, Answered):
-            attempt.unfit = f"{self._name!r} is recorded as a question, and is a step in the code here: rename the step"
-            await attempt.stop_here("moved")
         if isinstance(entry, StepCompleted):
             try:
                 # Since it was recorded, its type may have got a field with a factory.
@@ -219,9 +219,16 @@ class Step:
             self._raw = encoded(value, f"the result of the step {self._name!r}", self._wanted)
         except Exception as error:  # noqa: BLE001 - it is the step's outcome
             self._error = error
+            if cancels == self._stale_cancels and isinstance(error, ExceptionGroup):
+                self._stale_cancels = task.cancelling()
         except asyncio.CancelledError as cancel:
             operation.is_cut_short = attempt.why is None  # else the attempt decides what may clean up
-            if task.cancelling() or attempt.why is not None or attempt.is_closed or operation.is_in_ended_try:
+            if (
+                task.cancelling() > self._stale_cancels
+                or attempt.why is not None
+                or attempt.is_closed
+                or operation.is_in_ended_try
+            ):
                 raise
             self._error = self._stray(cancel)
         finally:
@@ -313,6 +320,20 @@ class Step:
         return None
 
 
+async def require_kind(attempt: Attempt, name: str, kind: str) -> None:
+    """Wait for other code if ``name`` has done the work of another kind of operation."""
+    status, recorded = attempt.status, kind
+    if name in status.child_records:
+        recorded = "child"
+    elif name in status.begun:
+        recorded = "step"
+    elif (outcome := status.outcomes.get(name)) is not None:
+        recorded = KINDS.get(type(outcome.entry), kind)
+    if recorded != kind:
+        attempt.unfit = f"{name!r} is recorded as a {recorded}, and is a {kind} in the code here: give it a new name"
+        await attempt.stop_here("moved")
+
+
 async def outcome_of(attempt: Attempt, operation: Operation) -> Outcome:
     """The outcome that was just written. It is missing if the attempt is ending, and its branch was dropped."""
     if (outcome := attempt.status.outcomes.get(operation.name)) is None:
@@ -367,13 +388,9 @@ async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, retu
             attempt.add(AnswerSeen(name, attempt.own.wall_ms()))
         return outcome
 
+    await require_kind(attempt, name, "question")
     while True:
         outcome = await attempt.outcome(operation, perform)
-        if isinstance(outcome.entry, StepCompleted):
-            attempt.unfit = (
-                f"{name!r} is recorded as a step, and is a question in the code here: give it another `name=`"
-            )
-            await attempt.stop_here("moved")
         if not isinstance(outcome.entry, Answered):
             await attempt.deliver(operation, outcome)
             error = TimeoutError(f"no answer to {name!r} in time")

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from mesh.agents.values.differences import differences
-from mesh.agents.values.fields import keys_of
+from mesh.agents.values.fields import is_pydantic_dataclass, keys_of
 from mesh.agents.values.forms import Form
 from mesh.agents.values.hints import type_name
 from mesh.agents.values.models import build_custom
@@ -170,7 +170,16 @@ def _build_structure(form: Form, value: Any, memo: _Memo) -> Any:
                 found[name] = built
         elif is_required:
             raise Mismatch(f"Object missing required field `{key}`")
+    if is_pydantic_dataclass(form.cls):
+        return _validated(form.cls, given | found)
     return _instance(form.cls, found)
+
+
+def _validated(cls: Any, fields: dict[str, Any]) -> Any:
+    """A dataclass of pydantic. It is stored by the names of its fields, which pydantic reads from 2.11 on."""
+    validate = cls.__pydantic_validator__.validate_python
+    options = {"by_name": True} if "by_name" in (validate.__text_signature__ or "") else {}
+    return validate(fields, strict=False, **options)
 
 
 def _instance(cls: Any, fields: dict[str, Any]) -> Any:

@@ -41,12 +41,13 @@ def has_fields(cls: type) -> bool:
 
 
 @cached
-def factories_of(cls: type) -> dict[str, Any]:
+def factories_of(cls: Any) -> dict[str, Any]:
     """The functions that make the defaults of ``cls``, by attribute name, except those of empty collections."""
     if issubclass(cls, msgspec.Struct) or hasattr(cls, "__attrs_attrs__"):
         found = {name: getattr(each, "factory", None) for name, each in _declared_defaults(cls).items()}
     else:
         fields = {it.name: it for it in dataclasses.fields(cls)} if dataclasses.is_dataclass(cls) else model_fields(cls)
+        fields = cls.__pydantic_fields__ if is_pydantic_dataclass(cls) else fields
         found = {name: each.default_factory for name, each in fields.items()}
     return {name: it for name, it in found.items() if callable(it) and it not in (list, dict, set, frozenset, tuple)}
 
@@ -129,6 +130,10 @@ def is_typed_dict(cls: type) -> bool:
 
 def is_model(wanted: Any) -> bool:
     return hasattr(wanted, "model_validate") and hasattr(wanted, "model_json_schema")
+
+
+def is_pydantic_dataclass(cls: Any) -> bool:
+    return "__pydantic_validator__" in vars(cls) and dataclasses.is_dataclass(cls)
 
 
 def is_text(cls: type) -> bool:

@@ -30,6 +30,7 @@ from mesh.agents.values.custom import CustomType, custom_type
 from mesh.agents.values.fields import (
     has_fields,
     is_model,
+    is_pydantic_dataclass,
     is_text,
     is_typed_dict,
     keys_of,
@@ -204,6 +205,7 @@ class _Parser:
         elif has_fields(cls):
             form.kind, form.fields = "structure", list(self._fields(annotation, cls))
             form.cls = dict if is_typed_dict(cls) else cls
+            form.is_foreign |= is_pydantic_dataclass(cls)  # msgspec would skip its validation
         elif is_text(cls):
             form.kind = "text"
         elif cls is object or getattr(cls, "_is_protocol", False):

@@ -1,6 +1,7 @@
 """A value arrives as it was sent and is the same in each run, or it is refused."""
 
 import dataclasses
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta, timezone
 from enum import Enum, IntEnum
 from functools import partial
@@ -142,24 +143,42 @@ def test_a_replay_has_the_ids_of_a_child_and_of_a_step_whose_type_is_new(world: 
     assert len(seen) == 3 and seen[0][0] == seen[1][0] and seen[1] == seen[2] and isinstance(seen[1][1], Order)
 
 
-@pytest.mark.parametrize("was_step", [True, False])
-def test_a_step_and_a_question_do_not_take_each_others_outcome(world: World, was_step: bool) -> None:
-    seen, is_step = [], was_step
+CALLS = {
+    "step": lambda ctx: ctx.step("approve", bool, 1),
+    "failed step": lambda ctx: ctx.once("approve", int, "x"),
+    "question": lambda ctx: ctx.ask("approve"),
+    "expired question": lambda ctx: ctx.ask("approve", timeout=0.1),
+    "child": lambda ctx: ctx.submit("other", name="approve"),
+}
+
+
+@pytest.mark.parametrize(
+    ("old", "new"), [(old, new) for old in CALLS for new in ("step", "question", "child") if new not in old]
+)
+def test_steps_questions_and_children_do_not_take_each_others_outcome(world: World, old: str, new: str) -> None:
+    passed, kind = [], old
 
     async def job(ctx: TaskContext) -> None:
-        seen.append(await (ctx.step("approve", bool, 1) if is_step else ctx.ask("approve")))
+        with suppress(ValueError, TimeoutError):
+            await CALLS[kind](ctx)
+        passed.append(kind)
         await ctx.sleep(20.0)
 
     one = OneNode(world, job)
     world.run_for(1.0)
-    if not was_step:
+    if old == "question":
         world.run(one.task.answer(True))
     world.run_for(1.0)
-    is_step = not was_step
+    kind = new
     one.restart()
-    with pytest.raises(TimeoutError, match="'approve' is recorded as a"):
-        world.run(one.task.result(timeout=60.0), 100.0)
-    assert seen == [True]
+    with pytest.raises(TimeoutError, match=f"'approve' is recorded as a {old.split()[-1]}, and is a {new}"):
+        world.run(one.task.result(timeout=30.0), 100.0)
+    assert passed == [old]
+
+
+def test_the_only_model_is_not_made_of_defaults_if_another_argument_is_beside_it() -> None:
+    with pytest.raises(ArgumentsRefused, match="unknown field `note`"):
+        parameters_of(x=Cat).read({"x": {"name": "a"}, "note": 1}, None)
 
 
 def test_an_answer_that_would_change_is_refused_and_such_a_result_is_reported(world: World, caplog) -> None:
@@ -312,3 +331,22 @@ def test_the_schema_of_an_answer_has_the_defaults(define: Any) -> None:
         "b": False,
         "c": "small",
     }
+
+
+@pydantic.dataclasses.dataclass
+class Payment:
+    amount: int = Field(gt=0, le=10)
+    id: int = Field(default_factory=new_id)
+    is_dry: bool = Field(False, alias="isDry")
+
+
+@pytest.mark.parametrize("wrap", [lambda it: it, lambda it: list[it] if isinstance(it, type) else [it]])
+def test_a_dataclass_of_pydantic_is_validated(wrap: Any) -> None:
+    for wrong in ({}, {"amount": 11}):
+        with pytest.raises(values.ValueUnfit, match="amount"):
+            values.decode(values.encode(wrap(wrong)), wrap(Payment))
+    made = Payment(amount=1, id=7, isDry=True)
+    assert values.decode(values.encode(wrap(made), wrap(Payment)), wrap(Payment)) == wrap(made)
+    assert values.decode(values.encode(wrap({"amount": 1, "id": 7, "isDry": True})), wrap(Payment)) == wrap(made)
+    raw = values.encode(wrap({"amount": 1}), wrap(Payment))
+    assert values.decode(raw, wrap(Payment)) == values.decode(raw, wrap(Payment))

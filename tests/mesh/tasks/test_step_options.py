@@ -224,3 +224,27 @@ def test_a_cancel_from_inside_a_step_is_its_error(world: World, cancelled: int, 
     result_of(world, next(each for each in nodes if each.alive), task)
     wanted, count = ("Uncertain", 1) if kind == "once" else ("fetched", 2) if cancelled == 1 else ("RuntimeError", 3)
     assert (seen, len(tries)) == ([wanted, wanted], count)
+
+
+def test_a_failed_task_group_does_not_make_a_later_cancel_look_real(world: World) -> None:
+    tries = []
+
+    async def fail() -> None:
+        raise KeyError
+
+    async def fetch() -> int:
+        tries.append(helper := asyncio.create_task(asyncio.sleep(0.1)))
+        if len(tries) == 1:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(fail())
+        if len(tries) == 2:
+            helper.cancel()
+        await helper
+        return len(tries)
+
+    async def job(ctx: TaskContext) -> int:
+        return await ctx.step("fetch", fetch)
+
+    (node,) = start(world, 1, lambda agent: agent.task("job")(job))
+    task = submit(world, node, "job")
+    assert world.run(task.result(), 60.0) == 3 and not task.status.attempts
