@@ -542,19 +542,20 @@ class Assigner:
                 owned[owner].append(key)
         for owner, keys in owned.items():
             for at in range(0, len(keys), HELD_MAX):
-                self._context.spawn(self._ask(owner, keys[at : at + HELD_MAX]), "question to an owner of tasks")
+                before = {key: (self._open[key].head, self._open[key].given) for key in keys[at : at + HELD_MAX]}
+                self._context.spawn(self._ask(owner, before), "question to an owner of tasks")
 
-    async def _ask(self, owner: NodeId, keys: list[str]) -> None:
-        before = {key: (self._open[key].head, self._open[key].given) for key in keys if key in self._open}
+    async def _ask(self, owner: NodeId, before: dict[str, tuple[Head, NodeId | None]]) -> None:
+        """The answer counts only for tasks that are still as they were when ``owner`` was chosen."""
         try:
-            held = set(await self._context.request(owner, HELD, keys, timeout=ANSWER_S))
+            held = set(await self._context.request(owner, HELD, [*before], timeout=ANSWER_S))
         except NoHandler:
             held = set()  # it has restarted without agents
         except MeshError:
             return
-        for key in keys:
+        for key, asked_about in before.items():
             task = self._open.get(key)
-            if task is None or key in held or (task.head, task.given) != before.get(key):
+            if task is None or key in held or (task.head, task.given) != asked_about:
                 continue
             if task.given is None:
                 task.lost = task.head.epoch

@@ -99,7 +99,8 @@ def test_example(name: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [*range(12), 731, 10166])  # a failed group beside a question; three backups
+# 731: a failed group beside a question. 10166: three backups. 30269: a former owner answers for the new one.
+@pytest.mark.parametrize("seed", [*range(12), 731, 10166, 30269])
 def test_seed(seed: int) -> None:
     check(case_of(seed))
 
