@@ -276,9 +276,9 @@ class Run:
 
     def _check_result(self, function: TaskFunction, result: Any) -> None:
         """Only a warning: the work is done, and a reader without the type gets the plain form."""
-        if type(result) not in SCALARS:
+        if type(result) not in SCALARS and (wanted := values.result_type(function.call)) is not Any:
             try:
-                values.encode(result, values.result_type(function.call))
+                values.encode(result, wanted)
             except values.ValueUnfit as wrong:
                 _warn_of_result(function.name, str(wrong))
 
