@@ -27,9 +27,11 @@ class Drain:
         never = self._env.mono() - RELINK_NS
         self._unlinked_at = self._heard_at = never  # when a neighbour was last lost, and a lost one last heard
         self._published_at = self._written_at = never
+        self._is_cut = False  # the neighbour that was lost last fell silent, so it may still run
         self._has_warned = False
 
-    def on_unlinked(self, heard_at: int) -> None:
+    def on_unlinked(self, cause: str, heard_at: int) -> None:
+        self._is_cut = cause == "timeout"
         self._unlinked_at, self._heard_at = self._env.mono(), max(self._heard_at, heard_at)
 
     def on_own_frame(self, slot: Slot) -> None:
@@ -87,7 +89,7 @@ class Drain:
                 "this node stops without having met a member: no other node gets what it has published. "
                 "Check the addresses that it was given, or call node.wait_for_members(2) first"
             )
-        elif not runtime.neighbours and not self._has_warned and self._do_others_stay() and (lost := self._unheard()):
+        elif self._is_cut and not runtime.neighbours and not self._has_warned and (lost := self._unheard()):
             log.warning("this node stops while it reaches no member: %s may be lost", " and ".join(lost))
 
     def _do_others_stay(self) -> bool:

@@ -415,10 +415,10 @@ class Runtime:
         self.topics.linked(peer)
         self._on_demand.remove(peer)
 
-    def _leave_overlay(self, peer: NodeId) -> None:
+    def _leave_overlay(self, peer: NodeId, cause: str) -> None:
         del self.neighbours[peer]
         self._uncompared.discard(peer)
-        self._drain.on_unlinked(heard_at=self._heard.pop(peer) - self._heard_ns)
+        self._drain.on_unlinked(cause, heard_at=self._heard.pop(peer) - self._heard_ns)
         self.spaces.linked(peer, False)
 
     def _promote(self, peer: NodeId) -> None:
@@ -444,7 +444,7 @@ class Runtime:
             link.is_on_demand = True
             self.serving.lost(peer)
             self.spaces.holders.lost(peer)
-            self._leave_overlay(peer)
+            self._leave_overlay(peer, cause)
             self._on_demand.add(peer, is_spare=True)
             self.feed(do.LinkClosed(peer, cause))
 
@@ -467,7 +467,7 @@ class Runtime:
         if link.is_on_demand:
             self.delivery.lost(link, is_well=False)
             return
-        self._leave_overlay(link.peer)
+        self._leave_overlay(link.peer, cause)
         is_well = self.stack.overlay.cause(link.peer, cause) == "evicted"  # that peer, and so the way over others
         self.delivery.lost(link, is_well=is_well)
         self.feed(do.LinkClosed(link.peer, cause))

@@ -139,3 +139,16 @@ def test_a_stop_after_a_cut_warns_exactly_if_something_is_lost(what: str, when: 
         is_lost = len(heard) + reader.node.counter("n").value == 0 and what != "write to a disk"
         assert ("may be lost" in caplog.text) == is_lost
         assert is_lost == (when in ("unnoticed", "noticed") and what != "write to a disk")
+
+
+@pytest.mark.parametrize("after_s", [0.0, 5.0])
+def test_a_stop_does_not_warn_if_the_other_process_has_ended(after_s: float, caplog) -> None:
+    with World(0) as world:
+        other, script = world.spawn(2)
+        world.run_for(3.0)
+        other.kill()
+        world.run_for(after_s)
+        world.run_in(script, script.node.publish("news", "done"))
+        world.run_for(5.0)
+        script.stop()
+        assert "may be lost" not in caplog.text
