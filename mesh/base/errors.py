@@ -147,8 +147,8 @@ class NotConfirmed(MeshError, TimeoutError):
         self, space: str, level: str, needed: int, having: Sequence[NodeId], missing: Sequence[NodeId],
         name_of: NameOf | None = None, *, is_revoked: bool = False, is_alone: bool = True,
     ) -> None:  # fmt: skip
-        nobody = "there is no other member yet" if is_alone else "no other holder is online with a disk that works"
-        others = f"no answer from {names_of(missing, name_of)}" if missing else nobody
+        no_others = "there is no other member yet" if is_alone else "no other holder is online with a disk that works"
+        others = f"no answer from {names_of(missing, name_of)}" if missing else no_others
         remedy = (
             "Members refuse this node as revoked, so its writes do not reach them. "
             "Ask for a new invitation, and use a new data directory"
