@@ -101,7 +101,7 @@ class Step:
             try:
                 # Since it was recorded, its type may have got a field with a factory.
                 if self._name in attempt.status.resolved or (self._raw is None and values.has_factories(self._wanted)):
-                    value = await _completed(attempt, operation, entry.stored, self._wanted)
+                    value = await _read_value(attempt, operation, entry.stored, self._wanted)
                 else:
                     raw = await attempt.load(operation, entry.stored) if self._raw is None else self._raw
                     value = values.decode(raw, self._wanted)
@@ -342,7 +342,7 @@ async def outcome_of(attempt: Attempt, operation: Operation) -> Outcome:
     return outcome
 
 
-async def _completed(attempt: Attempt, operation: Operation, stored: Raw, wanted: Any) -> Any:
+async def _read_value(attempt: Attempt, operation: Operation, stored: Raw, wanted: Any) -> Any:
     """An answer or a recorded result, with the same defaults in each run. Raises ``ValueUnfit``."""
     return await filled_in(attempt, operation, operation.name, stored, partial(values.decode, wanted=wanted))
 
@@ -397,7 +397,7 @@ async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, retu
             attempt.errors.add(operation, error, "question")
             raise error
         try:
-            value = await _completed(attempt, operation, outcome.entry.stored, Any if returns is None else returns)
+            value = await _read_value(attempt, operation, outcome.entry.stored, Any if returns is None else returns)
         except values.ValueUnfit as wrong:  # a check that its schema cannot express, or other code than asked it
             asked = attempt.status.questions.get(name)
             if attempt.journal.is_format_2 or asked is None or asked.returns != schema:

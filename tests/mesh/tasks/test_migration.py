@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
 
 from mesh import AlreadyAnswered, TaskCanceled, TaskFailed
+from mesh.tasks.entries import EMPTY_NAME, NOTHING, OnceStarted, StepCompleted
+from mesh.tasks.format_2 import read_entry
 from mesh.tasks.store import TaskStore
 from sim import World
 from tests.mesh.tasks.support import Shop, holders_of, result_of, start, step_until, submit, waiting_order
@@ -87,3 +90,8 @@ def test_a_migration_that_is_cut_short_gives_one_task(world: World, after_ms: in
     assert result_of(world, a, task) == "pay"
     world.run_for(45.0)
     assert shop.ran["step 0"] == shop.ran["pay"] == 1 and len(world.run(a.node.tasks())) == 1
+
+
+def test_a_once_that_format_2_has_stored_without_a_name_is_found_under_its_name_of_today() -> None:
+    for stored in (OnceStarted(""), StepCompleted("", NOTHING)):
+        assert read_entry(SimpleNamespace(body=stored)).name == EMPTY_NAME

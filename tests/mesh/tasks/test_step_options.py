@@ -248,3 +248,12 @@ def test_a_failed_task_group_does_not_make_a_later_cancel_look_real(world: World
     (node,) = start(world, 1, lambda agent: agent.task("job")(job))
     task = submit(world, node, "job")
     assert world.run(task.result(), 60.0) == 3 and not task.status.attempts
+
+
+def test_a_context_without_its_annotation_is_reported_where_the_task_is_defined(caplog) -> None:
+    async def right(ctx: TaskContext) -> None: ...
+    async def wrong(ctx) -> None: ...
+
+    Agent("a").task("right")(right)
+    Agent("a").task("wrong")(wrong)
+    assert "`ctx` of the task 'wrong'" in caplog.text and "'right'" not in caplog.text
